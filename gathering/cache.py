@@ -12,21 +12,21 @@ from filelock import FileLock
 
 from analysis.core.errors import RequirementInconclusive
 from analysis.core.fleet import Fleet
-from analysis.diagnosis.partition import Cuts, find_cuts
+from analysis.diagnosis.partition import Partitions, find_partitions
 from analysis.facts import (
     Addressing,
+    CloudNetworks,
     Components,
     Database,
     Dns,
+    EncapsulationFacts,
     Enforcement,
     Federation,
     Forwarding,
     Inventory,
     MeshConfiguration,
     Mtu,
-    Networks,
-    OnTheWire,
-    PathQuality,
+    PathPerformance,
     Paths,
     Policies,
     ReachabilityMatrix,
@@ -38,19 +38,19 @@ from analysis.facts import (
 from gathering.source import Source
 from storage.facts import GATHERING, facts_file, read_facts, write_facts
 from storage.files import write_json
-from storage.locks import hold
+from storage.locks import hold_lock
 from storage.run_folder import Run
 
 F = TypeVar("F")
 
-GATHERED_ALONE = frozenset({"performance"})
+EXCLUSIVE_FAMILIES = frozenset({"performance"})
 """Families gathered under an exclusive lock, because concurrent probes would skew their measurements."""
 
-ACROSS_REGIONS = frozenset({"performance", "mtu", "encapsulation", "enforcement"})
+CROSS_REGION_FAMILIES = frozenset({"performance", "mtu", "encapsulation", "enforcement"})
 """Families with many cross-region probes, each of which would time out during a partition."""
 
 
-class Family(Generic[F]):
+class FactFamily(Generic[F]):
     """A descriptor that exposes a fact family as a lazily gathered attribute of FactCache."""
 
     def __init__(self, kind: type[F]) -> None:
@@ -60,10 +60,10 @@ class Family(Generic[F]):
         self._name = name
 
     @overload
-    def __get__(self, cache: None, owner: type[FactCache]) -> Family[F]: ...
+    def __get__(self, cache: None, owner: type[FactCache]) -> FactFamily[F]: ...
     @overload
     def __get__(self, cache: FactCache, owner: type[FactCache]) -> F: ...
-    def __get__(self, cache: FactCache | None, owner: type[FactCache]) -> Family[F] | F:
+    def __get__(self, cache: FactCache | None, owner: type[FactCache]) -> FactFamily[F] | F:
         """Return the facts. Raises RequirementInconclusive if they could not be gathered."""
         return self if cache is None else cache.read(self._name, self._kind)
 
@@ -74,33 +74,33 @@ class FactCache:
     Failures are cached too: every check that needs the family is inconclusive with the same error.
     """
 
-    inventory = Family(Inventory)
-    networks = Family(Networks)
-    addressing = Family(Addressing)
-    configuration = Family(MeshConfiguration)
-    routing = Family(Routing)
-    forwarding = Family(Forwarding)
-    reachability = Family(ReachabilityMatrix)
-    paths = Family(Paths)
-    performance = Family(PathQuality)
-    components = Family(Components)
-    federation = Family(Federation)
-    underlay = Family(Underlay)
-    mtu = Family(Mtu)
-    encapsulation = Family(OnTheWire)
-    dns = Family(Dns)
-    workloads = Family(Workloads)
-    database = Family(Database)
-    tls = Family(Tls)
-    policies = Family(Policies)
-    enforcement = Family(Enforcement)
+    inventory = FactFamily(Inventory)
+    networks = FactFamily(CloudNetworks)
+    addressing = FactFamily(Addressing)
+    configuration = FactFamily(MeshConfiguration)
+    routing = FactFamily(Routing)
+    forwarding = FactFamily(Forwarding)
+    reachability = FactFamily(ReachabilityMatrix)
+    paths = FactFamily(Paths)
+    performance = FactFamily(PathPerformance)
+    components = FactFamily(Components)
+    federation = FactFamily(Federation)
+    underlay = FactFamily(Underlay)
+    mtu = FactFamily(Mtu)
+    encapsulation = FactFamily(EncapsulationFacts)
+    dns = FactFamily(Dns)
+    workloads = FactFamily(Workloads)
+    database = FactFamily(Database)
+    tls = FactFamily(Tls)
+    policies = FactFamily(Policies)
+    enforcement = FactFamily(Enforcement)
 
     def __init__(self, source: Source, run: Run, fleet: Fleet) -> None:
         self._source = source
         self._run = run
         self._fleet = fleet
         self._folder = run.facts
-        self._known: dict[str, object] = {}
+        self._loaded: dict[str, object] = {}
 
     def file(self, family: str) -> Path:
         """Return the path of a family's file."""
@@ -108,9 +108,9 @@ class FactCache:
 
     def read(self, family: str, kind: type[F]) -> F:
         """Return a family, gathering it if necessary. Raises RequirementInconclusive if that fails."""
-        if family not in self._known:
-            self._known[family] = self._load_or_gather(family, kind)
-        return cast(F, self._known[family])
+        if family not in self._loaded:
+            self._loaded[family] = self._load_or_gather(family, kind)
+        return cast(F, self._loaded[family])
 
     def _load_or_gather(self, family: str, kind: type[F]) -> F:
         path, failure = self.file(family), self._folder / f"{family}.failed"
@@ -139,22 +139,22 @@ class FactCache:
 
     def _gather(self, family: str) -> object:
         # The preconditions may gather reachability, so they must not run under the lock.
-        if self._source.live and family in ACROSS_REGIONS:
-            insist_on_whole(self)
-        self._source.settle(family, self._run, self._fleet, lambda: cuts_of(self))
-        with hold(self._folder, alone=family in GATHERED_ALONE):
+        if self._source.live and family in CROSS_REGION_FAMILIES:
+            require_connected_underlay(self)
+        self._source.settle(family, self._run, self._fleet, lambda: detect_partitions(self))
+        with hold_lock(self._folder, exclusive=family in EXCLUSIVE_FAMILIES):
             return self._source.observe(family, self._run, self._fleet)
 
 
-def cuts_of(facts: FactCache, *, nodes: bool = False) -> Cuts:
+def detect_partitions(facts: FactCache, *, nodes: bool = False) -> Partitions:
     """Return the partitions (see `find_partitions`), or none if reachability facts are unavailable."""
     with suppress(RequirementInconclusive):
-        return find_cuts(facts.reachability, nodes=nodes)
-    return Cuts()
+        return find_partitions(facts.reachability, nodes=nodes)
+    return Partitions()
 
 
-def insist_on_whole(facts: FactCache) -> None:
+def require_connected_underlay(facts: FactCache) -> None:
     """Raise RequirementInconclusive if two regions have neither pod nor node connectivity."""
-    pairs = sorted(" and ".join(sorted(pair)) for pair in cuts_of(facts, nodes=True).pairs)
+    pairs = sorted(" and ".join(sorted(pair)) for pair in detect_partitions(facts, nodes=True).pairs)
     if pairs:
         raise RequirementInconclusive(f"not attempted: no pod or node connectivity between {'; '.join(pairs)}")

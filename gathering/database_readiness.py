@@ -14,13 +14,13 @@ from filelock import FileLock
 from tenacity import RetryCallState, Retrying, retry_if_result, wait_fixed
 
 from analysis.core.fleet import Capability
-from analysis.core.formatting import listed
-from analysis.diagnosis.partition import Cuts
+from analysis.core.formatting import format_list
+from analysis.diagnosis.partition import Partitions
 from storage.files import write_json
 from storage.run_folder import Run
 
 if TYPE_CHECKING:
-    from probes.database.interface import Database
+    from probes.database.interface import DatabaseAdapter
     from probes.runtime.mesh import Mesh
     from probes.runtime.probe_pods import ProbeSet
 
@@ -40,7 +40,7 @@ SETTLED = "database.settled"
 """The file in facts/ that caches the result of `settle`."""
 
 
-def await_whole(database: Database, should_abort: Callable[[], bool] = lambda: False) -> str:
+def wait_for_replication(database: DatabaseAdapter, should_abort: Callable[[], bool] = lambda: False) -> str:
     """Wait until the database is fully replicated or stalls. Return what is still missing, or "".
 
     Args:
@@ -65,10 +65,10 @@ def await_whole(database: Database, should_abort: Callable[[], bool] = lambda: F
         stop=should_stop,
         retry_error_callback=lambda _state: missing,
     )
-    return str(attempts(database.whole))
+    return str(attempts(database.unhealthy_reason))
 
 
-def settle(run: Run, mesh: Mesh, probe_set: ProbeSet, partitions: Callable[[], Cuts]) -> str:
+def settle(run: Run, mesh: Mesh, probe_set: ProbeSet, partitions: Callable[[], Partitions]) -> str:
     """Wait for the fleet's database, if it has one. All processes of a run share one wait and its result.
 
     Returns:
@@ -88,12 +88,12 @@ def settle(run: Run, mesh: Mesh, probe_set: ProbeSet, partitions: Callable[[], C
         return str(json.loads(result_file.read_text(encoding="utf-8")))
 
 
-def _wait(database: Database, regions: Sequence[str], partitions: Callable[[], Cuts]) -> str:
-    components = cache(lambda: partitions().parts(regions))
-    missing = await_whole(database, lambda: len(components()) > 1)
+def _wait(database: DatabaseAdapter, regions: Sequence[str], partitions: Callable[[], Partitions]) -> str:
+    components = cache(lambda: partitions().components(regions))
+    missing = wait_for_replication(database, lambda: len(components()) > 1)
     if not missing or len(components()) == 1:
         return ""
     return (
-        f"the mesh is split into {len(components())} partitions ({'; '.join(map(listed, components()))}), "
+        f"the mesh is split into {len(components())} partitions ({'; '.join(map(format_list, components()))}), "
         f"so the database cannot be fully replicated: {missing}"
     )

@@ -14,14 +14,14 @@ from tenacity import Retrying, retry_if_result, wait_fixed
 
 from analysis.core.errors import RequirementInconclusive
 from analysis.core.fleet import Capability, Fleet
-from analysis.diagnosis.partition import Cuts
-from analysis.facts import Networks
+from analysis.diagnosis.partition import Partitions
+from analysis.facts import CloudNetworks
 from gathering import database_readiness
 from probes.runtime.probe_pods import ProbeSet
 from provision.errors import ProvisionError
 from provision.outages import OutageError
 from provision.outages.journal import Journal, journal_of, run_journal, run_journals
-from provision.outages.probe_pods import ProbePods
+from provision.outages.probe_pods import DeleteProbePods
 from provision.progress import Progress
 from provision.provider import Provider, allow_disruption, provider_for
 from storage.facts import facts_file, read_facts
@@ -34,12 +34,12 @@ if TYPE_CHECKING:
     from probes.runtime.mesh import Mesh
     from provision.environment.model import Environment
 
-READY_WITHIN = timedelta(seconds=90)
+READY_TIMEOUT = timedelta(seconds=90)
 
 DATABASE_FAMILIES = frozenset({"database", "tls", "workloads"})
 """Families that must wait for a newly started database."""
 
-LOOK_AGAIN = timedelta(milliseconds=100)
+NODE_POLL_INTERVAL = timedelta(milliseconds=100)
 
 
 class LiveSource:
@@ -57,7 +57,7 @@ class LiveSource:
     ) -> None:
         self.environment = environment.name
         self.title = f"{environment.name} (provider {environment.provider.kind}, profile {environment.profile})"
-        self._described = environment
+        self._config = environment
         self._keep = keep
         self._disruption = disruption
         self._policy_sweep = policy_sweep
@@ -68,7 +68,7 @@ class LiveSource:
     @cached_property
     def provider(self) -> Provider:
         """The provider of the environment."""
-        return provider_for(self._described)
+        return provider_for(self._config)
 
     def open(self, run: Run, progress: Progress) -> Fleet:
         """Set up the environment, and deploy the probe pods while waiting for it to become ready."""
@@ -76,12 +76,12 @@ class LiveSource:
         folder.mkdir(mode=0o700, exist_ok=True)
         executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="readiness")
         try:
-            config = self._described
+            config = self._config
             needs = frozenset[Capability]().union(*(check.needs for check in read_selection(run)))
             if Capability.DATABASE_WORKLOAD in needs:  # a provider that deploys the database also provides the login
                 needs |= {Capability.DATABASE}
             if self._keep:
-                config = self.provider.lasting(config, progress=progress, needs=needs)
+                config = self.provider.persist(config, progress=progress, needs=needs)
             fleet = self.provider.up(config, folder=folder, progress=progress, needs=needs)
             self._undo.append(lambda: self.provider.down(fleet))
             journal = journal_of(fleet)
@@ -89,8 +89,8 @@ class LiveSource:
             journal.heal()  # an outage left by an earlier run would fail every check
             if self._disruption is not None:
                 fleet = allow_disruption(fleet, self._disruption)
-            ready = executor.submit(self.provider.wait_ready, fleet, READY_WITHIN)
-            self._place_probes(run, fleet, progress, environment_ready=ready)
+            ready = executor.submit(self.provider.wait_ready, fleet, READY_TIMEOUT)
+            self._deploy_probes(run, fleet, progress, environment_ready=ready)
             progress.stage("routes and sessions")
             ready.result()
         finally:
@@ -115,7 +115,7 @@ class LiveSource:
         if errors:
             raise errors[0]
 
-    def settle(self, family: str, run: Run, fleet: Fleet, partitions: Callable[[], Cuts]) -> None:
+    def settle(self, family: str, run: Run, fleet: Fleet, partitions: Callable[[], Partitions]) -> None:
         """Wait for the database. A partitioned database is not queried, because every query would time out."""
         if family not in DATABASE_FAMILIES:
             return
@@ -138,19 +138,19 @@ class LiveSource:
             from probes.runtime.mesh import Mesh
 
             self._mesh = Mesh(fleet, run.id, lambda: self._networks(run, fleet))
-            self._mesh.sweep_width = self._policy_sweep
+            self._mesh.port_scan_width = self._policy_sweep
         return self._mesh
 
-    def _networks(self, run: Run, fleet: Fleet) -> Networks:
+    def _networks(self, run: Run, fleet: Fleet) -> CloudNetworks:
         """Return the VPC facts from the run folder, or else from the provider."""
         path = facts_file(run.facts, "networks")
-        return read_facts(path, Networks) if path.exists() else self.provider.networks(fleet)
+        return read_facts(path, CloudNetworks) if path.exists() else self.provider.networks(fleet)
 
     def probe_set(self, run: Run) -> ProbeSet:
         """Return the probe pods that the controller deployed."""
         return from_json(ProbeSet, run.probes.read_text(encoding="utf-8"))
 
-    def _place_probes(self, run: Run, fleet: Fleet, progress: Progress, environment_ready: Future[None]) -> None:
+    def _deploy_probes(self, run: Run, fleet: Fleet, progress: Progress, environment_ready: Future[None]) -> None:
         from kube.errors import ProbeError
         from probes.runtime import deploy, preflight
 
@@ -158,12 +158,12 @@ class LiveSource:
             mesh = self.mesh(run, fleet)
             progress.stage("RBAC permissions")
             preflight.check(mesh)
-            deploy.sweep(mesh)
+            deploy.delete_expired(mesh)
             progress.stage("nodes")
             wait_for_nodes(mesh, environment_ready)
             progress.stage("probe pods")
             journal = journal_probes(fleet, deploy.run_label(run.id))
-            deployed = deploy.place(mesh, fleet.probes_per_node)
+            deployed = deploy.create_probe_pods(mesh, fleet.probes_per_node)
 
             def remove() -> None:
                 deploy.remove(mesh, deployed)
@@ -187,7 +187,9 @@ def journal_probes(fleet: Fleet, run: str) -> Journal:
         with suppress(OutageError):
             earlier.heal_abandoned()
     journal = run_journal(fleet, run)
-    remedies = tuple(ProbePods(handle.region, handle.kubeconfig, handle.context, run) for handle in fleet.clusters)
+    remedies = tuple(
+        DeleteProbePods(handle.region, handle.kubeconfig, handle.context, run) for handle in fleet.clusters
+    )
     with suppress(OutageError):
         journal.write(fleet.plan.name, f"run {run}", remedies)
     return journal
@@ -204,6 +206,6 @@ def wait_for_nodes(mesh: Mesh, environment_ready: Future[None]) -> None:
 
     wait = Retrying(
         retry=retry_if_result(lambda ready: not ready),
-        wait=wait_fixed(LOOK_AGAIN),
+        wait=wait_fixed(NODE_POLL_INTERVAL),
     )
     wait(lambda: environment_ready.done() or nodes_ready())

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from analysis.core.errors import RequirementInconclusive
 from analysis.core.fleet import Fleet
-from analysis.diagnosis.partition import Cuts
+from analysis.diagnosis.partition import Partitions
 from gathering.source import Source
 from provision.progress import Progress
 from storage.facts import RECORDED, facts_file
@@ -56,7 +56,7 @@ class Recording:
     def close(self, run: Run) -> None:
         """Do nothing: a recording holds no resources."""
 
-    def settle(self, family: str, run: Run, fleet: Fleet, cuts: Callable[[], Cuts]) -> None:
+    def settle(self, family: str, run: Run, fleet: Fleet, cuts: Callable[[], Partitions]) -> None:
         """Do nothing: a recording is static."""
 
     def observe(self, family: str, run: Run, fleet: Fleet) -> object:
@@ -68,7 +68,7 @@ def record(run: Run, fleet: Fleet, folder: Path) -> None:
     """Save the facts of a run for ``--replay``, without cluster and database access details."""
     folder.mkdir(parents=True, exist_ok=True)
     handles = tuple(replace(handle, kubeconfig="", context=handle.region) for handle in fleet.clusters)
-    sanitized = replace(fleet, clusters=handles, state_dir=None, outposts=(), database=None)
+    sanitized = replace(fleet, clusters=handles, state_dir=None, vantage_points=(), database=None)
     write_text(folder / "fleet.json", to_json(sanitized))
     (folder / "facts").mkdir(exist_ok=True)
     for pattern in RECORDED:
@@ -78,7 +78,7 @@ def record(run: Run, fleet: Fleet, folder: Path) -> None:
             shutil.copy(facts, folder / "facts" / facts.name)
 
 
-def seal(folder: Path, run: Run, source: Source) -> None:
+def write_run_manifest(folder: Path, run: Run, source: Source) -> None:
     """Write the manifest of a run folder or recording. A replay passes on the identity of the original run."""
     if not isinstance(source, Recording):
         write_manifest(folder, run.id, run.started)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from analysis.core.fleet import Fleet
-from analysis.diagnosis.partition import Cuts
+from analysis.diagnosis.partition import Partitions
 from provision.progress import Progress
 from storage.run_folder import Run
 
@@ -30,7 +30,7 @@ class Source(Protocol):
     def close(self, run: Run) -> None:
         """Undo `open`, even if it failed midway. Idempotent."""
 
-    def settle(self, family: str, run: Run, fleet: Fleet, partitions: Callable[[], Cuts]) -> None:
+    def settle(self, family: str, run: Run, fleet: Fleet, partitions: Callable[[], Partitions]) -> None:
         """Wait until the state that a family describes is stable.
 
         Raises:

@@ -20,12 +20,12 @@ from urllib3.exceptions import HTTPError, ReadTimeoutError, SSLError
 
 from analysis.core.fleet import ClusterHandle
 from kube.errors import ApiError, ApiTlsError, DeadlineExceeded, ExecFailed, KubeconfigError, PodGone, suppress_status
-from kube.exec import Answer, Completed, ExecStream, deadline_in, run_to_completion
+from kube.exec import ExecResult, ExecStream, StdoutHandler, deadline_in, run_to_completion
 from kube.transport import Transport, status_message
 
 KubeObject: TypeAlias = dict[str, Any]
 
-EXECS_AT_ONCE = 8
+MAX_CONCURRENT_EXECS = 8
 """Per cluster. More add no throughput; with 32, a real node completed only 2 per second."""
 
 IDLE_TIMEOUT = timedelta(seconds=45)
@@ -58,12 +58,12 @@ class Cluster:
         except KubeconfigError as error:
             pod_id = f"region {handle.region}: kubeconfig {handle.kubeconfig}"
             raise KubeconfigError(f"{pod_id}: context {handle.context!r} cannot be used: {error}") from None
-        self.region, self.server, self.authorities = handle.region, transport.server, transport.ca_bundle
+        self.region, self.server, self.ca_bundle = handle.region, transport.server, transport.ca_bundle
         proxy = f" through proxy {transport.proxy}" if transport.proxy else ""
         self.description = f"{self.region} ({self.server}{proxy}, context {handle.context})"
         self.retries = 0
         self._attempts = attempts
-        self._execs = threading.BoundedSemaphore(EXECS_AT_ONCE)
+        self._execs = threading.BoundedSemaphore(MAX_CONCURRENT_EXECS)
         self._idle: defaultdict[tuple[str, str], list[tuple[ExecStream, float]]] = defaultdict(list)
 
     def close(self) -> None:
@@ -201,8 +201,8 @@ class Cluster:
         within: timedelta,
         stdin: bytes = b"",
         container: str | None = None,
-        on_stdout: Answer | None = None,
-    ) -> Completed:
+        on_stdout: StdoutHandler | None = None,
+    ) -> ExecResult:
         """Run a command in a pod, by default in its first container, and wait for it to exit. Stdin stays open.
 
         Raises:
@@ -222,8 +222,8 @@ class Cluster:
         within: timedelta,
         stdin: bytes,
         container: str | None,
-        on_stdout: Answer | None,
-    ) -> Completed:
+        on_stdout: StdoutHandler | None,
+    ) -> ExecResult:
         with (
             self._exec_slot(namespace, pod, within) as (path, deadline),
             closing(self._open(path, command, deadline, container, stdin=bool(stdin))) as stream,
@@ -240,8 +240,8 @@ class Cluster:
         preamble: bytes,
         stdin: bytes,
         within: timedelta,
-        on_stdout: Answer | None = None,
-    ) -> Completed:
+        on_stdout: StdoutHandler | None = None,
+    ) -> ExecResult:
         """Send `stdin` to a persistent command (see `ExecStream.wait`) and return its response. Raises as `exec`.
 
         An idle stream to the pod is reused; otherwise the command is started and sent `preamble` first.

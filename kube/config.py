@@ -39,7 +39,7 @@ Pem = Annotated[str, AfterValidator(_decoded)]
 Secret = Annotated[str, AfterValidator(register)]
 
 
-class Settings(BaseModel):
+class KubeconfigSection(BaseModel):
     """A section of a kubeconfig. As in kubectl, unknown keys are ignored and an empty value is an absent one."""
 
     model_config = ConfigDict(
@@ -57,7 +57,7 @@ class Settings(BaseModel):
         return ()
 
 
-class ClusterSettings(Settings):
+class ClusterSettings(KubeconfigSection):
     """`clusters[].cluster`: how to reach and verify an API server."""
 
     server: str = ""
@@ -73,14 +73,14 @@ class ClusterSettings(Settings):
         return file_or_data("certificate-authority", self.certificate_authority, self.certificate_authority_data)
 
 
-class ExecVariable(Settings):
+class ExecVariable(KubeconfigSection):
     """An environment variable of a credential plugin."""
 
     name: str
     value: str = ""
 
 
-class ExecSettings(Settings):
+class ExecSettings(KubeconfigSection):
     """`users[].user.exec`: a credential plugin. It gets no terminal, so `interactiveMode: Always` is refused."""
 
     api_version: Literal["client.authentication.k8s.io/v1", "client.authentication.k8s.io/v1beta1"] = Field(
@@ -94,7 +94,7 @@ class ExecSettings(Settings):
     interactive_mode: Literal["Never", "IfAvailable"] = Field("IfAvailable", alias="interactiveMode")
 
 
-class UserSettings(Settings):
+class UserSettings(KubeconfigSection):
     """`users[].user`: how to authenticate, and whom to impersonate."""
 
     client_certificate: File = ""
@@ -113,14 +113,14 @@ class UserSettings(Settings):
     exec: ExecSettings | None = None
 
 
-class ContextSettings(Settings):
+class ContextSettings(KubeconfigSection):
     """`contexts[].context`: the names of a cluster and of a user."""
 
     cluster: str = ""
     user: str = ""
 
 
-S = TypeVar("S", bound=Settings)
+S = TypeVar("S", bound=KubeconfigSection)
 
 
 @dataclass(frozen=True)

@@ -19,8 +19,8 @@ from pydantic import AwareDatetime, Field, ValidationError
 from kube.config import (
     ClusterSettings,
     ExecSettings,
+    KubeconfigSection,
     Secret,
-    Settings,
     UserSettings,
     file_or_data,
     invalid_field,
@@ -140,14 +140,14 @@ def _key_pair(certificate: str, key: str) -> str:
     return certificate and f"{certificate}\n{key}"
 
 
-class _ExecStatus(Settings):
+class _ExecStatus(KubeconfigSection):
     token: Secret = ""
     certificate: str = Field("", alias="clientCertificateData")
     key: str = Field("", alias="clientKeyData")
     expires: AwareDatetime | None = Field(None, alias="expirationTimestamp")
 
 
-class _ExecCredential(Settings):
+class _ExecCredential(KubeconfigSection):
     api_version: str = Field(alias="apiVersion")
     kind: Literal["ExecCredential"] = "ExecCredential"
     status: _ExecStatus

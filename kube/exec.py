@@ -17,7 +17,7 @@ import websocket
 from kube.errors import DeadlineExceeded, ExecFailed, KubeconfigError
 from kube.transport import Transport, status_message
 
-Answer: TypeAlias = Callable[[bytes], bytes]
+StdoutHandler: TypeAlias = Callable[[bytes], bytes]
 """Called with each chunk of a running command's stdout; what it returns is written to stdin."""
 
 STDIN, STDOUT, STDERR, STATUS = range(4)
@@ -30,7 +30,7 @@ _ENDED = re.compile(rb"\x1eENDED (\d{1,3})\n\Z")
 
 
 @dataclass(frozen=True)
-class Completed:
+class ExecResult:
     """The result of a command."""
 
     exit_code: int
@@ -93,17 +93,17 @@ class ExecStream:
             self.receive(deadline)
         return self.stdout.partition(b"\n")[0].decode(errors="replace")
 
-    def wait(self, deadline: float, on_stdout: Answer | None = None, *, persistent: bool = False) -> Completed:
+    def wait(self, deadline: float, on_stdout: StdoutHandler | None = None, *, persistent: bool = False) -> ExecResult:
         r"""Collect output until the command exits or, if `persistent`, ends a response with `\x1eENDED <exit code>`."""
         while not self.ended:
             chunk = self.receive(deadline)
             if persistent and (mark := _ENDED.search(self.stdout[-32:])):
-                response = Completed(int(mark[1]), bytes(self.stdout[: -len(mark[0])]), bytes(self._stderr))
+                response = ExecResult(int(mark[1]), bytes(self.stdout[: -len(mark[0])]), bytes(self._stderr))
                 del self.stdout[:], self._stderr[:]
                 return response
             if on_stdout and chunk:
                 self.write(on_stdout(chunk), deadline)
-        return Completed(_exit_code(bytes(self._status)), bytes(self.stdout), bytes(self._stderr))
+        return ExecResult(_exit_code(bytes(self._status)), bytes(self.stdout), bytes(self._stderr))
 
     def _call(self, deadline: float, operation: Callable[..., Any], *arguments: object) -> Any:
         with _timeout(deadline) as seconds:
@@ -147,7 +147,7 @@ def _exit_code(status: bytes) -> int:
     raise ExecFailed(str(result.get("message") or result))
 
 
-def run_to_completion(location: str, command: list[str], run: Callable[[list[str]], Completed]) -> Completed:
+def run_to_completion(location: str, command: list[str], run: Callable[[list[str]], ExecResult]) -> ExecResult:
     """Run a command; if it is `sh -c SCRIPT ...`, verify that all of its standard output arrived.
 
     The exit status travels apart from the output, so 0 does not prove that the output is complete, and a table that
@@ -164,4 +164,4 @@ def run_to_completion(location: str, command: list[str], run: Callable[[list[str
         stderr = result.stderr[-300:].decode("utf-8", "replace").strip()
         problem = f"{location}: incomplete output ({len(result.stdout)} bytes, exit code {result.exit_code})"
         raise ExecFailed(f"{problem}: {stderr}" if stderr else problem)
-    return Completed(result.exit_code, result.stdout.removesuffix(TRAILER), result.stderr)
+    return ExecResult(result.exit_code, result.stdout.removesuffix(TRAILER), result.stderr)

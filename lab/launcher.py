@@ -23,12 +23,12 @@ from typing import TYPE_CHECKING, Any
 from analysis.core.plan import Cni
 from analysis.facts import COCKROACHDB, POSTGRESQL
 from lab.boot import seed
-from lab.boot.container import STAY, ContainerConfig
+from lab.boot.container import DETACH, ContainerConfig
 from lab.cluster.profiles import profile_of
 from lab.database import certificates as database_certificates
 from lab.kube.pki import ClusterPki, KubeContext, create_cluster_pki, write_kubeconfig
 from lab.kube.real.assets import KubeAssets
-from lab.kubeadm.settings import Settings, Until
+from lab.kubeadm.settings import InstallStage, KubeadmSettings
 from lab.runtime import cgroups
 from lab.runtime.agents_config import AgentsConfig, ClusterAccess
 from lab.runtime.host import (
@@ -37,12 +37,12 @@ from lab.runtime.host import (
     coredns_program,
     coredns_version,
     etcd_program,
-    isolated,
-    isolation,
     search_path,
+    unshare_command,
+    unshare_options,
 )
-from lab.runtime.identities import ADMIN, VERIFIER, Identity
-from lab.runtime.paths import INSIDE, LabFolder
+from lab.runtime.identities import ADMIN, VERIFIER, ApiIdentity
+from lab.runtime.paths import RUNTIME_DIR, LabFolder
 from lab.runtime.stages import Stage, milestones
 from lab.state import Lab, LabState, write_state
 from lab.topology import API_SERVER_PORT, LabRegion, LabTopology
@@ -54,14 +54,14 @@ from provision.process import Process
 if TYPE_CHECKING:
     from provision.progress import Progress
 
-START_DEADLINE = timedelta(minutes=15)
+START_TIMEOUT = timedelta(minutes=15)
 """Longer than the lab's internal timeouts, which produce more specific errors."""
 
 _LOOPBACK = "127.0.0.1"
-_LOOK_EVERY_MS = 20
+_POLL_INTERVAL_MS = 20
 _BACKLOG = 256
 _PROJECT = Path(__file__).parents[1]
-_STAGE_WORDS = {
+_STAGE_MESSAGES = {
     Stage.FABRIC: "network is up, waiting for the API servers",
     Stage.API: "API servers are up, waiting for the mesh, pods and DNS",
 }
@@ -88,7 +88,7 @@ def launch(
     *,
     progress: Progress,
     kube_assets: KubeAssets | None = None,
-    until: Until = Until.WORKLOADS,
+    until: InstallStage = InstallStage.WORKLOADS,
 ) -> Lab:
     """Start a lab without waiting for it (see `await_stage`). It stops with this process unless detached.
 
@@ -105,11 +105,11 @@ def launch(
     """
     launched_at = time.monotonic()
     settings = _node_settings(len(topology.nodes), until, progress) if topology.real_nodes else None
-    options = isolation(privileged=topology.real_nodes)
+    options = unshare_options(privileged=topology.real_nodes)
     if topology.cni is Cni.CILIUM_CLUSTERMESH:
         etcd_program()  # fail now instead of waiting for a pod that never becomes ready
     progress.stage("certificates and configuration")
-    _refuse_hidden(folder)
+    _check_not_under_run(folder)
     folder.logs.mkdir(mode=0o700, exist_ok=True)
     folder.stages.unlink(missing_ok=True)
     folder.spec.write_text(json.dumps(topology.to_spec()) + "\n")
@@ -153,31 +153,31 @@ def launch(
     return Lab(folder, state)
 
 
-def await_stage(lab: Lab, stage: Stage, *, within: timedelta = START_DEADLINE, progress: Progress) -> None:
+def await_stage(lab: Lab, stage: Stage, *, timeout: timedelta = START_TIMEOUT, progress: Progress) -> None:
     """Wait until the lab reaches a stage. Raises ProvisionError if it exits first or the timeout expires."""
-    deadline = time.monotonic() + within.total_seconds()
+    deadline = time.monotonic() + timeout.total_seconds()
     reported = 0
     try:
         pidfd = os.pidfd_open(lab.state.process.pid)
     except ProcessLookupError:
-        raise _failure(lab) from None
+        raise _exit_error(lab) from None
     try:
         poller = select.poll()
         poller.register(pidfd, select.POLLIN)
         while True:
-            exited = bool(poller.poll(_LOOK_EVERY_MS))
+            exited = bool(poller.poll(_POLL_INTERVAL_MS))
             reached = milestones(lab.folder.stages)
             for milestone in reached[reported:]:
-                if milestone.stage in _STAGE_WORDS:
-                    progress.stage(_STAGE_WORDS[milestone.stage])
+                if milestone.stage in _STAGE_MESSAGES:
+                    progress.stage(_STAGE_MESSAGES[milestone.stage])
             reported = len(reached)
             if any(milestone.stage is stage for milestone in reached):
                 return
             if exited:
-                raise _failure(lab)
+                raise _exit_error(lab)
             if time.monotonic() > deadline:
                 raise ProvisionError(
-                    f"the lab did not reach stage {stage.value} within {within.total_seconds():.0f} s",
+                    f"the lab did not reach stage {stage.value} within {timeout.total_seconds():.0f} s",
                     where=lab.state.name,
                     observed=f"state: {lab.stage}",
                     remedy=f"check the logs in {lab.folder.logs}",
@@ -186,11 +186,11 @@ def await_stage(lab: Lab, stage: Stage, *, within: timedelta = START_DEADLINE, p
         os.close(pidfd)
 
 
-def let_live(lab: Lab) -> None:
+def detach(lab: Lab) -> None:
     """Keep a lab that this process launched running after the process exits."""
     process, pipe = _children[lab.state.process.pid]
     if pipe is not None:
-        os.write(pipe, STAY)
+        os.write(pipe, DETACH)
         os.close(pipe)
         _children[lab.state.process.pid] = process, None
 
@@ -201,7 +201,7 @@ def ends_with_this_process(lab: Lab) -> bool:
     return pipe is not None
 
 
-def _failure(lab: Lab) -> ProvisionError:
+def _exit_error(lab: Lab) -> ProvisionError:
     reached = milestones(lab.folder.stages)
     log = lab.folder.logs / "container.log"
     last_error = reached[-1].error if reached else ""
@@ -213,7 +213,7 @@ def _failure(lab: Lab) -> ProvisionError:
     )
 
 
-def _refuse_hidden(folder: LabFolder) -> None:
+def _check_not_under_run(folder: LabFolder) -> None:
     """Reject a directory under /run, which the container's private /run would hide."""
     if folder.path.resolve().is_relative_to("/run"):
         raise ProvisionError(
@@ -230,14 +230,14 @@ def _listen() -> socket.socket:
     return listener
 
 
-def _node_settings(nodes: int, until: Until, progress: Progress) -> Settings:
+def _node_settings(nodes: int, until: InstallStage, progress: Progress) -> KubeadmSettings:
     from lab.kubeadm import images, rootfs  # lazy: other profiles do not need these slow imports
 
     directory = images.user_directory()
-    images.names_in(directory)
+    images.list_images(directory)
     root = rootfs.ensure(progress)
     cgroups.check_inotify_limit(nodes)
-    return Settings(str(root), str(directory or ""), [], until)
+    return KubeadmSettings(str(root), str(directory or ""), [], until)
 
 
 def _write_secrets(folder: LabFolder, topology: LabTopology) -> None:
@@ -294,7 +294,11 @@ def _write_apiserver_config(
         )
     config: dict[str, Any] = {"clusters": clusters}
     if kube_assets:
-        config |= {"assets": str(kube_assets.folder), "folder": str(INSIDE / "kubernetes"), "logs": str(folder.logs)}
+        config |= {
+            "assets": str(kube_assets.folder),
+            "folder": str(RUNTIME_DIR / "kubernetes"),
+            "logs": str(folder.logs),
+        }
     folder.apiserver.write_text(json.dumps(config, indent=2) + "\n")
 
 
@@ -317,7 +321,7 @@ def _write_agents_config(folder: LabFolder, topology: LabTopology, pki: Mapping[
 
 
 def _write_kubeconfig(
-    file: Path, pki: Mapping[str, ClusterPki], listeners: tuple[_Listener, ...], identity: Identity
+    file: Path, pki: Mapping[str, ClusterPki], listeners: tuple[_Listener, ...], identity: ApiIdentity
 ) -> None:
     write_kubeconfig(
         file,
@@ -360,7 +364,7 @@ def _start_container(
     reader, writer = os.pipe()
     inherited = tuple(listener.socket.fileno() for listener in listeners)
     config = ContainerConfig(folder.path, launched_at, reader, inherited)
-    with (folder.logs / "container.log").open("ab") as log, isolated(options) as (isolate, userns_fds):
+    with (folder.logs / "container.log").open("ab") as log, unshare_command(options) as (isolate, userns_fds):
         process = subprocess.Popen(
             [*isolate, sys.executable, "-m", module, config.to_json()],
             stdin=subprocess.DEVNULL,
@@ -399,5 +403,5 @@ def database_engine(profile: str = "") -> str:
     if profile == KUBEADM:
         from lab.kubeadm import images
 
-        return COCKROACHDB if images.cockroachdb(images.user_directory()) else POSTGRESQL
+        return COCKROACHDB if images.find_cockroachdb(images.user_directory()) else POSTGRESQL
     return COCKROACHDB if cockroach_program() else POSTGRESQL

@@ -16,17 +16,17 @@ from pathlib import Path
 from typing import ClassVar
 
 from analysis.core.fleet import Fleet, OutageMode
-from analysis.facts.outage import PodEnd
+from analysis.facts.outage import PodTermination
 from analysis.formation.members import database_of
-from lab.entry import Entry, environment, python_module
+from lab.access import LabAccess, environment, python_module
 from lab.kubeadm.power import power_off, power_on
 from lab.runtime import netns
-from lab.runtime.paths import INSIDE, LabFolder
+from lab.runtime.paths import RUNTIME_DIR, LabFolder
 from lab.state import Lab, read_lab
-from lab.topology import API_SERVER_PORT, INTERNET, OPERATOR, LabRegion
+from lab.topology import ADMIN_ADDRESS, API_SERVER_PORT, INTERNET, LabRegion
 from provision.errors import ProvisionError
-from provision.outages import OutageError, OutageOrder
-from provision.outages.journaled import Course, Prepare
+from provision.outages import OutageError, OutageRequest
+from provision.outages.journaled import OutagePlanner, OutageSteps
 from provision.outages.kubernetes import KubernetesOutages
 
 TABLE = "inet outage"
@@ -35,12 +35,12 @@ TABLE = "inet outage"
 TIMER = "outage-timer"
 """The process name of the dead-man timer."""
 
-SCRIPT_WITHIN = timedelta(seconds=30)
+SCRIPT_TIMEOUT = timedelta(seconds=30)
 
-_TIMER_FILE = INSIDE / TIMER
-_SIGNALLING = "lab.runtime.signals"
-_NO_TABLE = f"nft delete table {TABLE} 2> /dev/null || ! nft list table {TABLE} 2> /dev/null"
-_BEFORE_ALL_OTHERS = -300
+_TIMER_FILE = RUNTIME_DIR / TIMER
+_SIGNALS_MODULE = "lab.runtime.signals"
+_DELETE_TABLE = f"nft delete table {TABLE} 2> /dev/null || ! nft list table {TABLE} 2> /dev/null"
+_RAW_PRIORITY = -300
 
 
 @dataclass(frozen=True)
@@ -51,7 +51,7 @@ class LabRemedy:
         folder: the lab's directory.
         netns: the network namespace to run in; "" for the management namespace.
         script: run with `sh -eu`.
-        words: the message reported on success.
+        description: the message reported on success.
         region: the region that this step helps restore; "" if it is not specific to one.
     """
 
@@ -60,19 +60,19 @@ class LabRemedy:
     folder: str
     netns: str
     script: str
-    words: str
+    description: str
     region: str = ""
 
     def apply(self) -> str:
         """Run the script unless the lab has stopped, and return a description. Raises OutageError."""
         lab = read_lab(LabFolder(Path(self.folder)))
         if lab is None or not lab.state.process.alive:
-            return f"{self.words}: skipped, the lab is not running"
+            return f"{self.description}: skipped, the lab is not running"
         run_script(lab, self.netns, self.script)
-        return self.words
+        return self.description
 
     @property
-    def line(self) -> str:
+    def timer_command(self) -> str:
         """The remedy as a shell command for the dead-man timer, ignoring failure."""
         return f"{shlex.join(_in_namespace(self.netns, self.script))} || true"
 
@@ -82,26 +82,26 @@ class LabOutages:
 
     def __init__(self, lab: Lab, fleet: Fleet) -> None:
         self._lab = lab
-        self._topology = Entry(lab).topology
+        self._topology = LabAccess(lab).topology
         self._kubernetes = KubernetesOutages(fleet)
         self._plan = database_of(fleet.plan)
 
     @property
-    def courses(self) -> dict[OutageMode, Prepare]:
+    def planners(self) -> dict[OutageMode, OutagePlanner]:
         """The planner for each outage mode."""
-        lab_modes: dict[OutageMode, Callable[[Sequence[LabRegion]], Course]] = {
+        lab_modes: dict[OutageMode, Callable[[Sequence[LabRegion]], OutageSteps]] = {
             OutageMode.POWER: self._power,
-            OutageMode.ISOLATION: partial(self._cut, directions=("inbound", "outbound")),
-            OutageMode.ONE_WAY: partial(self._cut, directions=("outbound",)),
+            OutageMode.ISOLATION: partial(self._partition, directions=("inbound", "outbound")),
+            OutageMode.ONE_WAY: partial(self._partition, directions=("outbound",)),
             OutageMode.HANG: self._hang,
             OutageMode.CONTROL_PLANE: self._control_plane,
         }
         return {
-            **self._kubernetes.courses,
-            **{mode: partial(self._timed, plan=plan) for mode, plan in lab_modes.items()},
+            **self._kubernetes.planners,
+            **{mode: partial(self._with_timer, plan=plan) for mode, plan in lab_modes.items()},
         }
 
-    def _timed(self, request: OutageOrder, *, plan: Callable[[Sequence[LabRegion]], Course]) -> Course:
+    def _with_timer(self, request: OutageRequest, *, plan: Callable[[Sequence[LabRegion]], OutageSteps]) -> OutageSteps:
         """Add a dead-man timer, which starts before the injection and is cancelled after all other remedies."""
         steps = plan([self._topology.region(name) for name in request.regions])
         remedies = [remedy for remedy in steps.remedies if isinstance(remedy, LabRemedy)]
@@ -113,9 +113,9 @@ class LabOutages:
         )
         timer_script = "\n".join(
             (
-                f"sleep {request.within.total_seconds():g}",
+                f"sleep {request.ttl.total_seconds():g}",
                 f"rm -f {_TIMER_FILE}",
-                *(remedy.line for remedy in remedies),
+                *(remedy.timer_command for remedy in remedies),
             )
         )
         log = self._lab.folder.logs / f"{TIMER}.log"
@@ -124,24 +124,26 @@ class LabOutages:
             f"echo $! > {_TIMER_FILE}"
         )
 
-        def inject() -> tuple[PodEnd, ...]:
+        def inject() -> tuple[PodTermination, ...]:
             self._run("", start)
-            return steps.harm()
+            return steps.inject()
 
-        return Course((*remedies, self._remedy("", cancel, "dead-man timer: cancelled")), inject)
+        return OutageSteps((*remedies, self._remedy("", cancel, "dead-man timer: cancelled")), inject)
 
-    def _power(self, regions: Sequence[LabRegion]) -> Course:
+    def _power(self, regions: Sequence[LabRegion]) -> OutageSteps:
         """Take the links down before killing the processes, so that peers receive no FIN or RST."""
         machines = [node for region in regions for node in region.nodes if self._topology.real_nodes]
-        prefixes = [self._pods(region) for region in regions]
+        prefixes = [self._pod_netns_prefix(region) for region in regions]
 
-        def inject() -> tuple[PodEnd, ...]:
+        def inject() -> tuple[PodTermination, ...]:
             for region in regions:
-                self._run(region.router, self._cut_off(region, ("inbound", "outbound")) + _links(region, "down"))
+                self._run(
+                    region.router, self._partition_script(region, ("inbound", "outbound")) + _set_links(region, "down")
+                )
             for region in regions:
-                self._run(region.router, f"{_each_port(region)} ip link show $port | grep -q 'state DOWN'; done")
+                self._run(region.router, f"{_port_loop(region)} ip link show $port | grep -q 'state DOWN'; done")
             self._run(
-                "", power_off(machines) if machines else shlex.join(python_module(_SIGNALLING, "KILL", *prefixes))
+                "", power_off(machines) if machines else shlex.join(python_module(_SIGNALS_MODULE, "KILL", *prefixes))
             )
             return ()
 
@@ -151,49 +153,51 @@ class LabOutages:
             if machines
         )
         links = (
-            self._remedy(each.router, f"{_links(each, 'up')}{_NO_TABLE}", f"{each.name}: all links up", each.name)
+            self._remedy(
+                each.router, f"{_set_links(each, 'up')}{_DELETE_TABLE}", f"{each.name}: all links up", each.name
+            )
             for each in regions
         )
-        return Course((*boot, *links), inject)
+        return OutageSteps((*boot, *links), inject)
 
-    def _cut(self, regions: Sequence[LabRegion], *, directions: Sequence[str]) -> Course:
+    def _partition(self, regions: Sequence[LabRegion], *, directions: Sequence[str]) -> OutageSteps:
         """Drop cross-region traffic at the regions' routers in the given directions."""
 
-        def inject() -> tuple[PodEnd, ...]:
+        def inject() -> tuple[PodTermination, ...]:
             for region in regions:
-                self._run(region.router, self._cut_off(region, directions))
+                self._run(region.router, self._partition_script(region, directions))
             for region in regions:
-                self._see_cut(region, regions, directions)
+                self._verify_partition(region, regions, directions)
             return ()
 
-        return Course(
+        return OutageSteps(
             tuple(
-                self._remedy(region.router, _NO_TABLE, f"{region.name}: partition rules removed", region.name)
+                self._remedy(region.router, _DELETE_TABLE, f"{region.name}: partition rules removed", region.name)
                 for region in regions
             ),
             inject,
         )
 
-    def _hang(self, regions: Sequence[LabRegion]) -> Course:
+    def _hang(self, regions: Sequence[LabRegion]) -> OutageSteps:
         """Stop the regions' database processes with SIGSTOP."""
-        prefixes = [self._pods(region) for region in regions]
+        prefixes = [self._pod_netns_prefix(region) for region in regions]
 
         def signal_command(action: str) -> str:
-            return shlex.join(python_module(_SIGNALLING, action, *prefixes))
+            return shlex.join(python_module(_SIGNALS_MODULE, action, *prefixes))
 
-        def inject() -> tuple[PodEnd, ...]:
+        def inject() -> tuple[PodTermination, ...]:
             self._run("", signal_command("STOP"))
             return ()
 
         names = ", ".join(region.name for region in regions)
-        return Course((self._remedy("", signal_command("CONT"), f"{names}: database processes resumed"),), inject)
+        return OutageSteps((self._remedy("", signal_command("CONT"), f"{names}: database processes resumed"),), inject)
 
-    def _control_plane(self, regions: Sequence[LabRegion]) -> Course:
+    def _control_plane(self, regions: Sequence[LabRegion]) -> OutageSteps:
         """Reject API connections from nodes, pods and simulated components.
 
         The verifier's socket on the host stays reachable, so that it can observe the outage.
         """
-        exempt = f"ip saddr != {OPERATOR} " if self._topology.real_nodes else ""
+        exempt = f"ip saddr != {ADMIN_ADDRESS} " if self._topology.real_nodes else ""
         listeners = [("", [API_SERVER_PORT + region.index for region in regions], "127.0.0.1")]
         listeners += [
             (node.netns, [API_SERVER_PORT], str(node.address))
@@ -202,48 +206,48 @@ class LabOutages:
             if node.is_control_plane
         ]
 
-        def inject() -> tuple[PodEnd, ...]:
+        def inject() -> tuple[PodTermination, ...]:
             for namespace, ports, _ in listeners:
-                reject = f"{exempt}tcp dport {_set(ports)} counter reject with tcp reset"
-                self._run(namespace, _load(f"chain api {{ {_hook('input')} {reject}; }}"))
+                reject = f"{exempt}tcp dport {_nft_set(ports)} counter reject with tcp reset"
+                self._run(namespace, _load_script(f"chain api {{ {_hook('input')} {reject}; }}"))
             for namespace, ports, address in listeners:
                 for port in ports:
                     connect = f"timeout 2 bash -c ': < /dev/tcp/{address}/{port}' 2> /dev/null"
-                    self._run(namespace, f"! {connect} && {_counted('api')}")
+                    self._run(namespace, f"! {connect} && {_counter_check('api')}")
             return ()
 
         names = ", ".join(region.name for region in regions)
-        return Course(
+        return OutageSteps(
             tuple(
-                self._remedy(namespace, _NO_TABLE, f"{names}: API server unblocked at {address}")
+                self._remedy(namespace, _DELETE_TABLE, f"{names}: API server unblocked at {address}")
                 for namespace, _, address in listeners
             ),
             inject,
         )
 
-    def _cut_off(self, region: LabRegion, directions: Sequence[str]) -> str:
+    def _partition_script(self, region: LabRegion, directions: Sequence[str]) -> str:
         """Return a script that drops cross-region traffic over both the peerings and the internet."""
         others = [other for other in self._topology.regions if other is not region]
-        peerings = _set(f'"{other.name}"' for other in self._topology.neighbours(region.name))
-        public = _set(other.public_network for other in others)
+        peerings = _nft_set(f'"{other.name}"' for other in self._topology.neighbours(region.name))
+        public = _nft_set(other.public_cidr for other in others)
         chains = {
             "inbound": f"{_hook('prerouting')} iifname {peerings} counter drop; "
             f'iifname "{INTERNET}" ip saddr {public} counter drop;',
             "outbound": f"{_hook('postrouting')} oifname {peerings} counter drop; "
             f'oifname "{INTERNET}" ip daddr {public} counter drop;',
         }
-        return _load(*(f"chain {direction} {{ {chains[direction]} }}" for direction in directions))
+        return _load_script(*(f"chain {direction} {{ {chains[direction]} }}" for direction in directions))
 
-    def _see_cut(self, region: LabRegion, lost: Sequence[LabRegion], directions: Sequence[str]) -> None:
+    def _verify_partition(self, region: LabRegion, lost: Sequence[LabRegion], directions: Sequence[str]) -> None:
         """Verify that the outage's rules drop a cross-region ping, while a ping within the region succeeds."""
         first = region.nodes[0].address
         # Prefer a surviving region: an isolated one would drop the ping at its own router.
         other = min((each for each in self._topology.regions if each is not region), key=lost.__contains__)
         self._run(other.nodes[0].netns, f"! ping -q -c 1 -W 1 {first} > /dev/null")
         self._run(region.nodes[-1].netns, f"ping -q -c 1 -W 2 {first} > /dev/null")
-        self._run(region.router, _counted(directions[0]))
+        self._run(region.router, _counter_check(directions[0]))
 
-    def _pods(self, region: LabRegion) -> str:
+    def _pod_netns_prefix(self, region: LabRegion) -> str:
         """Return the netns name prefix of the region's database and DCS pods."""
         return f"{region.name}.{self._plan.namespace(region.name)}."
 
@@ -262,14 +266,14 @@ def run_script(lab: Lab, namespace: str, script: str) -> None:
     """
     where = f"{lab.state.name}: {namespace or 'management'}"
     try:
-        argv = Entry(lab).into_container(_in_namespace(namespace, script))
+        argv = LabAccess(lab).management_command(_in_namespace(namespace, script))
         result = subprocess.run(
             argv,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
             env=environment(),
-            timeout=SCRIPT_WITHIN.total_seconds(),
+            timeout=SCRIPT_TIMEOUT.total_seconds(),
         )
     except ProvisionError as error:
         raise OutageError(error.what, where=where, observed=error.observed, remedy=error.remedy) from None
@@ -289,29 +293,29 @@ def _in_namespace(namespace: str, script: str) -> list[str]:
     return netns.command(namespace, argv) if namespace else argv
 
 
-def _load(*chains: str) -> str:
+def _load_script(*chains: str) -> str:
     """Return a script that replaces the outage table."""
     lines = (f"table {TABLE}", f"delete table {TABLE}", f"table {TABLE} {{", *chains, "}")
     return "\n".join(("nft -f - << 'END'", *lines, "END", ""))
 
 
 def _hook(name: str) -> str:
-    return f"type filter hook {name} priority {_BEFORE_ALL_OTHERS};"
+    return f"type filter hook {name} priority {_RAW_PRIORITY};"
 
 
-def _counted(chain: str) -> str:
+def _counter_check(chain: str) -> str:
     """Return a command that succeeds if a rule in the chain has matched a packet."""
     return f"nft list chain {TABLE} {chain} | grep -q 'packets [1-9]'"
 
 
-def _each_port(region: LabRegion) -> str:
+def _port_loop(region: LabRegion) -> str:
     """Return the head of a shell loop over the nodes' bridge ports."""
     return f"for port in {' '.join(node.alias for node in region.nodes)}; do"
 
 
-def _links(region: LabRegion, state: str) -> str:
-    return f"{_each_port(region)} ip link set $port {state}; done\n"
+def _set_links(region: LabRegion, state: str) -> str:
+    return f"{_port_loop(region)} ip link set $port {state}; done\n"
 
 
-def _set(elements: Iterable[object]) -> str:
+def _nft_set(elements: Iterable[object]) -> str:
     return "{ " + ", ".join(map(str, elements)) + " }"

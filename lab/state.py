@@ -27,7 +27,7 @@ STARTING = "starting"
 DEAD = "dead"
 """The lab's processes have exited, but its directory remains."""
 
-END_DEADLINE = timedelta(seconds=30)
+STOP_TIMEOUT = timedelta(seconds=30)
 
 
 @dataclass(frozen=True)
@@ -167,13 +167,13 @@ def claim(name: str) -> LabFolder:
     return folder
 
 
-def forget(folder: LabFolder) -> None:
+def delete_directory(folder: LabFolder) -> None:
     """Delete the directory of a lab that is not running."""
     shutil.rmtree(folder.path, ignore_errors=True)
 
 
-def end(lab: Lab) -> None:
-    """Kill the lab, if it is running, and wait for its processes. Raises ProvisionError after `END_DEADLINE`."""
+def stop(lab: Lab) -> None:
+    """Kill the lab, if it is running, and wait for its processes. Raises ProvisionError after `STOP_TIMEOUT`."""
     outer = lab.state.process
     # Kill PID 1 first: it exits only after all other processes in its namespace. Killing the outer process first would
     # leave PID 1 to be reaped by the host's init.
@@ -194,8 +194,8 @@ def end(lab: Lab) -> None:
 
 def remove(lab: Lab) -> None:
     """Stop the lab and delete its directory. Raises ProvisionError, and keeps the directory, if it does not stop."""
-    end(lab)
-    forget(lab.folder)
+    stop(lab)
+    delete_directory(lab.folder)
 
 
 def _kill(process: Process) -> bool:
@@ -210,7 +210,7 @@ def _kill(process: Process) -> bool:
         signal.pidfd_send_signal(descriptor, signal.SIGKILL)
         poller = select.poll()
         poller.register(descriptor, select.POLLIN)
-        return bool(poller.poll(END_DEADLINE / timedelta(milliseconds=1)))
+        return bool(poller.poll(STOP_TIMEOUT / timedelta(milliseconds=1)))
     except ProcessLookupError:
         return True
     finally:

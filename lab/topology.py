@@ -61,7 +61,7 @@ MAX_REGIONS = 8
 MAX_NODES = 200
 MAX_REAL_NODES = 8
 MAX_PODS = 50
-FIRST_AS = 64512
+FIRST_ASN = 64512
 CALICO_BLOCK_SIZE = 26
 CILIUM_BLOCK_SIZE = 24
 NATIVE_BLOCK_SIZE = 24
@@ -73,7 +73,7 @@ CILIUM_PORT = 8472
 CILIUM_VNI = 2
 """Cilium uses the source's security identity as the VNI; the lab always sends `world`."""
 
-FIRST_STORE_PORT = 32379
+FIRST_KVSTORE_PORT = 32379
 FIRST_DNS_PORT = 31449
 MESH_DOMAIN = "mesh.cilium.io"
 _NO_REDUNDANCY = Waiver(
@@ -87,10 +87,10 @@ _NO_REDUNDANCY = Waiver(
 
 INTERNET = "internet"
 EGRESS = EgressTarget(IPv4Address("198.51.100.10"), 80)
-OPERATOR = IPv4Address("198.51.100.20")
+ADMIN_ADDRESS = IPv4Address("198.51.100.20")
 """The administrators' source address, which may reach SSH and the Kubernetes API."""
 
-STRANGER = IPv4Address("198.51.100.66")
+UNAUTHORIZED_ADDRESS = IPv4Address("198.51.100.66")
 """An internet address that no security group allows."""
 
 AWS, AZURE = "aws", "azure"
@@ -171,17 +171,17 @@ class LabRegion:
         return self.plan.node_cidr[1]
 
     @property
-    def public_network(self) -> IPv4Network:
+    def public_cidr(self) -> IPv4Network:
         """The public CIDR routed to the region's internet gateway."""
-        return _public_network(self.index)
+        return _public_cidr(self.index)
 
     @property
-    def store_port(self) -> int:
+    def kvstore_port(self) -> int:
         """The NodePort of Cilium's clustermesh-apiserver."""
-        return FIRST_STORE_PORT + self.index
+        return FIRST_KVSTORE_PORT + self.index
 
     @property
-    def store_host(self) -> str:
+    def kvstore_host(self) -> str:
         """The host name that remote clusters use for the clustermesh-apiserver."""
         return f"{self.plan.cluster_name}.{MESH_DOMAIN}"
 
@@ -192,7 +192,7 @@ class LabRegion:
 
 
 @dataclass(frozen=True)
-class Peering:
+class VpcPeering:
     """A VPC peering: a link-local /30 between the routers of regions `a` and `b`."""
 
     a: str
@@ -234,12 +234,12 @@ class LabTopology:
         return tuple(node for region in self.regions for node in region.nodes)
 
     @property
-    def peerings(self) -> tuple[Peering, ...]:
+    def peerings(self) -> tuple[VpcPeering, ...]:
         """A full mesh of peerings between the regions' routers."""
         pairs = combinations([region.name for region in self.regions], 2)
         base = int(IPv4Address("169.254.100.0"))
         return tuple(
-            Peering(
+            VpcPeering(
                 a,
                 b,
                 IPv4Interface((base + 4 * k + 1, 30)),
@@ -248,7 +248,7 @@ class LabTopology:
             for k, (a, b) in enumerate(pairs)
         )
 
-    def peerings_of(self, region: str) -> tuple[Peering, ...]:
+    def peerings_of(self, region: str) -> tuple[VpcPeering, ...]:
         """Return the region's peerings."""
         return tuple(peering for peering in self.peerings if region in (peering.a, peering.b))
 
@@ -301,24 +301,26 @@ class LabTopology:
             policy=POLICY,
             waivers=() if self.cni is Cni.NATIVE else (_NO_REDUNDANCY,),
             egress=EGRESS,
-            underlay=UnderlayPlan(cloud=self.cloud, path_mtu=UNDERLAY_MTU, operators=(IPv4Network((OPERATOR, 32)),)),
+            underlay=UnderlayPlan(
+                cloud=self.cloud, path_mtu=UNDERLAY_MTU, administrators=(IPv4Network((ADMIN_ADDRESS, 32)),)
+            ),
             external_name=_EXTERNAL_NAME,
             bulk_bytes=_BULK_BYTES,
             federation=self.cni is Cni.CALICO_BGP and self.policy_peers is PolicyPeers.FEDERATION,
         )
 
 
-STORE = "store"
+DCS_ROLE = "store"
 POLICY = PolicyPlan(
     roles=(
         PolicyRole(DATABASE, "app", "cockroachdb"),
         PolicyRole(CLIENT, "app", "cockroachdb-client"),
-        PolicyRole(STORE, "app", "database-store"),
+        PolicyRole(DCS_ROLE, "app", "database-store"),
     ),
     allow=(
         AllowedFlow(DATABASE, DATABASE, DatabasePlan().ports),
         AllowedFlow(CLIENT, DATABASE, DatabasePlan().ports),
-        AllowedFlow(DATABASE, STORE, (2379,), same_region=True),
+        AllowedFlow(DATABASE, DCS_ROLE, (2379,), same_region=True),
     ),
 )
 """The lab's intended network policy. The role "store" is Patroni's DCS."""
@@ -483,12 +485,12 @@ def _aws_region(index: int, node_count: int) -> LabRegion:
         dns_address=service_cidr[10],
         node_count=node_count,
         block_size=CALICO_BLOCK_SIZE,
-        as_number=FIRST_AS + index,
+        as_number=FIRST_ASN + index,
         cluster_id=f"244.0.0.{index + 1}",
         route_reflector_selector=f"{REFLECTOR_LABEL}=true",
     )
     blocks = _blocks(plan)
-    return LabRegion(index, plan, tuple(_aws_node(index, plan, number, blocks) for number in _numbers(node_count)))
+    return LabRegion(index, plan, tuple(_aws_node(index, plan, number, blocks) for number in _node_numbers(node_count)))
 
 
 def _aws_node(index: int, plan: RegionPlan, number: int, blocks: Sequence[IPv4Network]) -> LabNode:
@@ -500,7 +502,7 @@ def _aws_node(index: int, plan: RegionPlan, number: int, blocks: Sequence[IPv4Ne
         name=f"{plan.name}-node-{number}",
         alias=f"node-{number}",
         address=plan.node_cidr[9 + number],
-        public_address=_public_network(index)[9 + number],
+        public_address=_public_cidr(index)[9 + number],
         block=block,
         tunnel_address=block[0],
         tunnel_mac=f"66:00:00:{index:02x}:{number >> 8:02x}:{number & 255:02x}",
@@ -536,7 +538,9 @@ def _azure_region(index: int, node_count: int) -> LabRegion:
         cluster_name=f"crdb-cilium-{name}",
     )
     blocks = _blocks(plan)
-    return LabRegion(index, plan, tuple(_azure_node(index, plan, number, blocks) for number in _numbers(node_count)))
+    return LabRegion(
+        index, plan, tuple(_azure_node(index, plan, number, blocks) for number in _node_numbers(node_count))
+    )
 
 
 def _azure_node(index: int, plan: RegionPlan, number: int, blocks: Sequence[IPv4Network]) -> LabNode:
@@ -548,7 +552,7 @@ def _azure_node(index: int, plan: RegionPlan, number: int, blocks: Sequence[IPv4
         name=f"crdb-{plan.name}-node{number}",
         alias=f"node-{number}",
         address=address,
-        public_address=_public_network(index)[9 + number],
+        public_address=_public_cidr(index)[9 + number],
         block=block,
         tunnel_address=block[1],
         tunnel_mac=vtep_mac(address),
@@ -557,7 +561,7 @@ def _azure_node(index: int, plan: RegionPlan, number: int, blocks: Sequence[IPv4
     )
 
 
-def _public_network(index: int) -> IPv4Network:
+def _public_cidr(index: int) -> IPv4Network:
     return IPv4Network((_PUBLIC_ADDRESSES[256 * index], 24))
 
 
@@ -565,5 +569,5 @@ def _blocks(plan: RegionPlan) -> list[IPv4Network]:
     return list(plan.pod_cidr.subnets(new_prefix=plan.block_size))
 
 
-def _numbers(node_count: int) -> range:
+def _node_numbers(node_count: int) -> range:
     return range(1, node_count + 1)

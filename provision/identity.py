@@ -15,7 +15,7 @@ from provision.connection import connected
 from provision.errors import CompoundError, ProvisionError, UnreachableError
 
 CNI_GROUPS = {Cni.CALICO_BGP: "crd.projectcalico.org/v1", Cni.CILIUM_CLUSTERMESH: "cilium.io/v2"}
-FOLLOWED = tuple(
+REMOTE_CLUSTER_PATHS = tuple(
     f"/apis/{group}/remoteclusterconfigurations" for group in ("projectcalico.org/v3", "crd.projectcalico.org/v1")
 )
 """Served by Calico Enterprise only."""
@@ -33,7 +33,7 @@ def identify(handles: Iterable[ClusterHandle], cni: Cni) -> dict[str, str]:
     errors: list[ProvisionError] = []
     handles = tuple(handles)
     with ThreadPoolExecutor(max_workers=len(handles)) as pool:
-        futures = [(handle, pool.submit(_identity, handle, cni)) for handle in handles]
+        futures = [(handle, pool.submit(_cluster_uid, handle, cni)) for handle in handles]
     for handle, future in futures:
         try:
             identities[handle.region] = future.result()
@@ -46,7 +46,7 @@ def identify(handles: Iterable[ClusterHandle], cni: Cni) -> dict[str, str]:
     return identities
 
 
-def refuse_one_cluster_twice(handles: Iterable[ClusterHandle], identities: Mapping[str, str]) -> None:
+def require_distinct_clusters(handles: Iterable[ClusterHandle], identities: Mapping[str, str]) -> None:
     """Raise `ProvisionError` if two contexts reach the same cluster, possibly at different addresses."""
     first: dict[str, ClusterHandle] = {}
     for handle in handles:
@@ -61,17 +61,17 @@ def refuse_one_cluster_twice(handles: Iterable[ClusterHandle], identities: Mappi
             )
 
 
-def follow_each_other(handles: Iterable[ClusterHandle]) -> bool:
+def detect_federation(handles: Iterable[ClusterHandle]) -> bool:
     """Return whether any cluster has a RemoteClusterConfiguration. Raises `ProvisionError` if one is unreachable."""
     handles = tuple(handles)
     with ThreadPoolExecutor(max_workers=len(handles)) as pool:
-        return any(pool.map(_follows_others, handles))
+        return any(pool.map(_has_remote_clusters, handles))
 
 
-def _follows_others(handle: ClusterHandle) -> bool:
+def _has_remote_clusters(handle: ClusterHandle) -> bool:
     # An error status: the kind is not served, or a permission is missing, which the preflight check reports.
     with connected(handle) as cluster:
-        for path in FOLLOWED:
+        for path in REMOTE_CLUSTER_PATHS:
             with suppress_status(*_ERROR_STATUSES):
                 if cluster.items(path):
                     return True
@@ -103,7 +103,7 @@ def node_addresses(handle: ClusterHandle) -> list[tuple[str, IPv4Address]]:
     ]
 
 
-def _identity(handle: ClusterHandle, cni: Cni) -> str:
+def _cluster_uid(handle: ClusterHandle, cni: Cni) -> str:
     with connected(handle) as cluster:
         namespace = cluster.get("/api/v1/namespaces/kube-system")
         try:
@@ -111,7 +111,7 @@ def _identity(handle: ClusterHandle, cni: Cni) -> str:
                 cluster.get(f"/apis/{CNI_GROUPS[cni]}")
         except ApiError as error:
             if error.status == HTTPStatus.NOT_FOUND:  # the only conclusive status: API discovery may be forbidden
-                raise _wrong_cni(handle, cni) from None
+                raise _cni_mismatch(handle, cni) from None
     try:
         return str(namespace["metadata"]["uid"])
     except (KeyError, TypeError):
@@ -124,7 +124,7 @@ def _identity(handle: ClusterHandle, cni: Cni) -> str:
         ) from None
 
 
-def _wrong_cni(handle: ClusterHandle, cni: Cni) -> ProvisionError:
+def _cni_mismatch(handle: ClusterHandle, cni: Cni) -> ProvisionError:
     return ProvisionError(
         f"the cluster has no {cni.value.partition('-')[0].capitalize()}",
         where=f"{handle.region} (context {handle.context})",

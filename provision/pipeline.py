@@ -24,10 +24,10 @@ from provision.environment.sections.provider import (
     SshSettings,
 )
 from provision.errors import CompoundError, ProvisionError
-from provision.infrastructure import Infrastructure, Resource, planned_nodes
+from provision.infrastructure import Infrastructure, ManagedResource, planned_nodes
 from provision.infrastructure.cost import require_budget
-from provision.infrastructure.state import Run, StateDirectory
-from provision.outages.journal import LAB_JOURNAL, Journal
+from provision.infrastructure.state import ProvisioningRun, StateDirectory
+from provision.outages.journal import JOURNAL_FILE, Journal
 from provision.provider import STAGES
 from provision.steps import StepRunner
 
@@ -57,11 +57,11 @@ class Pipeline:
         self.node_count = sum(region.node_count for region in self.plan.regions)
         self.state = StateDirectory(environment.name)
         self.handles = [ClusterHandle(r.name, str(self.state.kubeconfig(r.name)), r.name) for r in self.plan.regions]
-        self.journal = Journal(self.state.path / LAB_JOURNAL)
+        self.journal = Journal(self.state.path / JOURNAL_FILE)
         self.runner = StepRunner(self.state.logs, progress)
         self.infrastructure = self._infrastructure()
 
-    def resources(self) -> list[Resource]:
+    def resources(self) -> list[ManagedResource]:
         """List the resources tagged with this environment's name, of any run."""
         run = self.state.read_run()
         if run and run.location != self._location():
@@ -75,7 +75,7 @@ class Pipeline:
         _require_tools(self.infrastructure.tools)
         return [each for each in self.infrastructure.resources() if each.environment == self.environment.name]
 
-    def begin(self, *, keep: bool, until: str = ADDONS) -> Run:
+    def begin(self, *, keep: bool, until: str = ADDONS) -> ProvisioningRun:
         """Return the run that exists, or pass the preflight checks and record a new one. Creates no resource."""
         stage_tools = {INFRASTRUCTURE: (), BOOTSTRAP: ("ssh",), ADDONS: ("ssh", *required_tools(self.environment))}
         _require_tools((*self.infrastructure.tools, *stage_tools[until]))
@@ -100,9 +100,11 @@ class Pipeline:
         ttl = self.settings.ttl if isinstance(self.settings, CloudSettings) else None
         expires = f"{datetime.now(UTC) + ttl:%Y-%m-%dT%H:%M:%SZ}" if ttl else ""
         key = self.state.generate_key()
-        return self.state.write_run(Run(self.plan.name, run_id, expires, self._location(), self._layout(), key, keep))
+        return self.state.write_run(
+            ProvisioningRun(self.plan.name, run_id, expires, self._location(), self._layout(), key, keep)
+        )
 
-    def up(self, run: Run, until: str = ADDONS) -> None:
+    def up(self, run: ProvisioningRun, until: str = ADDONS) -> None:
         """Run the stages up to and including `until`. After a failure, calling it again resumes."""
         self.journal.heal()
         hosts = self.infrastructure.up(run)
@@ -116,7 +118,7 @@ class Pipeline:
         install_addons(self.environment, self.handles, self.state.path, self.runner)
         self.state.write_run(replace(run, ready=True))
 
-    def down(self, only: Run | None = None) -> list[Resource]:
+    def down(self, only: ProvisioningRun | None = None) -> list[ManagedResource]:
         """Delete one run, or all runs of this environment, then the local state. Return the deleted resources."""
         existing = [each for each in self.resources() if only is None or each.run == only.id]
         if run := self.state.read_run():
@@ -125,7 +127,7 @@ class Pipeline:
         self.state.clear()
         return existing
 
-    def reap(self, now: datetime, *, dry_run: bool = False) -> list[Resource]:
+    def reap(self, now: datetime, *, dry_run: bool = False) -> list[ManagedResource]:
         """Delete the runs, of any environment, whose resources have all expired, and return those resources."""
         _require_tools(self.infrastructure.tools)
         existing = self.infrastructure.resources()
@@ -172,7 +174,7 @@ class Pipeline:
                 validate(cluster)
         self.infrastructure.preflight()
 
-    def _require_resumable(self, run: Run, existing: list[Resource]) -> None:
+    def _require_resumable(self, run: ProvisioningRun, existing: list[ManagedResource]) -> None:
         if run.layout != self._layout():
             problem = "CIDRs, node counts, CNI and Kubernetes version cannot change while the environment exists"
         elif all(each.expired(datetime.now(UTC)) for each in existing):
@@ -181,7 +183,7 @@ class Pipeline:
             return
         raise ProvisionError(problem, where=run.environment, remedy="run `meshproof down FILE` first")
 
-    def _delete(self, resources: Iterable[Resource]) -> None:
+    def _delete(self, resources: Iterable[ManagedResource]) -> None:
         errors = []
         for run_id in sorted({each.run for each in resources}):
             try:

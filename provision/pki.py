@@ -30,7 +30,7 @@ class KeyPair:
     key: Path
 
 
-class Authority:
+class CertificateAuthority:
     """A CA that writes to a directory. Its private key stays in memory unless `write_key` is called."""
 
     def __init__(self, name: str, folder: Path) -> None:
@@ -99,7 +99,7 @@ class Authority:
         )
 
 
-def node_names(plan: DatabasePlan, region: str) -> tuple[str, ...]:
+def node_certificate_sans(plan: DatabasePlan, region: str) -> tuple[str, ...]:
     """Return the DNS SANs that CockroachDB's Kubernetes guides prescribe for a region's node certificate."""
     namespace = plan.namespace(region)
     return (

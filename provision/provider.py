@@ -16,7 +16,7 @@ from provision.lab_options import DEFAULT_LAB_PROFILE, LAB_PROFILES
 from provision.progress import Progress
 
 if TYPE_CHECKING:
-    from analysis.facts import Networks
+    from analysis.facts import CloudNetworks
     from provision.environment.model import Environment
     from provision.outages import Outages
 
@@ -58,7 +58,7 @@ class Provider(Protocol):
             ProvisionError: it failed; nothing is left behind.
         """
 
-    def lasting(
+    def persist(
         self, environment: Environment, *, progress: Progress, needs: frozenset[Capability] = frozenset()
     ) -> Environment:
         """Return an equivalent environment that survives `down` and this process, creating it if necessary.
@@ -66,7 +66,7 @@ class Provider(Protocol):
         Arguments and errors are those of `up`.
         """
 
-    def wait_ready(self, fleet: Fleet, within: timedelta) -> None:
+    def wait_ready(self, fleet: Fleet, timeout: timedelta) -> None:
         """Wait until nodes, BGP sessions and DNS are ready. Raises `ProvisionError` on timeout."""
 
     def down(self, fleet: Fleet) -> None:
@@ -75,7 +75,7 @@ class Provider(Protocol):
     def outages(self, fleet: Fleet) -> Outages:
         """Return the outage injector for the fleet's modes. Raises `ProvisionError` if the environment is down."""
 
-    def networks(self, fleet: Fleet) -> Networks:
+    def networks(self, fleet: Fleet) -> CloudNetworks:
         """Return the VPC facts of all regions, with a gap for each that cannot be read."""
 
 
@@ -116,7 +116,7 @@ def resolve_environment(spec: str) -> Environment:
         return cast("Environment", provider.lab_environment(profile, name=f"{LAB}-{profile}"))
     path = Path(spec).expanduser()
     if not path.exists():
-        known = (LAB, *(f"{LAB}:{name}" for name in LAB_PROFILES), *_yaml_neighbours(path))
+        known = (LAB, *(f"{LAB}:{name}" for name in LAB_PROFILES), *_sibling_yaml_files(path))
         raise EnvironmentSpecError(
             f"no such file{did_you_mean(spec, known)}",
             where=f"--env {spec}",
@@ -151,7 +151,7 @@ def allow_disruption(fleet: Fleet, token: str) -> Fleet:
     )
 
 
-def _yaml_neighbours(path: Path) -> tuple[str, ...]:
+def _sibling_yaml_files(path: Path) -> tuple[str, ...]:
     if not path.parent.is_dir():
         return ()
     return tuple(str(path.parent / other.name) for other in path.parent.iterdir() if other.suffix in {".yaml", ".yml"})

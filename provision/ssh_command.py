@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from provision.environment.sections.access import Ssh
 
-CONNECT_WITHIN = 10
+CONNECT_TIMEOUT_S = 10
 
 ROOT = "root"
 
@@ -28,7 +28,7 @@ def _options(ssh: Ssh) -> tuple[str, ...]:
 
 def strict_options(known_hosts: Path | None, identity_file: Path | None) -> tuple[str, ...]:
     """Return the options of a non-interactive ssh that verifies the host key; None selects ssh's default file."""
-    settings = ["BatchMode=yes", "StrictHostKeyChecking=yes", "ForwardAgent=no", f"ConnectTimeout={CONNECT_WITHIN}"]
+    settings = ["BatchMode=yes", "StrictHostKeyChecking=yes", "ForwardAgent=no", f"ConnectTimeout={CONNECT_TIMEOUT_S}"]
     if known_hosts:
         settings.append(f"UserKnownHostsFile={_quoted(known_hosts)}")
     if identity_file:

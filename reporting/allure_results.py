@@ -15,7 +15,7 @@ from storage.files import write_text
 if TYPE_CHECKING:
     from analysis.core.catalogue import Requirement
     from analysis.core.fleet import Fleet
-    from reporting.results import Conclusion
+    from reporting.results import CheckResult
 
 
 def labels_of(requirement: Requirement, environment: str) -> tuple[Any, ...]:
@@ -36,7 +36,7 @@ def attach_file(path: Path, media_type: str) -> None:
     allure.attach.file(str(path), name=path.name, attachment_type=media_type, extension=path.suffix.lstrip("."))
 
 
-def describe_check(description: str, result: Conclusion) -> None:
+def describe_check(description: str, result: CheckResult) -> None:
     """Set the running check's Allure description to its verdict, observations and evidence."""
     fields = (
         ("Verdict", result.verdict.value),

@@ -15,8 +15,8 @@ from analysis.core.fleet import Capability, Fleet
 from analysis.core.verdict import Outcome
 from analysis.core.version import VERSION
 from analysis.diagnosis.contradictions import Contradiction
+from reporting.aggregation import RequirementResult
 from reporting.allure_results import describe_run
-from reporting.coverage import Row
 from reporting.diagnosis import contradictions_of, root_cause_data
 from reporting.gate import Gate
 from reporting.markdown import render_markdown
@@ -25,7 +25,7 @@ from storage.evidence import EvidenceRecord, describe_file
 from storage.facts import facts_file
 from storage.files import write_json, write_text
 from storage.manifest import Manifest, Provenance
-from storage.run_folder import Run, instrument_retries
+from storage.run_folder import Run, count_retries
 
 
 @dataclass(frozen=True)
@@ -56,7 +56,7 @@ class Report:
     @cached_property
     def contradictions(self) -> tuple[Contradiction, ...]:
         """Disagreements between control plane and data path; computed only if a requirement is violated."""
-        return contradictions_of(self.run, self.fleet) if self.gate.ledger.having(Outcome.VIOLATED) else ()
+        return contradictions_of(self.run, self.fleet) if self.gate.results.with_outcome(Outcome.VIOLATED) else ()
 
 
 def write_reports(report: Report, allure_results: Path | None = None) -> None:
@@ -81,7 +81,7 @@ def _data(report: Report) -> dict[str, Any]:
             "version": VERSION,
             "commit": _commit(Path(__file__).parents[1]),
             "exit": report.exit_code,
-            "instrument_retries": instrument_retries(run),
+            "instrument_retries": count_retries(run),
             "replay_of": _original_run(report.replay.manifest) if report.replay else None,
         },
         "gate": {
@@ -94,9 +94,9 @@ def _data(report: Report) -> dict[str, Any]:
         },
         "waivers": gate.waiver_data,
         "environment": _environment(report.environment, fleet, run.facts),
-        "counts": gate.ledger.counts,
-        "requirements": [_row(row, gate, plan) for row in gate.ledger.rows],
-        "root_cause": root_cause_data(gate.ledger),
+        "counts": gate.results.counts,
+        "requirements": [_row(row, gate, plan) for row in gate.results.rows],
+        "root_cause": root_cause_data(gate.results),
         "contradictions": [asdict(contradiction) for contradiction in report.contradictions],
         "outages": outages_data(fleet.plan, run) if fleet else [],
     }
@@ -128,7 +128,7 @@ def _database_version(facts: Path) -> str | None:
     return json.loads(path.read_bytes())["version"] or None if path.exists() else None
 
 
-def _row(row: Row, gate: Gate, plan: Sequence[EvidenceRecord]) -> dict[str, Any]:
+def _row(row: RequirementResult, gate: Gate, plan: Sequence[EvidenceRecord]) -> dict[str, Any]:
     return {
         "id": row.requirement.id,
         "title": row.requirement.title,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, TypeVar
 
 from analysis.core.fleet import Fleet
-from analysis.diagnosis.contradictions import Contradiction, Observed, find_contradictions
+from analysis.diagnosis.contradictions import Contradiction, MeshFacts, find_contradictions
 from analysis.diagnosis.policy_disagreements import find_disagreements
 from analysis.facts import (
     Addressing,
@@ -18,7 +18,7 @@ from analysis.facts import (
     Routing,
 )
 from analysis.routing.expected import is_reflector, planned_nodes
-from reporting.coverage import Ledger
+from reporting.aggregation import RunResults
 from storage.facts import facts_file, read_facts
 from storage.run_folder import Run
 
@@ -29,7 +29,7 @@ def contradictions_of(run: Run, fleet: Fleet | None) -> tuple[Contradiction, ...
     """Return control plane and policy state that contradicts the probes. Missing or unreadable facts are ignored."""
     if fleet is None:
         return ()
-    return (*_of_paths(run, fleet), *_of_policy(run, fleet))
+    return (*_path_contradictions(run, fleet), *_policy_contradictions(run, fleet))
 
 
 def leaf_nodes(run: Run, fleet: Fleet | None) -> frozenset[str]:
@@ -40,10 +40,10 @@ def leaf_nodes(run: Run, fleet: Fleet | None) -> frozenset[str]:
     return frozenset(node.name for node in nodes if not is_reflector(fleet.plan.region(node.region), node))
 
 
-def _of_paths(run: Run, fleet: Fleet) -> tuple[Contradiction, ...]:
+def _path_contradictions(run: Run, fleet: Fleet) -> tuple[Contradiction, ...]:
     if not _gathered(run, "inventory", "addressing", "reachability"):
         return ()
-    observed = Observed(
+    observed = MeshFacts(
         _read(run, "inventory", Inventory((), (), ())),
         _read(run, "addressing", Addressing((), ())),
         _read(run, "reachability", ReachabilityMatrix((), (), ())),
@@ -54,7 +54,7 @@ def _of_paths(run: Run, fleet: Fleet) -> tuple[Contradiction, ...]:
     return find_contradictions(fleet.plan, observed)
 
 
-def _of_policy(run: Run, fleet: Fleet) -> tuple[Contradiction, ...]:
+def _policy_contradictions(run: Run, fleet: Fleet) -> tuple[Contradiction, ...]:
     if not _gathered(run, "policies", "enforcement"):
         return ()
     policies, enforcement = _read(run, "policies", Policies((), ())), _read(run, "enforcement", Enforcement((), ()))
@@ -75,7 +75,7 @@ def _read(run: Run, family: str, default: F) -> F:
         return default
 
 
-def root_cause_data(results: Ledger) -> dict[str, Any] | None:
+def root_cause_data(results: RunResults) -> dict[str, Any] | None:
     """Return the `root_cause` object of compliance.json."""
     cause = results.root_cause
     if cause is None:

@@ -7,10 +7,10 @@ from dataclasses import asdict, dataclass
 from datetime import date
 
 from analysis.core.catalogue import ALL, Level, Requirement
-from analysis.core.formatting import count
+from analysis.core.formatting import pluralize
 from analysis.core.plan import GateScope, Waiver
 from analysis.core.verdict import Outcome
-from reporting.coverage import Ledger, Row
+from reporting.aggregation import RequirementResult, RunResults
 
 EXIT_MET = 0
 EXIT_VIOLATED = 1
@@ -34,7 +34,7 @@ class Gate:
         narrowed: the command line selects only some of the checks.
     """
 
-    ledger: Ledger
+    results: RunResults
     level: str
     scope: GateScope
     waivers: tuple[Waiver, ...]
@@ -42,7 +42,7 @@ class Gate:
     requested: tuple[str, ...] = ()
     narrowed: bool = False
 
-    def in_scope(self, row: Row) -> bool:
+    def in_scope(self, row: RequirementResult) -> bool:
         """Return whether the run has to verify this requirement."""
         requirement = row.requirement
         if row.verdict is Outcome.NOT_APPLICABLE:
@@ -55,7 +55,7 @@ class Gate:
                 return name in self.scope.include
         return not self.narrowed if row.verdict is Outcome.NOT_COVERED else not row.opt_in
 
-    def blocks(self, row: Row) -> bool:
+    def blocks(self, row: RequirementResult) -> bool:
         """Return whether this requirement fails the gate. A violation does so outside the scope too."""
         unverified = row.verdict in (Outcome.INCONCLUSIVE, *_UNTESTED) and self.in_scope(row)
         return self._gates(row.requirement) and (unverified or row.verdict is Outcome.VIOLATED)
@@ -64,12 +64,12 @@ class Gate:
         return self.level == "all" or requirement.level is Level.MUST
 
     @property
-    def blocking(self) -> tuple[Row, ...]:
+    def blocking(self) -> tuple[RequirementResult, ...]:
         """The requirements that fail the gate."""
-        return tuple(filter(self.blocks, self.ledger.rows))
+        return tuple(filter(self.blocks, self.results.rows))
 
     @property
-    def untested_in_scope(self) -> tuple[Row, ...]:
+    def untested_in_scope(self) -> tuple[RequirementResult, ...]:
         """The requirements that fail the gate although no test has failed."""
         return tuple(row for row in self.blocking if row.verdict in _UNTESTED)
 
@@ -82,7 +82,7 @@ class Gate:
         """Return "expired", "applied" or "unused"."""
         if waiver in self.expired:
             return "expired"
-        applied = any(waiver in check.waivers for row in self.ledger.rows for check in row.checks)
+        applied = any(waiver in check.waivers for row in self.results.rows for check in row.checks)
         return "applied" if applied else "unused"
 
     @property
@@ -96,12 +96,12 @@ class Gate:
     @property
     def verified(self) -> int:
         """The number of requirements that are met."""
-        return len(self.ledger.having(Outcome.MET))
+        return len(self.results.with_outcome(Outcome.MET))
 
     @property
     def applicable(self) -> int:
         """The number of requirements that apply to the declared design."""
-        return len(self.ledger.rows) - len(self.ledger.having(Outcome.NOT_APPLICABLE))
+        return len(self.results.rows) - len(self.results.with_outcome(Outcome.NOT_APPLICABLE))
 
     @property
     def exit_code(self) -> int:
@@ -114,21 +114,21 @@ class Gate:
         """Return FAILED for a nonzero exit code, INCOMPLETE if a requirement is undecided, and otherwise PASSED."""
         if exit_code != EXIT_MET:
             return "FAILED"
-        return "INCOMPLETE" if any(map(self.ledger.having, (Outcome.INCONCLUSIVE, *_UNTESTED))) else "PASSED"
+        return "INCOMPLETE" if any(map(self.results.with_outcome, (Outcome.INCONCLUSIVE, *_UNTESTED))) else "PASSED"
 
     @property
     def coverage(self) -> str:
         """One line: how many requirements were verified, and what would enable the rest."""
         parts = [f"{self.verified} of {self.applicable} verified"]
         for outcome in (Outcome.VIOLATED, Outcome.INCONCLUSIVE, Outcome.WAIVED):
-            if rows := self.ledger.having(outcome):
+            if rows := self.results.with_outcome(outcome):
                 advisory = sum(not self._gates(row.requirement) for row in rows)
                 parts.append(f"{len(rows)} {outcome.value}" + (f" ({advisory} SHOULD)" if advisory else ""))
         if self.untested_in_scope:
             parts.append(f"{len(self.untested_in_scope)} in scope but not tested")
         if self.expired:
-            parts.append(count(len(self.expired), "expired waiver"))
+            parts.append(pluralize(len(self.expired), "expired waiver"))
         # A reason is "STEP" or "STEP: detail".
-        steps = Counter(row.reason.partition(": ")[0] for row in self.ledger.rows if row.verdict in _UNTESTED)
+        steps = Counter(row.reason.partition(": ")[0] for row in self.results.rows if row.verdict in _UNTESTED)
         rest = ", ".join(f"{number} ({step})" for step, number in steps.most_common())
         return ", ".join(parts) + (f". Not tested: {rest}." if rest else ".")

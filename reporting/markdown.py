@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from analysis.core.fleet import Fleet
-from reporting.coverage import by_area
+from reporting.aggregation import by_area
 from reporting.gate import Gate
 from storage.evidence import EvidenceRecord
 
@@ -28,7 +28,7 @@ def render_markdown(data: dict[str, Any], gate: Gate, fleet: Fleet | None, probl
     )
     environment.filters |= {"cell": _cell, "links": _links}
     return environment.get_template("compliance.md.j2").render(
-        **data, untested=gate.untested_in_scope, results=gate.ledger, fleet=fleet, areas=by_area, problem=problem
+        **data, untested=gate.untested_in_scope, results=gate.results, fleet=fleet, areas=by_area, problem=problem
     )
 
 

@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 from analysis.core.plan import Plan
-from analysis.facts import Moment, Outage
-from analysis.survival.downtime import timetable
-from analysis.survival.network import lapses, looks
+from analysis.facts import Milestone, Outage
+from analysis.survival.downtime import downtime_rows
+from analysis.survival.network import find_interruptions, network_samples
 from storage.facts import read_outages
 from storage.files import write_text
 from storage.run_folder import Run
@@ -23,32 +23,32 @@ HEADER = (
     *("invoked_s", "completed_s", "result", "node", "code", "message"),
 )
 NETWORK_HEADER = ("at_s", "fact", "region", "remote", "state", "detail")
-FILES = ("svg", "csv", "network.csv")
+SUFFIXES = ("svg", "csv", "network.csv")
 
 
 def write_report(plan: Plan, outage: Outage, folder: Path) -> list[Path]:
     """Write the timeline, operation table and network table unless they exist, and return their paths."""
-    from reporting.figures.outage_timeline import draw
+    from reporting.figures.outage_timeline import draw_timeline
 
     folder.mkdir(exist_ok=True)
     figure, table, network = files = _files(outage, folder)
     if not network.exists():
-        write_text(figure, draw(plan, outage))
-        write_text(table, as_csv(outage))
+        write_text(figure, draw_timeline(plan, outage))
+        write_text(table, history_as_csv(outage))
         write_text(network, network_as_csv(outage))
     return files
 
 
 def _files(outage: Outage, folder: Path) -> list[Path]:
-    return [folder / f"{outage.name}.{suffix}" for suffix in FILES]
+    return [folder / f"{outage.name}.{suffix}" for suffix in SUFFIXES]
 
 
-def as_csv(outage: Outage) -> str:
+def history_as_csv(outage: Outage) -> str:
     """Return the history as CSV, in order of invocation. Times are seconds since fault injection."""
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
     writer.writerow(HEADER)
-    origin = outage.at(Moment.BEGUN) or outage.origin
+    origin = outage.at(Milestone.INJECTING) or outage.origin
     for operation in (*outage.operations, *outage.finals, *outage.rereads):
         values = " ".join(map(str, operation.value or operation.output))
         times = f"{operation.invoked - origin:.3f}", f"{operation.completed - origin:.3f}"
@@ -66,16 +66,16 @@ def network_as_csv(outage: Outage) -> str:
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")
     writer.writerow(NETWORK_HEADER)
-    origin = outage.at(Moment.BEGUN) or outage.origin
-    for sample in sorted(looks(outage), key=lambda sample: sample.at):
+    origin = outage.at(Milestone.INJECTING) or outage.origin
+    for sample in sorted(network_samples(outage), key=lambda sample: sample.at):
         writer.writerow(
             (
                 f"{sample.at - origin:.3f}",
                 sample.fact.value,
                 sample.region,
                 sample.remote,
-                sample.got.value,
-                sample.told,
+                sample.state.value,
+                sample.detail,
             )
         )
     return text.getvalue()
@@ -87,7 +87,7 @@ def outages_data(plan: Plan, run: Run) -> list[dict[str, Any]]:
 
 
 def _outage_data(plan: Plan, outage: Outage, folder: Path) -> dict[str, Any]:
-    rows = timetable(plan, outage)
+    rows = downtime_rows(plan, outage)
     return {
         "name": outage.name,
         "mode": outage.mode.value,
@@ -95,15 +95,15 @@ def _outage_data(plan: Plan, outage: Outage, folder: Path) -> dict[str, Any]:
         "primary": outage.primary or None,
         "database": f"{outage.engine} {outage.version}".strip(),
         "seconds": outage.seconds,
-        "rejoined_s": next((_rounded(row.rejoined) for row in rows), None),
+        "rejoined_s": next((_rounded(row.rejoin_time) for row in rows), None),
         "service": [
             {
                 "region": row.region,
                 "work": row.work.value,
-                "rto_s": _rounded(row.gap),
+                "rto_s": _rounded(row.downtime),
                 "budget_s": row.budget,
-                "resumed": row.served,
-                "kept": row.kept,
+                "resumed": row.resumed,
+                "kept": row.within_budget,
                 "errors": row.errors,
             }
             for row in rows
@@ -116,7 +116,7 @@ def _outage_data(plan: Plan, outage: Outage, folder: Path) -> dict[str, Any]:
                 "lost_s": _rounded(interruption.since),
                 "back_s": _rounded(interruption.until),
             }
-            for interruption in lapses(outage)
+            for interruption in find_interruptions(outage)
         ],
         "files": [str(path.relative_to(folder)) for path in _files(outage, folder / REPORTS) if path.exists()],
     }

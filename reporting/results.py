@@ -11,7 +11,7 @@ from storage.evidence import EvidenceRecord
 
 
 @dataclass(frozen=True)
-class Conclusion:
+class CheckResult:
     """The result of one phase of a check.
 
     Attributes:

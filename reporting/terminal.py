@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Protocol
 
-from analysis.core.formatting import listed
+from analysis.core.formatting import format_list
 from analysis.core.verdict import Finding, Outcome, Verdict
 from analysis.diagnosis.contradictions import Contradiction
 from reporting.compliance import Report
 from reporting.diagnosis import root_cause_data
 from reporting.gate import WAIVER_LINE, Gate
-from storage.run_folder import instrument_retries
+from storage.run_folder import count_retries
 
 # Limits for terminal output. compliance.json and the evidence files are complete.
 SHOWN_ROWS = 20
-SHOWN_PLACES = 4
+SHOWN_SUBJECTS = 4
 SHOWN_EFFECTS = 8
 SHOWN_FINDINGS = 8
 
@@ -30,12 +30,12 @@ class Terminal(Protocol):
 def print_summary(terminal: Terminal, report: Report) -> None:
     """Print the result, the diagnosis, violated and inconclusive requirements (causes first), and the counts."""
     terminal.write_line(report.headline, bold=True)
-    results, problem = report.gate.ledger, report.problem
+    results, problem = report.gate.results, report.problem
     if problem:
         terminal.write_line(problem, red=True)
     _print_diagnosis(terminal, root_cause_data(results), report.contradictions)
     for verdict, colour in ((Outcome.VIOLATED, "red"), (Outcome.INCONCLUSIVE, "yellow")):
-        rows = sorted((row for row in results.having(verdict) if row.reason != problem), key=lambda row: row.rank)
+        rows = sorted((row for row in results.with_outcome(verdict) if row.reason != problem), key=lambda row: row.rank)
         for row in rows[:SHOWN_ROWS]:
             terminal.write_line(f"{row.requirement.id} {verdict.value}: {row.requirement.title}", **{colour: True})
             if row.deciding_check and row.deciding_check.expected:
@@ -52,7 +52,7 @@ def print_summary(terminal: Terminal, report: Report) -> None:
     counts = results.counts
     shown = ("violated", "inconclusive", "met", "waived", "not-tested", "not-applicable", "not-covered")
     terminal.write_line(", ".join(f"{counts[verdict]} {verdict.replace('-', ' ')}" for verdict in shown), bold=True)
-    if retries := instrument_retries(report.run):
+    if retries := count_retries(report.run):
         terminal.write_line(f"retried API requests and execs: {retries}")
 
 
@@ -61,7 +61,7 @@ def _print_gate(terminal: Terminal, gate: Gate) -> None:
     for row in gate.untested_in_scope:
         untested.setdefault(row.reason, []).append(row.requirement.id)
     for reason, ids in untested.items():
-        terminal.write_line(f"in scope but not tested: {listed(ids)} ({reason})", yellow=True)
+        terminal.write_line(f"in scope but not tested: {format_list(ids)} ({reason})", yellow=True)
     if untested:
         terminal.write_line("  remedy    enable them, or list them in scope.exclude (docs/reference/gate.md)")
     for waiver in gate.waiver_data:
@@ -75,11 +75,11 @@ def _print_diagnosis(
         terminal.write_line(
             f"root cause: {cause['requirement']} (layer: {cause['layer']}): {cause['title']}", red=True, bold=True
         )
-        _line(terminal, "where", _few(cause["where"], SHOWN_PLACES, "; "))
+        _line(terminal, "where", _join_truncated(cause["where"], SHOWN_SUBJECTS, "; "))
         _line(terminal, "observed", cause["observed"])
         _line(terminal, "likely", cause["text"] if cause["text"] != cause["observed"] else "")
         _line(terminal, "remedy", cause["remedy"])
-        _line(terminal, "explains", _few(cause["explains"], SHOWN_EFFECTS, ", "))
+        _line(terminal, "explains", _join_truncated(cause["explains"], SHOWN_EFFECTS, ", "))
     for contradiction in contradictions:
         terminal.write_line(f"{contradiction.between} disagree: {contradiction.subject}", red=True)
         _line(terminal, "control", contradiction.control)
@@ -93,12 +93,14 @@ def _line(terminal: Terminal, label: str, text: str) -> None:
         terminal.write_line(f"  {label:<8}  {text}")
 
 
-def _few(items: list[str], limit: int, separator: str) -> str:
+def _join_truncated(items: list[str], limit: int, separator: str) -> str:
     shown = separator.join(items[:limit])
     return shown if len(items) <= limit else f"{shown}{separator}and {len(items) - limit} more"
 
 
-def describe(requirement: str, verdict: Verdict, *, environment: str, evidence: Sequence[str], repeat: str) -> str:
+def format_verdict(
+    requirement: str, verdict: Verdict, *, environment: str, evidence: Sequence[str], repeat: str
+) -> str:
     """Format the failure message of a check.
 
     Args:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, TypeVar
 from analysis.core.errors import RequirementInconclusive
 from analysis.core.plan import Cni
 from kube.errors import ApiError
-from provision.outages.replicas import deployment_away
+from provision.outages.replicas import deployment_scaled_to_zero
 
 if TYPE_CHECKING:
     from kube.cluster import Cluster
@@ -22,13 +22,13 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class ControlPlane:
+class ControlPlaneOutage:
     """Scales a cluster's Typha or clustermesh-apiserver Deployment."""
 
     def __init__(self, mesh: Mesh) -> None:
         self._mesh = mesh
 
-    def lost(self, region: str) -> AbstractContextManager[None]:
+    def stopped(self, region: str) -> AbstractContextManager[None]:
         """Return a context that scales the Deployment to zero, then restores it and waits for readiness.
 
         Raises:
@@ -49,16 +49,16 @@ class ControlPlane:
                 raise
             advice = "; if the design has no Typha, set cni.typha: false" if fleet.plan.cni is Cni.CALICO_BGP else ""
             raise RequirementInconclusive(f"{region} has no Deployment {namespace}/{name}{advice}") from None
-        return deployment_away(fleet, region, namespace, name)
+        return deployment_scaled_to_zero(fleet, region, namespace, name)
 
 
-def knows_address(address: IPv4Address) -> Condition:
+def in_ipcache(address: IPv4Address) -> Condition:
     """Return a condition: the ipcache on the observer's node contains `address`."""
     from analysis.parsers.cilium import parse_ipcache
-    from probes.observers.cilium.api import ipcache_of
+    from probes.observers.cilium.api import ipcache_lookup_command
 
     def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
-        entries = _ask(cluster, observer, ipcache_of([address]), parse_ipcache)
+        entries = _query_agent(cluster, observer, ipcache_lookup_command([address]), parse_ipcache)
         known = any(entry.prefix == IPv4Network(address) for entry in entries)
         return known, "" if known else f"{address} is not in the ipcache"
 
@@ -70,7 +70,7 @@ def connected_to(clusters: Collection[str]) -> Condition:
     from analysis.parsers.cilium import parse_status
 
     def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
-        status = _ask(cluster, observer, '"$cilium" status -o json', parse_status)
+        status = _query_agent(cluster, observer, '"$cilium" status -o json', parse_status)
         ready = {remote.name for remote in status.remotes if remote.connected and remote.ready}
         missing = sorted(set(clusters) - ready)
         return not missing, f"not connected to {', '.join(missing)}" if missing else ""
@@ -78,7 +78,7 @@ def connected_to(clusters: Collection[str]) -> Condition:
     return condition
 
 
-def _ask(cluster: Cluster, observer: ProbePod, command: str, parse: Callable[[str], T]) -> T:
-    from probes.observers.cilium.api import agent_on, ask_agent
+def _query_agent(cluster: Cluster, observer: ProbePod, command: str, parse: Callable[[str], T]) -> T:
+    from probes.observers.cilium.api import find_agent, query_agent
 
-    return ask_agent(cluster, agent_on(cluster, observer.node), {"output": command})["output"].read(parse)
+    return query_agent(cluster, find_agent(cluster, observer.node), {"output": command})["output"].read(parse)

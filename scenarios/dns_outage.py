@@ -9,11 +9,11 @@ from datetime import timedelta
 from ipaddress import IPv4Address
 from typing import TYPE_CHECKING
 
-from analysis.dns.config import ANSWERED, told, zone_of
-from analysis.facts import DnsAnswer, Purpose
+from analysis.dns.config import DEFINITIVE_RCODES, describe_dns_response, zone_of
+from analysis.facts import DnsResponse, QueryPurpose
 from analysis.formation.members import database_of
 from probes.runtime.polling import poll
-from provision.outages.replicas import deployment_away
+from provision.outages.replicas import deployment_scaled_to_zero
 
 if TYPE_CHECKING:
     from kube.cluster import Cluster, KubeObject
@@ -21,20 +21,20 @@ if TYPE_CHECKING:
     from probes.runtime.probe_pods import ProbePod
     from scenarios.pod_churn import Condition
 
-BACK_WITHIN = timedelta(seconds=120)
-PATIENCE = timedelta(seconds=5)
+RECREATE_TIMEOUT = timedelta(seconds=120)
+RESOLVER_TIMEOUT = timedelta(seconds=5)
 """The time for which a resolver retries a query."""
 
-TIMEOUT_S = 2.0
+QUERY_TIMEOUT_S = 2.0
 
 
-class Nameservers:
+class DnsOutage:
     """Disruptions of cluster DNS, and the conditions that observe their effect."""
 
     def __init__(self, mesh: Mesh) -> None:
         self._mesh = mesh
 
-    def lost(self, region: str) -> AbstractContextManager[None]:
+    def stopped(self, region: str) -> AbstractContextManager[None]:
         """Return a context that scales CoreDNS to zero, then restores it and waits for readiness.
 
         Raises:
@@ -42,7 +42,7 @@ class Nameservers:
         """
         from probes.runtime.permissions import COREDNS_DEPLOYMENT, DNS_NAMESPACE
 
-        return deployment_away(self._mesh.fleet, region, DNS_NAMESPACE, COREDNS_DEPLOYMENT)
+        return deployment_scaled_to_zero(self._mesh.fleet, region, DNS_NAMESPACE, COREDNS_DEPLOYMENT)
 
     def settle(self, observers: Sequence[ProbePod], condition: Condition, within: timedelta) -> None:
         """Wait up to `within` for the condition to hold at all observers, so that later checks find DNS recovered."""
@@ -58,14 +58,14 @@ class Nameservers:
         from probes.runtime.permissions import DNS_NAMESPACE
 
         cluster = self._mesh.cluster(region)
-        before = _servers(cluster)
+        before = _coredns_pods(cluster)
         deleted = before[:1] if only_one else before
         for pod in deleted:
             cluster.delete(f"/api/v1/namespaces/{DNS_NAMESPACE}/pods/{pod['metadata']['name']}", grace_seconds=0)
         old = {pod["metadata"]["uid"] for pod in deleted}
 
         def condition(_cluster: Cluster, _observer: ProbePod) -> tuple[bool, str]:
-            serving = [pod for pod in _servers(cluster) if _ready(pod) and pod["metadata"]["uid"] not in old]
+            serving = [pod for pod in _coredns_pods(cluster) if _ready(pod) and pod["metadata"]["uid"] not in old]
             return len(serving) >= len(before), f"{len(serving)} of {len(before)} DNS servers are ready"
 
         return condition
@@ -95,9 +95,9 @@ class Nameservers:
             fresh = current is not None and current["metadata"]["uid"] != before["metadata"]["uid"]
             return ipv4_of(current) if current and fresh else None
 
-        new = poll(address, until=lambda current: current is not None, within=BACK_WITHIN)
+        new = poll(address, until=lambda current: current is not None, within=RECREATE_TIMEOUT)
         if new is None:
-            raise DeadlineExceeded(f"{region}: no new pod {pod} after {BACK_WITHIN.total_seconds():g} s")
+            raise DeadlineExceeded(f"{region}: no new pod {pod} after {RECREATE_TIMEOUT.total_seconds():g} s")
         return name, old, new
 
     def member(self, region: str) -> tuple[str, IPv4Address | None]:
@@ -119,13 +119,15 @@ class Nameservers:
         selector = f"metadata.namespace={namespace},metadata.name={pod}"
         return next(iter(self._mesh.cluster(region).items("/api/v1/pods", fieldSelector=selector)), None)
 
-    def leads_to(self, name: str, addresses: Collection[IPv4Address], patience: timedelta = timedelta(0)) -> Condition:
+    def resolves_to(
+        self, name: str, addresses: Collection[IPv4Address], timeout: timedelta = timedelta(0)
+    ) -> Condition:
         """Return a condition: `name` resolves to exactly `addresses`, with retries until `timeout`."""
 
-        def is_expected(response: DnsAnswer) -> bool:
+        def is_expected(response: DnsResponse) -> bool:
             return set(response.addresses) == set(addresses)
 
-        return self._asks(lambda: [name], is_expected, patience=patience)
+        return self._query_condition(lambda: [name], is_expected, timeout=timeout)
 
     def forwards_to(self, *regions: str) -> Condition:
         """Return a condition: queries for these regions' zones get a definitive response.
@@ -137,41 +139,50 @@ class Nameservers:
         def names() -> list[str]:
             return [f"nonexistent-{secrets.token_hex(4)}.{zone_of(plan, region)}" for region in regions]
 
-        return self._asks(names, lambda response: response.code in ANSWERED, patience=PATIENCE)
+        return self._query_condition(
+            names, lambda response: response.code in DEFINITIVE_RCODES, timeout=RESOLVER_TIMEOUT
+        )
 
-    def resolves_as_fast(self, *names: str) -> Condition:
+    def resolves_within_budget(self, *names: str) -> Condition:
         """Return a condition: every name resolves within `budgets.dns_answer`."""
         budget = self._mesh.fleet.plan.budgets.dns_answer.total_seconds()
-        return self._asks(lambda: list(names), lambda response: bool(response.addresses) and response.seconds <= budget)
+        return self._query_condition(
+            lambda: list(names), lambda response: bool(response.addresses) and response.seconds <= budget
+        )
 
-    def _asks(
+    def _query_condition(
         self,
         names: Callable[[], list[str]],
-        is_expected: Callable[[DnsAnswer], bool],
+        is_expected: Callable[[DnsResponse], bool],
         *,
-        patience: timedelta = timedelta(0),
+        timeout: timedelta = timedelta(0),
     ) -> Condition:
-        from probes.observers.dns.resolution import DNS_PORT, Question, ask_names
+        from probes.observers.dns.resolution import DNS_PORT, DnsQuery, send_queries
 
         plan = self._mesh.fleet.plan
 
         def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
             server = plan.region(observer.region).dns_address
 
-            def resolve() -> list[DnsAnswer]:
+            def resolve() -> list[DnsResponse]:
                 queries = [
-                    Question(server, DNS_PORT, observer.region, False, Purpose.LOCAL, name, "") for name in names()
+                    DnsQuery(server, DNS_PORT, observer.region, False, QueryPurpose.LOCAL, name, "") for name in names()
                 ]
-                return ask_names(cluster, observer, queries, timeout=TIMEOUT_S)
+                return send_queries(cluster, observer, queries, timeout=QUERY_TIMEOUT_S)
 
-            responses = poll(resolve, until=lambda batch: all(map(is_expected, batch)), within=patience)
+            responses = poll(resolve, until=lambda batch: all(map(is_expected, batch)), within=timeout)
             failed = [response for response in responses if not is_expected(response)]
-            return not failed, f"{failed[0].name}: {told(failed[0])} after {failed[0].seconds:.1f} s" if failed else ""
+            return (
+                not failed,
+                f"{failed[0].name}: {describe_dns_response(failed[0])} after {failed[0].seconds:.1f} s"
+                if failed
+                else "",
+            )
 
         return condition
 
 
-def _servers(cluster: Cluster) -> list[KubeObject]:
+def _coredns_pods(cluster: Cluster) -> list[KubeObject]:
     """List the CoreDNS pods, including terminating ones."""
     from probes.observers.dns.resolution import DNS_LABEL
     from probes.runtime.permissions import DNS_NAMESPACE

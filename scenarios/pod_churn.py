@@ -14,11 +14,11 @@ from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network
 from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
-from analysis.core.formatting import listed
+from analysis.core.formatting import format_list
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni
 from analysis.facts import Addressing, Gap
-from analysis.routing.convergence import Change, History, Noticed, Sample, timeline
+from analysis.routing.convergence import ConvergenceHistory, ExpectedChange, Sample, TimelineEntry, build_timeline
 from kube.labels import churn_prefix
 from probes.runtime.polling import poll
 from probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -34,25 +34,25 @@ if TYPE_CHECKING:
     Invariant: TypeAlias = tuple[str, Sequence[ProbePod], Condition]
     """(subject, observers, condition) for a condition that must hold continuously."""
 
-LINGER = timedelta(seconds=2)
+OVERRUN = timedelta(seconds=2)
 """Polling continues this long past the budget, so that a verdict can report the overrun."""
 
-SETTLED_WITHIN = timedelta(seconds=5)
+CONTROL_TIMEOUT = timedelta(seconds=5)
 """The timeout of the positive control. An earlier check may have restarted a component."""
 
-GONE_WITHIN = timedelta(seconds=30)
+DELETE_TIMEOUT = timedelta(seconds=30)
 
-IN_A_ROW = 2
+STABLE_SAMPLES = 2
 """The consecutive matching samples after which an observer has converged."""
 
-KNOCK_TIMEOUT_S = 1.0
-CHOSEN_ADDRESS = "cni.projectcalico.org/ipAddrs"
+PROBE_TIMEOUT_S = 1.0
+IP_ADDRS_ANNOTATION = "cni.projectcalico.org/ipAddrs"
 """Calico's pod annotation for requesting a specific IP address."""
 
 T = TypeVar("T")
 
 
-class Churn:
+class PodChurn:
     """Creates and deletes temporary probe pods, and records samples from the run's long-lived probe pods.
 
     Attributes:
@@ -61,40 +61,42 @@ class Churn:
 
     def __init__(self, mesh: Mesh, probe_set: ProbeSet) -> None:
         self._mesh = mesh
-        self._standing = probe_set
+        self._probe_set = probe_set
         # The suffix separates checks that run concurrently in different workers.
         self.run = churn_prefix(probe_set.run) + secrets.token_hex(3)
         self._number = 0
-        self._changes: list[Change] = []
+        self._changes: list[ExpectedChange] = []
         self._samples: list[Sample] = []
         self._gaps: list[Gap] = []
         self._remarks: list[str] = []
 
     @property
-    def history(self) -> History:
+    def history(self) -> ConvergenceHistory:
         """The changes and samples so far. A change ends when the next change of its subject starts."""
         changes = []
         for index, change in enumerate(self._changes):
             later = [other.at for other in self._changes[index + 1 :] if other.subject == change.subject]
             changes.append(replace(change, until=min(later, default=time.monotonic())))
-        return History(tuple(changes), tuple(self._samples), tuple(self._gaps), tuple(self._remarks))
+        return ConvergenceHistory(tuple(changes), tuple(self._samples), tuple(self._gaps), tuple(self._remarks))
 
-    def keep(self, evidence: Evidence) -> None:
+    def save_evidence(self, evidence: Evidence) -> None:
         """Save the history as JSON and as a Markdown timeline."""
         evidence.json("history.json", self.history)
-        evidence.text("timeline.md", as_table(timeline(self.history)))
+        evidence.text("timeline.md", format_timeline(build_timeline(self.history)))
 
-    def standing(self, *, on_host: bool, inside: str | None = None, outside: str | None = None) -> tuple[ProbePod, ...]:
+    def probe_pods(
+        self, *, on_host: bool, inside: str | None = None, outside: str | None = None
+    ) -> tuple[ProbePod, ...]:
         """Return the long-lived probe pods in region `inside`, or in every region except `outside`."""
         return tuple(
             pod
-            for pod in self._standing.pods
+            for pod in self._probe_set.pods
             if pod.on_host == on_host and pod.region != outside and inside in (None, pod.region)
         )
 
-    def lookouts(self, *, outside: str) -> tuple[ProbePod, ...]:
+    def remote_observers(self, *, outside: str) -> tuple[ProbePod, ...]:
         """Return one probe pod per other region. Other checks verify that a region's nodes agree."""
-        pods = {pod.region: pod for pod in self.standing(on_host=False, outside=outside)}
+        pods = {pod.region: pod for pod in self.probe_pods(on_host=False, outside=outside)}
         return tuple(pods.values())
 
     def start(self, region: str, node: str, address: IPv4Address | None = None, **spec: object) -> ProbePod:
@@ -113,13 +115,13 @@ class Churn:
 
         self._number += 1
         name = deploy.pod_name(self.run, node, f"c{self._number}")
-        pod = ProbePod(region, node, self._standing.namespace, name, on_host=False)
-        manifest = deploy.pod_manifest(self._mesh.fleet, pod, self.run, self._standing.expires)
+        pod = ProbePod(region, node, self._probe_set.namespace, name, on_host=False)
+        manifest = deploy.pod_manifest(self._mesh.fleet, pod, self.run, self._probe_set.expires)
         if address is not None:
-            manifest["metadata"]["annotations"][CHOSEN_ADDRESS] = json.dumps([str(address)])
+            manifest["metadata"]["annotations"][IP_ADDRS_ANNOTATION] = json.dumps([str(address)])
         manifest["spec"] |= spec
         self._mesh.cluster(region).create(f"/api/v1/namespaces/{pod.namespace}/pods", manifest)
-        probe_set = replace(self._standing, run=self.run, pods=(pod,), created_namespaces=(), gaps=())
+        probe_set = replace(self._probe_set, run=self.run, pods=(pod,), created_namespaces=(), gaps=())
         return deploy.wait_ready(self._mesh, probe_set).pods[0]
 
     def stop(self, pod: ProbePod, *, evicted: bool = False) -> None:
@@ -143,13 +145,13 @@ class Churn:
         exists = poll(
             lambda: any(item["metadata"]["name"] == pod.name for item in cluster.items(path, labelSelector=selector)),
             until=lambda listed: not listed,
-            within=GONE_WITHIN,
+            within=DELETE_TIMEOUT,
         )
         if exists:
-            timeout = f"{GONE_WITHIN.total_seconds():g} s"
+            timeout = f"{DELETE_TIMEOUT.total_seconds():g} s"
             raise DeadlineExceeded(f"{pod.identity} still exists {timeout} after it was deleted")
 
-    def miss(self, region: str, subject: str, reason: str) -> None:
+    def record_gap(self, region: str, subject: str, reason: str) -> None:
         """Record a step or observation that failed."""
         self._gaps.append(Gap(region, subject, reason))
 
@@ -157,7 +159,7 @@ class Churn:
         """Add a warning to the verdict."""
         self._remarks.append(text)
 
-    def follow(
+    def await_convergence(
         self,
         subject: str,
         observers: Sequence[ProbePod],
@@ -183,30 +185,30 @@ class Churn:
         """
         names = tuple(observer.identity for observer in observers)
         at = time.monotonic() if since is None else since
-        self._changes.append(Change(subject, at, appears, float("inf"), names, budget, cause, layer))
+        self._changes.append(ExpectedChange(subject, at, appears, float("inf"), names, budget, cause, layer))
         streaks = dict.fromkeys(observers, 0)
 
         def all_converged() -> bool:
-            waiting = [observer for observer in observers if streaks[observer] < IN_A_ROW]
-            for observer, sample in self._look_once([(subject, observer, condition) for observer in waiting]):
+            waiting = [observer for observer in observers if streaks[observer] < STABLE_SAMPLES]
+            for observer, sample in self._sample_all([(subject, observer, condition) for observer in waiting]):
                 if sample.present is not None:
                     streaks[observer] = streaks[observer] + 1 if sample.present is appears else 0
-            return all(count >= IN_A_ROW for count in streaks.values())
+            return all(count >= STABLE_SAMPLES for count in streaks.values())
 
-        return poll(all_converged, until=bool, within=budget + LINGER)
+        return poll(all_converged, until=bool, within=budget + OVERRUN)
 
-    def watch(self, invariants: Sequence[Invariant], *, lasting: timedelta, cause: str | None = None) -> None:
+    def watch(self, invariants: Sequence[Invariant], *, duration: timedelta, cause: str | None = None) -> None:
         """Sample invariants for `duration`. `cause` is reported as the likely cause if one is violated."""
-        checks = self._to_stand(invariants, cause)
-        poll(lambda: self._look_once(checks), until=lambda _: False, within=lasting)
+        checks = self._register_invariants(invariants, cause)
+        poll(lambda: self._sample_all(checks), until=lambda _: False, within=duration)
 
     @contextmanager
     def watching(self, invariants: Sequence[Invariant], *, cause: str | None = None) -> Iterator[None]:
         """Sample invariants in a background thread until the context exits."""
-        checks, stopped = self._to_stand(invariants, cause), threading.Event()
+        checks, stopped = self._register_invariants(invariants, cause), threading.Event()
         with ThreadPoolExecutor(max_workers=1, thread_name_prefix="watching") as executor:
             future = executor.submit(
-                lambda: poll(lambda: self._look_once(checks), until=lambda _: stopped.is_set(), within=timedelta.max)
+                lambda: poll(lambda: self._sample_all(checks), until=lambda _: stopped.is_set(), within=timedelta.max)
             )
             try:
                 yield
@@ -214,17 +216,19 @@ class Churn:
                 stopped.set()
         future.result()
 
-    def _to_stand(self, invariants: Sequence[Invariant], cause: str | None) -> list[tuple[str, ProbePod, Condition]]:
+    def _register_invariants(
+        self, invariants: Sequence[Invariant], cause: str | None
+    ) -> list[tuple[str, ProbePod, Condition]]:
         """Record each invariant as a change with a zero budget; return (subject, observer, condition) tuples."""
         at = time.monotonic()
         for subject, observers, _ in invariants:
             names = tuple(observer.identity for observer in observers)
-            self._changes.append(Change(subject, at, True, float("inf"), names, timedelta(0), cause))
+            self._changes.append(ExpectedChange(subject, at, True, float("inf"), names, timedelta(0), cause))
         return [
             (subject, observer, condition) for subject, observers, condition in invariants for observer in observers
         ]
 
-    def _look_once(self, checks: Sequence[tuple[str, ProbePod, Condition]]) -> list[tuple[ProbePod, Sample]]:
+    def _sample_all(self, checks: Sequence[tuple[str, ProbePod, Condition]]) -> list[tuple[ProbePod, Sample]]:
         """Evaluate all conditions concurrently and record the samples."""
 
         def take_sample(cluster: Cluster, item: tuple[str, ProbePod, Condition]) -> Sample:
@@ -242,7 +246,7 @@ class Churn:
             results.append((observer, sample))
         return results
 
-    def in_order(self, region: str, observers: Sequence[ProbePod], condition: Condition, *, what: str) -> bool:
+    def check_baseline(self, region: str, observers: Sequence[ProbePod], condition: Condition, *, what: str) -> bool:
         """Run the positive control: return whether the condition holds at every observer before any change.
 
         A failure is recorded as a gap in `region`, with `what` as its subject.
@@ -255,12 +259,12 @@ class Churn:
                     return f"control failed at {observer.identity} before any change: {detail}"
             return ""
 
-        failure = poll(first_failure, until=lambda failure: not failure, within=SETTLED_WITHIN)
+        failure = poll(first_failure, until=lambda failure: not failure, within=CONTROL_TIMEOUT)
         if failure:
-            self.miss(region, what, failure)
+            self.record_gap(region, what, failure)
         return not failure
 
-    def noticed(self, observers: Sequence[ProbePod], condition: Condition) -> bool:
+    def holds_anywhere(self, observers: Sequence[ProbePod], condition: Condition) -> bool:
         """Return whether the condition holds at any observer, without recording samples."""
         results = self._mesh.each(observers, lambda observer: observer.region, condition)
         return any(isinstance(result, tuple) and result[0] for _, result in results)
@@ -269,10 +273,10 @@ class Churn:
         """Read the current IP pools and IPAM blocks."""
         from probes.observers import observe
 
-        addressing: Addressing = observe("addressing", self._mesh, self._standing)
+        addressing: Addressing = observe("addressing", self._mesh, self._probe_set)
         return addressing
 
-    def block_is(self, cidr: IPv4Network, *, owned: bool, within: timedelta) -> bool:
+    def wait_for_block(self, cidr: IPv4Network, *, owned: bool, within: timedelta) -> bool:
         """Wait until an IPAM block gains or loses its node affinity; return False on timeout."""
         return (
             poll(
@@ -293,7 +297,7 @@ class Churn:
         from probes.observers.cilium.api import cilium_pods
         from probes.runtime.calico_api import calico_node_pods
 
-        cluster, list_agents = self._mesh.cluster(region), self._of_cni(calico_node_pods, cilium_pods)
+        cluster, list_agents = self._mesh.cluster(region), self._for_cni(calico_node_pods, cilium_pods)
 
         def agents() -> dict[str, str]:
             pods = (pod["metadata"] for pod in list_agents(cluster) if pod["spec"]["nodeName"] == node)
@@ -308,56 +312,56 @@ class Churn:
             raise DeadlineExceeded(f"{region}: no new routing agent runs on {node} after {within.total_seconds():g} s")
 
     @staticmethod
-    def answers(target: ProbePod) -> Condition:
+    def reachable(target: ProbePod) -> Condition:
         """Return a condition: `target` responds to both ICMP and TCP, and identifies itself over TCP."""
 
         def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
-            outcomes = _knock(cluster, observer, target)
-            return all(outcome == "open" for outcome, _ in outcomes.values()), _told(outcomes)
+            outcomes = _probe(cluster, observer, target)
+            return all(outcome == "open" for outcome, _ in outcomes.values()), _format_outcomes(outcomes)
 
         return condition
 
     @staticmethod
-    def still_answers(target: ProbePod) -> Condition:
+    def still_reachable(target: ProbePod) -> Condition:
         """Return a condition: `target` responds to ICMP, or identifies itself over TCP."""
 
         def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
-            outcomes = _knock(cluster, observer, target)
-            return any(outcome == "open" for outcome, _ in outcomes.values()), _told(outcomes)
+            outcomes = _probe(cluster, observer, target)
+            return any(outcome == "open" for outcome, _ in outcomes.values()), _format_outcomes(outcomes)
 
         return condition
 
-    def holds_routes(self, prefixes: Collection[IPv4Network]) -> Condition:
+    def has_routes(self, prefixes: Collection[IPv4Network]) -> Condition:
         """Return a condition: the FIB or tunnel map of the observer's node has an exact match for every prefix."""
         from probes.observers.cilium.forwarding import tunnelled_prefixes
         from probes.observers.routing.kernel import routed_prefixes
 
-        forwarded = self._of_cni(routed_prefixes, tunnelled_prefixes)
+        forwarded = self._for_cni(routed_prefixes, tunnelled_prefixes)
         plan = self._mesh.fleet.plan
 
         def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
             missing = set(prefixes) - forwarded(cluster, observer, plan)
-            return not missing, f"no route to {listed(sorted(missing))}" if missing else ""
+            return not missing, f"no route to {format_list(sorted(missing))}" if missing else ""
 
         return condition
 
-    def is_in_session(self) -> Condition:
+    def peers_synchronized(self) -> Condition:
         """Return a condition: the routing agent on the observer's node has synchronized with all its peers.
 
         The FIB cannot show this, because it retains stale routes during a graceful restart.
         """
-        from probes.observers.calico.routing import lost_peers
-        from probes.observers.cilium.federation import lost_clusters
+        from probes.observers.calico.routing import unsynchronized_peers
+        from probes.observers.cilium.federation import unsynced_clusters
 
-        lost = self._of_cni(lost_peers, lost_clusters)
+        lost = self._for_cni(unsynchronized_peers, unsynced_clusters)
 
         def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
             missing = lost(cluster, observer)
-            return not missing, f"down or not synchronized: {listed(sorted(missing))}" if missing else ""
+            return not missing, f"down or not synchronized: {format_list(sorted(missing))}" if missing else ""
 
         return condition
 
-    def _of_cni(self, calico: T, cilium: T) -> T:
+    def _for_cni(self, calico: T, cilium: T) -> T:
         return {Cni.CALICO_BGP: calico, Cni.CILIUM_CLUSTERMESH: cilium}[self._mesh.fleet.plan.cni]
 
     def close(self) -> None:
@@ -365,10 +369,10 @@ class Churn:
         from probes.runtime import deploy
 
         if self._number:
-            deploy.remove(self._mesh, replace(self._standing, run=self.run, created_namespaces=()))
+            deploy.remove(self._mesh, replace(self._probe_set, run=self.run, created_namespaces=()))
 
 
-def as_table(lines: Sequence[Noticed]) -> str:
+def format_timeline(lines: Sequence[TimelineEntry]) -> str:
     """Format a convergence timeline as a Markdown table."""
     rows = ["| s | change | observer | after (s) | budget (s) | |", "| --- | --- | --- | --- | --- | --- |"]
     for line in lines:
@@ -376,26 +380,26 @@ def as_table(lines: Sequence[Noticed]) -> str:
         after = "never" if line.after is None else f"{line.after:g}"
         budget = "-" if line.budget is None else f"{line.budget:g}"
         remark = f"LATE; {line.remark}" if late else line.remark
-        rows.append(f"| {line.at:g} | {line.done} | {line.observer} | {after} | {budget} | {remark} |")
+        rows.append(f"| {line.at:g} | {line.event} | {line.observer} | {after} | {budget} | {remark} |")
     return "\n".join(rows) + "\n"
 
 
-def _knock(cluster: Cluster, observer: ProbePod, target: ProbePod) -> dict[str, tuple[str, str]]:
+def _probe(cluster: Cluster, observer: ProbePod, target: ProbePod) -> dict[str, tuple[str, str]]:
     """Return {"ping" | "TCP": (outcome, detail)}. Raises ProbeError if the observer's control probe fails."""
-    from probes.runtime.agent_client import ask_probe, column
+    from probes.runtime.agent_client import column, run_operation
 
     address, port, identity = target.control
     batches = [
-        {"kind": "icmp", "targets": [[address, 0, identity]], "timeout": KNOCK_TIMEOUT_S, "tries": 2},
-        {"kind": "tcp", "targets": [[address, port, identity]], "timeout": KNOCK_TIMEOUT_S, "tries": 1},
+        {"kind": "icmp", "targets": [[address, 0, identity]], "timeout": PROBE_TIMEOUT_S, "tries": 2},
+        {"kind": "tcp", "targets": [[address, port, identity]], "timeout": PROBE_TIMEOUT_S, "tries": 1},
     ]
     operation = {"op": "probe", "batches": batches}
-    response = ask_probe(cluster, observer, operation, within=timedelta(seconds=4 * KNOCK_TIMEOUT_S))
+    response = run_operation(cluster, observer, operation, within=timedelta(seconds=4 * PROBE_TIMEOUT_S))
     results = zip(("ping", "TCP"), response["batches"], strict=True)
     return {kind: (column(batch, "outcome")[0], column(batch, "detail")[0] or "") for kind, batch in results}
 
 
-def _told(outcomes: dict[str, tuple[str, str]]) -> str:
+def _format_outcomes(outcomes: dict[str, tuple[str, str]]) -> str:
     return "; ".join(
         f"{kind} {outcome}" + (f": {detail}" if detail else "") for kind, (outcome, detail) in outcomes.items()
     )

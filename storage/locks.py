@@ -19,11 +19,11 @@ from analysis.core.fleet import Fleet
 
 
 @contextmanager
-def hold(folder: Path, *, alone: bool) -> Iterator[None]:
+def hold_lock(folder: Path, *, exclusive: bool) -> Iterator[None]:
     """Hold the lock in `folder`, in shared or exclusive mode. Blocks without a timeout."""
-    mode = fcntl.LOCK_EX if alone else fcntl.LOCK_SH
+    mode = fcntl.LOCK_EX if exclusive else fcntl.LOCK_SH
     with _locked(folder / ".turnstile", mode) as turnstile, _locked(folder / ".inside", mode):
-        if not alone:
+        if not exclusive:
             fcntl.flock(turnstile, fcntl.LOCK_UN)
         yield
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 
-from analysis.core.formatting import listed
+from analysis.core.formatting import format_list
 from storage.facts import RECORDED
 from storage.files import write_text
 from storage.serialization import from_json, to_json
@@ -69,7 +69,9 @@ def verify_manifest(folder: Path) -> Manifest | None:
     except ValueError:
         raise ValueError(f"{MANIFEST} is malformed") from None
     if changed := sorted({path for path, _ in manifest.sha256.items() ^ _digests(folder).items()}):
-        raise ValueError(f"checksum mismatch for {listed(changed)}: changed, added or removed after run {manifest.run}")
+        raise ValueError(
+            f"checksum mismatch for {format_list(changed)}: changed, added or removed after run {manifest.run}"
+        )
     return manifest
 
 

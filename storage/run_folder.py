@@ -55,7 +55,7 @@ class Run:
         return self.folder / "retries"
 
     @property
-    def shown(self) -> str:
+    def display_path(self) -> str:
         """The relative or absolute path of the folder, whichever is shorter."""
         return min(os.path.relpath(self.folder), str(self.folder), key=len)
 
@@ -78,6 +78,6 @@ def point_latest_at(folder: Path) -> None:
     link.replace(folder.parent / "latest")
 
 
-def instrument_retries(run: Run) -> int:
+def count_retries(run: Run) -> int:
     """Return the number of API requests and execs that all processes of the run retried."""
     return sum(json.loads(path.read_bytes()) for path in run.retries.glob("*.json"))

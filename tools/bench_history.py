@@ -14,21 +14,21 @@ from random import Random
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from analysis.history.bank import OPENING
-from analysis.history.check import check
-from analysis.history.operation import Act, Operation, Result
+from analysis.history.bank import INITIAL_BALANCES
+from analysis.history.check import check_history
+from analysis.history.operation import Operation, OperationResult, OperationType
 
 OPERATIONS = 1_000_000
 REGIONS = ("east", "middle", "west")
-_READS_OF_THE_LEDGER = 20
+_LEDGER_READS = 20
 _REGISTERS = 8
 _SEED = 7
 
-Step = tuple[Act, str, tuple[int, ...], tuple[int, ...], Result]
+Step = tuple[OperationType, str, tuple[int, ...], tuple[int, ...], OperationResult]
 """The kind, key, arguments, response and result of an operation."""
 
 
-def history(size: int = OPERATIONS) -> tuple[list[Operation], list[Operation]]:
+def generate_history(size: int = OPERATIONS) -> tuple[list[Operation], list[Operation]]:
     """Generate `size` operations, 80% of them appends to one ledger, and two final reads per key and region.
 
     Five operations overlap at any time, and each takes effect on invocation. One in a thousand is an append with an
@@ -36,32 +36,44 @@ def history(size: int = OPERATIONS) -> tuple[list[Operation], list[Operation]]:
     """
     random = Random(_SEED)
     ledger: list[int] = []
-    balances, registers = list(OPENING), [0] * _REGISTERS
+    balances, registers = list(INITIAL_BALANCES), [0] * _REGISTERS
 
     def step(number: int) -> Step:
-        if number % (size // _READS_OF_THE_LEDGER) == size // _READS_OF_THE_LEDGER - 1:
-            return Act.READ_LEDGER, "ledger", (), tuple(ledger), Result.OK
+        if number % (size // _LEDGER_READS) == size // _LEDGER_READS - 1:
+            return OperationType.READ_LEDGER, "ledger", (), tuple(ledger), OperationResult.OK
         if number % 10 < 8:
             unknown = number % 1000 == 500
             if not unknown or number % 2000 == 500:
                 ledger.append(number)
-            return Act.APPEND, "ledger", (number,), (), Result.UNKNOWN if unknown else Result.OK
+            return (
+                OperationType.APPEND,
+                "ledger",
+                (number,),
+                (),
+                OperationResult.UNKNOWN if unknown else OperationResult.OK,
+            )
         index = random.randrange(_REGISTERS)
         if number % 10 == 8:
             if number % 20 == 8:
                 registers[index] = number
-                return Act.WRITE, f"register-{index}", (number,), (), Result.OK
-            return Act.READ, f"register-{index}", (), (registers[index],) if registers[index] else (), Result.OK
+                return OperationType.WRITE, f"register-{index}", (number,), (), OperationResult.OK
+            return (
+                OperationType.READ,
+                f"register-{index}",
+                (),
+                (registers[index],) if registers[index] else (),
+                OperationResult.OK,
+            )
         if number % 20 == 9:
-            return Act.READ_BANK, "bank", (), tuple(balances), Result.OK
+            return OperationType.READ_BANK, "bank", (), tuple(balances), OperationResult.OK
         source = max(range(len(balances)), key=balances.__getitem__)
         balances[source] -= 1
         balances[index] += 1
-        return Act.TRANSFER, "bank", (source, index, 1), (), Result.OK
+        return OperationType.TRANSFER, "bank", (source, index, 1), (), OperationResult.OK
 
     def build_operation(number: int, step: Step) -> Operation:
         kind, key, value, response, result = step
-        client = number if result is Result.UNKNOWN else -(number % 5) - 1
+        client = number if result is OperationResult.UNKNOWN else -(number % 5) - 1
         started = number / 100
         return Operation(
             number, client, REGIONS[number % 3], kind, key, value, response, started, started + 0.05, result
@@ -69,12 +81,12 @@ def history(size: int = OPERATIONS) -> tuple[list[Operation], list[Operation]]:
 
     operations = [build_operation(number, step(number)) for number in range(size)]
     final_state = [
-        (Act.READ_LEDGER, "ledger", ledger),
-        (Act.READ_BANK, "bank", balances),
-        *((Act.READ, f"register-{index}", [value]) for index, value in enumerate(registers)),
+        (OperationType.READ_LEDGER, "ledger", ledger),
+        (OperationType.READ_BANK, "bank", balances),
+        *((OperationType.READ, f"register-{index}", [value]) for index, value in enumerate(registers)),
     ]
     final_reads = [
-        (kind, key, (), tuple(response), Result.OK)
+        (kind, key, (), tuple(response), OperationResult.OK)
         for kind, key, response in final_state
         for _ in range(2 * len(REGIONS))
     ]
@@ -83,9 +95,9 @@ def history(size: int = OPERATIONS) -> tuple[list[Operation], list[Operation]]:
 
 def main() -> None:
     """Check the history and print the measurements."""
-    operations, final_reads = history()
+    operations, final_reads = generate_history()
     started = time.process_time()
-    anomalies = check(operations, final_reads)
+    anomalies = check_history(operations, final_reads)
     seconds = time.process_time() - started
     if anomalies:
         sys.exit(f"the checker reported an anomaly in a valid history: {anomalies[0]}")

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from analysis.core.fleet import Capability, Fleet
-from gathering.cache import FactCache, Family
+from gathering.cache import FactCache, FactFamily
 from kube.cluster import Cluster
 from kube.errors import ProbeError
 from lab import launcher, state
@@ -39,10 +39,10 @@ PORTS = (20301, 20302, 20303, 20304)
 """TCP ports on which every probe pod listens in the full-mesh benchmarks."""
 
 PROBE_TIMEOUT_S = 3.0
-PLAN_WITHIN = timedelta(minutes=2)
-LISTENER_LIFE = timedelta(minutes=30)
-CONNECT_WITHIN = timedelta(seconds=30)
-JUDGED_WITHIN_S = 300
+PLAN_TIMEOUT = timedelta(minutes=2)
+LISTENER_TTL = timedelta(minutes=30)
+CONNECT_TIMEOUT = timedelta(seconds=30)
+REPLAY_TIMEOUT_S = 300
 
 # Read VmHWM in the child, because ru_maxrss includes the parent's memory from before the exec.
 _PYTEST_WITH_PEAK = (
@@ -52,14 +52,14 @@ _PYTEST_WITH_PEAK = (
 CONNECT = "import socket,sys;print(socket.create_connection((sys.argv[1],int(sys.argv[2])),3).makefile().readline())"
 """One probe without the agent: connect and print the listener's banner."""
 
-MATRIX, SPEED, NETWORKS = "reachability", "performance", "networks"
-TIMED_APART = frozenset({MATRIX, SPEED, NETWORKS, "database"})
+MATRIX, PERFORMANCE, NETWORKS = "reachability", "performance", "networks"
+SEPARATE_FAMILIES = frozenset({MATRIX, PERFORMANCE, NETWORKS, "database"})
 """Fact families that are observed separately or not at all."""
 
-FAMILIES = tuple(name for name, kind in vars(FactCache).items() if isinstance(kind, Family))
+FAMILIES = tuple(name for name, kind in vars(FactCache).items() if isinstance(kind, FactFamily))
 
 Sample = dict[str, float]
-Say = Callable[[str], None]
+ProgressCallback = Callable[[str], None]
 Target = tuple[str, int, str]
 
 
@@ -68,7 +68,7 @@ class BenchError(Exception):
 
 
 @dataclass(frozen=True)
-class Size:
+class LabSize:
     """The size of a lab.
 
     Attributes:
@@ -124,7 +124,7 @@ class BenchLab:
         """Start listeners on all of PORTS in every pod."""
 
         def operation(pod: ProbePod) -> Operation:
-            ttl = LISTENER_LIFE.total_seconds()
+            ttl = LISTENER_TTL.total_seconds()
             listener = {"name": f"{pod.listener_name}-bench", "identity": pod.identity, "address": str(pod.address)}
             return {"op": "listen", **listener, "tcp": list(PORTS), "lifetime": ttl}
 
@@ -139,7 +139,7 @@ class BenchLab:
             plans,
             lambda pod: pod.region,
             lambda cluster, pod: run_agent(
-                cluster, pod.namespace, pod.name, [plans[pod]], within=PLAN_WITHIN, control=pod.control
+                cluster, pod.namespace, pod.name, [plans[pod]], within=PLAN_TIMEOUT, control=pod.control
             ),
         ):
             if isinstance(run, ProbeError):
@@ -170,7 +170,7 @@ class BenchLab:
                 )
         return seconds, [column(batch, "peer") for batch in batches]
 
-    def probe_one_by_one(self, targets: dict[ProbePod, list[Target]]) -> tuple[float, list[list[str]]]:
+    def probe_by_exec(self, targets: dict[ProbePod, list[Target]]) -> tuple[float, list[list[str]]]:
         """Do the same as `probe` with one exec per target."""
         pairs = [(pod, target) for pod, pod_targets in targets.items() for target in pod_targets]
         started = time.perf_counter()
@@ -181,7 +181,7 @@ class BenchLab:
                 pair[0].namespace,
                 pair[0].name,
                 ["python3", "-I", "-S", "-c", CONNECT, pair[1][0], str(pair[1][1])],
-                within=CONNECT_WITHIN,
+                within=CONNECT_TIMEOUT,
             ),
         )
         seconds = time.perf_counter() - started
@@ -195,7 +195,7 @@ class BenchLab:
             sources[pod].append(fields[1])
         return seconds, list(sources.values())
 
-    def stages(self, progress: Say) -> Sample:
+    def measure_stages(self, progress: ProgressCallback) -> Sample:
         """Measure the time (`*_s`), memory (`*_mb`) and request counts of the stages of a run.
 
         `matrix_s` covers the full, unsampled reachability matrix. `facts_s` covers the other families, except the
@@ -209,7 +209,7 @@ class BenchLab:
             started = time.perf_counter()
             families[NETWORKS] = LabProvider().networks(fleet)
             for family in FAMILIES:
-                if family not in TIMED_APART:
+                if family not in SEPARATE_FAMILIES:
                     families[family] = observe(family, self.mesh, self.probes)
             facts = time.perf_counter() - started
             progress("matrix")
@@ -219,7 +219,7 @@ class BenchLab:
         if failed := [agent for agent in matrix.agents if not agent.loopback_ok]:
             raise BenchError(f"the agent in {matrix.endpoints[failed[0].endpoint].name}: {failed[0].error}")
         progress("judging")
-        judging, judging_mb, facts_mb = judge(fleet, families | {MATRIX: matrix})
+        judging, judging_mb, facts_mb = measure_replay(fleet, families | {MATRIX: matrix})
         return {
             "up_s": self.up_s,
             "deploy_s": self.deploy_s,
@@ -236,7 +236,7 @@ class BenchLab:
 
 @contextmanager
 def bench_lab(
-    name: str, progress: Say, *, profile: str, size: Size, hosts: bool = True, listening: bool = False
+    name: str, progress: ProgressCallback, *, profile: str, size: LabSize, hosts: bool = True, listening: bool = False
 ) -> Iterator[BenchLab]:
     """Yield a ready lab with probe pods, and remove it on exit.
 
@@ -255,7 +255,7 @@ def bench_lab(
         topology = TOPOLOGIES[profile](folder.path.name, regions=size.regions, nodes=size.nodes)
         lab = launcher.launch(topology, folder, progress=NoProgress())
     except BaseException:
-        state.forget(folder)
+        state.delete_directory(folder)
         raise
     with ExitStack() as cleanup:
         try:
@@ -281,7 +281,7 @@ def bench_lab(
             state.remove(lab)
 
 
-def judge(fleet: Fleet, families: dict[str, object]) -> tuple[float, float, float]:
+def measure_replay(fleet: Fleet, families: dict[str, object]) -> tuple[float, float, float]:
     """Judge facts with `pytest --replay`. Return the seconds in checks, peak memory (MB) and size of the facts (MB).
 
     Raises:
@@ -291,13 +291,15 @@ def judge(fleet: Fleet, families: dict[str, object]) -> tuple[float, float, floa
         recording, reports = Path(scratch, "recording"), Path(scratch, "reports")
         (recording / "facts").mkdir(parents=True)
         handles = tuple(replace(handle, kubeconfig="", context=handle.region) for handle in fleet.clusters)
-        (recording / "fleet.json").write_text(to_json(replace(fleet, clusters=handles, state_dir=None, outposts=())))
+        (recording / "fleet.json").write_text(
+            to_json(replace(fleet, clusters=handles, state_dir=None, vantage_points=()))
+        )
         for family, facts in families.items():
             write_facts(facts_file(recording / "facts", family), facts)
         size = sum(file.stat().st_size for file in (recording / "facts").iterdir())
         argv = [sys.executable, "-c", _PYTEST_WITH_PEAK, "suites/", "-n", "0", "-q"]
         argv += ["--replay", str(recording), "--reports", str(reports)]
-        result = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, timeout=JUDGED_WITHIN_S, check=False)
+        result = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, timeout=REPLAY_TIMEOUT_S, check=False)
         report = reports / "latest" / "compliance.json"
         if not report.exists():
             raise BenchError(f"the replay exited with {result.returncode} and no report")
@@ -328,7 +330,7 @@ def tcp_probes(targets: Sequence[Target]) -> Operation:
     return {"op": "probe", "batches": [{"kind": "tcp", "targets": targets, "timeout": PROBE_TIMEOUT_S}]}
 
 
-def others(pod: ProbePod, pods: Sequence[ProbePod], ports: Sequence[int]) -> list[Target]:
+def peer_targets(pod: ProbePod, pods: Sequence[ProbePod], ports: Sequence[int]) -> list[Target]:
     """Return all other pods as targets, rotated so that the agents do not all start with the same listener."""
     index = pods.index(pod)
     peers = [*pods[index + 1 :], *pods[:index]]

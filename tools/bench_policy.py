@@ -13,8 +13,8 @@ from ipaddress import IPv4Address
 from random import Random
 from typing import Any
 
-from analysis.policy.calico.dead_rules import dead_rules_of_calico
-from analysis.policy.dead_rules import dead_rules_of_union
+from analysis.policy.calico.dead_rules import find_dead_calico_rules
+from analysis.policy.dead_rules import find_dead_additive_rules
 from analysis.policy.model import (
     DeadRule,
     Endpoint,
@@ -36,7 +36,7 @@ Spec = Mapping[str, Any]
 
 
 @dataclass(frozen=True)
-class _Language:
+class _EngineSetup:
     """The policy kind, analysis function and spec generator of an engine."""
 
     kind: PolicyKind
@@ -46,15 +46,15 @@ class _Language:
 
 def measure(engine: Engine) -> float:
     """Return the CPU time of the analysis in seconds."""
-    model = large_world(engine)
+    model = generate_model(engine)
     started = time.process_time()
-    _LANGUAGES[engine].dead_rules(model)
+    _ENGINES[engine].dead_rules(model)
     return time.process_time() - started
 
 
-def large_world(engine: Engine, policies: int = POLICIES, pods: int = PODS) -> World:
+def generate_model(engine: Engine, policies: int = POLICIES, pods: int = PODS) -> World:
     """Generate pods and policies for an engine."""
-    random, setup = Random(_SEED), _LANGUAGES[engine]
+    random, setup = Random(_SEED), _ENGINES[engine]
     return World(
         engine=engine,
         endpoints=tuple(_pod(random, number) for number in range(pods)),
@@ -85,7 +85,7 @@ def _pod(random: Random, number: int) -> Endpoint:
     )
 
 
-def _drawn(random: Random, number: int) -> Iterator[tuple[str, str, list[int]]]:
+def _random_rules(random: Random, number: int) -> Iterator[tuple[str, str, list[int]]]:
     """Yield the peer's `app` label, its `stage` label and the ports of each rule."""
     for index in range(4):
         service = f"service-{random.randrange(_SERVICES)}"
@@ -94,10 +94,10 @@ def _drawn(random: Random, number: int) -> Iterator[tuple[str, str, list[int]]]:
         yield service, random.choice(("test", "staging", "production")), [8080 + number % 5, 9000 + index]
 
 
-def _calico(random: Random, number: int) -> Spec:
+def _calico_spec(random: Random, number: int) -> Spec:
     def rules(peer_field: str) -> list[dict[str, Any]]:
         generated = []
-        for service, stage, ports in _drawn(random, number):
+        for service, stage, ports in _random_rules(random, number):
             entities: dict[str, dict[str, Any]] = {"source": {}, "destination": {"ports": ports}}
             entities[peer_field]["selector"] = f'app == "{service}" && stage in {{"{stage}", "production"}}'
             action = "Deny" if random.random() < 1 / 10 else "Allow"
@@ -118,7 +118,7 @@ def _calico(random: Random, number: int) -> Spec:
     }
 
 
-def _cilium(random: Random, number: int) -> Spec:
+def _cilium_spec(random: Random, number: int) -> Spec:
     def rules(peers: str) -> list[dict[str, Any]]:
         return [
             {
@@ -130,7 +130,7 @@ def _cilium(random: Random, number: int) -> Spec:
                 ],
                 "toPorts": [{"ports": [{"port": str(port), "protocol": "TCP"} for port in ports]}],
             }
-            for service, stage, ports in _drawn(random, number)
+            for service, stage, ports in _random_rules(random, number)
         ]
 
     selector = {"app": f"service-{number % _SERVICES}"} if number % 50 else {"stage": "production"}
@@ -143,7 +143,7 @@ def _cilium(random: Random, number: int) -> Spec:
     }
 
 
-_LANGUAGES = {
-    Engine.CALICO: _Language(PolicyKind.GLOBAL_NETWORK_POLICY, dead_rules_of_calico, _calico),
-    Engine.CILIUM: _Language(PolicyKind.CILIUM_CLUSTERWIDE_NETWORK_POLICY, dead_rules_of_union, _cilium),
+_ENGINES = {
+    Engine.CALICO: _EngineSetup(PolicyKind.GLOBAL_NETWORK_POLICY, find_dead_calico_rules, _calico_spec),
+    Engine.CILIUM: _EngineSetup(PolicyKind.CILIUM_CLUSTERWIDE_NETWORK_POLICY, find_dead_additive_rules, _cilium_spec),
 }

@@ -66,7 +66,7 @@ WORK = {"probes": "probes", "execs": "execs"}
 
 
 @dataclass(frozen=True)
-class Picture:
+class Plot:
     """A plot with one panel per profile and one curve per metric.
 
     Attributes:
@@ -80,47 +80,50 @@ class Picture:
     """
 
     name: str
-    along: str
-    label: str
+    x_key: str
+    x_label: str
     curves: dict[str, str]
     unit: str
-    drawn: Callable[[Point], bool]
+    includes: Callable[[Point], bool]
     logarithmic: bool = False
 
 
-def _in_pods(point: Point) -> bool:
+def _scales_pods(point: Point) -> bool:
     return point["regions"] == REGIONS
 
 
-def _in_regions(point: Point) -> bool:
+def _scales_regions(point: Point) -> bool:
     return point["nodes"] == NODES_IN_REGION * point["regions"] and point["pods"] == NODES_IN_REGION * point["nodes"]
 
 
-PODS, MORE_REGIONS = f"probe pods in {REGIONS} regions", f"regions of {NODES_IN_REGION} nodes, 3 probe pods on each"
-PICTURES = (
-    Picture("pods-time", "pods", PODS, STAGES, "seconds", _in_pods),
-    Picture("pods-memory", "pods", PODS, MEMORY, "MB", _in_pods),
-    Picture("pods-work", "pods", PODS, WORK, "number", _in_pods, logarithmic=True),
-    Picture("regions-time", "regions", MORE_REGIONS, STAGES, "seconds", _in_regions),
-    Picture("regions-memory", "regions", MORE_REGIONS, MEMORY, "MB", _in_regions),
+PODS_LABEL, REGIONS_LABEL = (
+    f"probe pods in {REGIONS} regions",
+    f"regions of {NODES_IN_REGION} nodes, 3 probe pods on each",
+)
+PLOTS = (
+    Plot("pods-time", "pods", PODS_LABEL, STAGES, "seconds", _scales_pods),
+    Plot("pods-memory", "pods", PODS_LABEL, MEMORY, "MB", _scales_pods),
+    Plot("pods-work", "pods", PODS_LABEL, WORK, "number", _scales_pods, logarithmic=True),
+    Plot("regions-time", "regions", REGIONS_LABEL, STAGES, "seconds", _scales_regions),
+    Plot("regions-memory", "regions", REGIONS_LABEL, MEMORY, "MB", _scales_regions),
 )
 
 
-def draw(plot: Picture, growth: Growth) -> bytes:
+def draw(plot: Plot, growth: Growth) -> bytes:
     """Render a plot as reproducible SVG."""
     figure, panels = plt.subplots(
         1, len(growth), figsize=(3.6 * len(growth) + 1.2, 2.5), sharey=True, squeeze=False, layout="constrained"
     )
     for panel, (profile, points) in zip(panels[0], growth.items(), strict=True):
-        selected = sorted(filter(plot.drawn, points), key=lambda point: point[plot.along])
-        ticks = [point[plot.along] for point in selected]
+        selected = sorted(filter(plot.includes, points), key=lambda point: point[plot.x_key])
+        ticks = [point[plot.x_key] for point in selected]
         for (metric, legend), colour in zip(plot.curves.items(), COLOURS, strict=False):
             panel.plot(ticks, [point[metric] for point in selected], "o-", color=colour, label=legend)
         if plot.logarithmic:
             panel.set(xscale="log", yscale="log")
             panel.minorticks_off()
         panel.set_xticks(ticks, [f"{tick:g}" for tick in ticks])
-        panel.set(title=profile, xlabel=plot.label)
+        panel.set(title=profile, xlabel=plot.x_label)
     panels[0][0].set_ylabel(plot.unit)
     figure.legend(*panels[0][0].get_legend_handles_labels(), loc="outside right center")
     if not plot.logarithmic:
@@ -143,7 +146,7 @@ def main(arguments: Sequence[str]) -> int:
         return 1
     FOLDER.mkdir(exist_ok=True)
     with mpl.rc_context(STYLE):
-        for plot in PICTURES:
+        for plot in PLOTS:
             (FOLDER / f"{plot.name}.svg").write_bytes(draw(plot, growth))
     return 0
 

@@ -21,7 +21,7 @@ from storage.files import write_json, write_text
 
 ROOT = Path(__file__).resolve().parent.parent
 
-CODE = (
+SOURCE_PATHS = (
     "analysis",
     "fixtures",
     "gathering",
@@ -40,7 +40,7 @@ CODE = (
 )
 """The paths on which the outcome of a trial depends, relative to the project root."""
 
-Kind: TypeAlias = tuple[str, bool]
+LabKind: TypeAlias = tuple[str, bool]
 """A lab's profile, and whether it runs the database."""
 
 Catalogues: TypeAlias = Mapping[str, Sequence[Fault]]
@@ -68,11 +68,11 @@ class Revision:
     code: str = ""
 
 
-def revision_of(root: Path = ROOT) -> Revision:
+def current_revision(root: Path = ROOT) -> Revision:
     """Return the revision of the working tree."""
     git = subprocess.run(["git", "rev-parse", "HEAD"], cwd=root, capture_output=True, text=True, check=False)
     digest = hashlib.sha256()
-    for name in CODE:
+    for name in SOURCE_PATHS:
         for path in sorted((root / name).rglob("*")) if (root / name).is_dir() else [root / name]:
             if path.suffix in (".py", ".yaml", ".toml", ".html", ".j2") and path.is_file():
                 digest.update(f"{path.relative_to(root)}\0".encode() + path.read_bytes())
@@ -80,7 +80,7 @@ def revision_of(root: Path = ROOT) -> Revision:
 
 
 @dataclass(frozen=True)
-class Trial:
+class FaultTrial:
     """The result of running the suites against one fault.
 
     Attributes:
@@ -100,19 +100,19 @@ class Trial:
     profile: str
     killed: bool = False
     verdicts: dict[str, str] = field(default_factory=dict)
-    red: dict[str, str] = field(default_factory=dict)
+    violated_checks: dict[str, str] = field(default_factory=dict)
     unexpected: tuple[str, ...] = ()
     layer_named: str | None = None
     seconds: float = 0.0
     cpu: float = 0.0
     error: str = ""
     narrow: bool = False
-    unlooked: tuple[str, ...] = ()
+    unchecked: tuple[str, ...] = ()
     revision: Revision = Revision()
     earlier: tuple[str, ...] = ()
 
     @property
-    def flawless(self) -> bool:
+    def passed(self) -> bool:
         """Whether the fault was killed without a false alarm or an error."""
         return self.killed and not self.unexpected and not self.error
 
@@ -121,22 +121,22 @@ class Trial:
         """The function names of the checks of the fault's requirement that reported a violation."""
         return [
             check.rpartition("::")[2]
-            for check, requirement in self.red.items()
+            for check, requirement in self.violated_checks.items()
             if requirement == self.fault.requirement
         ]
 
     @property
-    def layer_right(self) -> bool:
+    def layer_correct(self) -> bool:
         """Whether root cause analysis reported the fault's layer."""
         return self.layer_named == self.fault.layer.value
 
     @property
-    def held(self) -> bool:
+    def attempted(self) -> bool:
         """Whether the trial was run."""
         return not self.error.startswith(NOT_TRIED)
 
     @property
-    def told(self) -> str:
+    def summary(self) -> str:
         """The result in one line."""
         alarms = f", false alarms: {', '.join(self.unexpected)}" if self.unexpected else ""
         error = f", {self.error.splitlines()[0]}" if self.error else ""
@@ -145,11 +145,11 @@ class Trial:
     @property
     def tries(self) -> tuple[str, ...]:
         """The summaries of all attempts, including this one."""
-        return (*self.earlier, self.told) if self.held else ()
+        return (*self.earlier, self.summary) if self.attempted else ()
 
 
 def as_data(
-    trials: Sequence[Trial], baseline: Mapping[Kind, Mapping[str, str]], seconds: float, code: str = ""
+    trials: Sequence[FaultTrial], baseline: Mapping[LabKind, Mapping[str, str]], seconds: float, code: str = ""
 ) -> dict[str, Any]:
     """Return the content of `proof.json`.
 
@@ -169,13 +169,13 @@ def as_data(
         checked = {
             requirement for kind, checks in baseline.items() if kind[0] == profile for requirement in checks.values()
         }
-        profiles[profile] = {**_figures(profile_trials), "uncovered": sorted(checked - killed)}
+        profiles[profile] = {**_totals(profile_trials), "uncovered": sorted(checked - killed)}
     all_checks = {check for checks in baseline.values() for check in checks}
     return {
         "faults": [_entry(trial) for trial in trials],
-        **_figures(trials),
+        **_totals(trials),
         "uncovered": sorted({requirement for item in profiles.values() for requirement in item["uncovered"]}),
-        "never_red": sorted(all_checks - {check for trial in trials for check in trial.red}),
+        "never_red": sorted(all_checks - {check for trial in trials for check in trial.violated_checks}),
         "profiles": profiles,
         "baseline": [
             {"profile": profile, "database": database, "code": code, "checked": dict(sorted(checked.items()))}
@@ -185,7 +185,7 @@ def as_data(
     }
 
 
-def _entry(trial: Trial) -> dict[str, Any]:
+def _entry(trial: FaultTrial) -> dict[str, Any]:
     return {
         "name": trial.fault.name,
         "profile": trial.profile,
@@ -193,7 +193,7 @@ def _entry(trial: Trial) -> dict[str, Any]:
         "killed": trial.killed,
         "expected": sorted({trial.fault.requirement} | trial.fault.follows),
         "verdicts": trial.verdicts,
-        "red": trial.red,
+        "red": trial.violated_checks,
         "unexpected": list(trial.unexpected),
         "layer": trial.fault.layer.value,
         "layer_named": trial.layer_named,
@@ -201,7 +201,7 @@ def _entry(trial: Trial) -> dict[str, Any]:
         "cpu_seconds": round(trial.cpu, 2),
         "error": trial.error,
         "narrow": trial.narrow,
-        "not_checked": list(trial.unlooked),
+        "not_checked": list(trial.unchecked),
         "commit": trial.revision.commit,
         "code": trial.revision.code,
         "tries": len(trial.tries),
@@ -209,17 +209,17 @@ def _entry(trial: Trial) -> dict[str, Any]:
     }
 
 
-def _figures(trials: Sequence[Trial]) -> dict[str, Any]:
+def _totals(trials: Sequence[FaultTrial]) -> dict[str, Any]:
     return {
-        "tried": sum(trial.held for trial in trials),
+        "tried": sum(trial.attempted for trial in trials),
         "kill_rate": sum(trial.killed for trial in trials) / len(trials) if trials else 0.0,
         "false_alarms": sum(len(trial.unexpected) for trial in trials),
-        "layers_right": sum(trial.layer_right for trial in trials) / len(trials) if trials else 0.0,
+        "layers_right": sum(trial.layer_correct for trial in trials) / len(trials) if trials else 0.0,
     }
 
 
 @dataclass(frozen=True)
-class Past:
+class PreviousResults:
     """The results of an earlier run.
 
     Attributes:
@@ -228,12 +228,12 @@ class Past:
         seconds: the elapsed time.
     """
 
-    trials: Mapping[tuple[str, str], Trial] = field(default_factory=dict)
-    baseline: Mapping[Kind, Mapping[str, str]] = field(default_factory=dict)
+    trials: Mapping[tuple[str, str], FaultTrial] = field(default_factory=dict)
+    baseline: Mapping[LabKind, Mapping[str, str]] = field(default_factory=dict)
     seconds: float = 0.0
 
 
-def read(folder: Path, catalogues: Catalogues, code: str | None, *, narrow: bool) -> Past:
+def load_results(folder: Path, catalogues: Catalogues, code: str | None, *, narrow: bool) -> PreviousResults:
     """Load the results in `folder` that match the catalogues, `narrow` and the source digest `code` (None: any).
 
     Raises:
@@ -241,7 +241,7 @@ def read(folder: Path, catalogues: Catalogues, code: str | None, *, narrow: bool
     """
     path = folder / "proof.json"
     if not path.exists():
-        return Past()
+        return PreviousResults()
     faults = {(profile, fault.name): fault for profile, catalogue in catalogues.items() for fault in catalogue}
     try:
         data = json.loads(path.read_text(encoding="utf-8"))
@@ -249,40 +249,42 @@ def read(folder: Path, catalogues: Catalogues, code: str | None, *, narrow: bool
         for entry in data["faults"]:
             fault = faults.get((entry["profile"], entry["name"]))
             if fault and entry["tries"] and entry["narrow"] == narrow and code in (None, entry["code"]):
-                trials[entry["profile"], fault.name] = _trial(entry, fault)
+                trials[entry["profile"], fault.name] = _parse_trial(entry, fault)
         baseline = {
             (item["profile"], item["database"]): dict(item["checked"])
             for item in data["baseline"]
             if code in (None, item["code"])
         }
-        return Past(trials, baseline, float(data["seconds"]))
+        return PreviousResults(trials, baseline, float(data["seconds"]))
     except (AttributeError, KeyError, TypeError, ValueError) as error:
         raise ValueError(f"cannot resume: {path} is malformed ({type(error).__name__}: {error})") from error
 
 
-class Record:
+class ProofRecord:
     """Thread-safe results of the current run. Every addition is written to disk immediately."""
 
-    def __init__(self, folder: Path, catalogues: Catalogues, revision: Revision, previous: Past | None = None) -> None:
+    def __init__(
+        self, folder: Path, catalogues: Catalogues, revision: Revision, previous: PreviousResults | None = None
+    ) -> None:
         self._folder = folder
         self._catalogues = catalogues
         self._revision = revision
-        previous = previous or Past()
+        previous = previous or PreviousResults()
         self._trials = dict(previous.trials)
         self._baseline = dict(previous.baseline)
-        self._began = time.monotonic() - previous.seconds
+        self._started = time.monotonic() - previous.seconds
         self._lock = threading.Lock()
 
-    def clean(self, profile: str, fault: Fault) -> bool:
+    def has_passed(self, profile: str, fault: Fault) -> bool:
         """Return whether a fault has a passing trial."""
         trial = self._trials.get((profile, fault.name))
-        return trial is not None and trial.flawless
+        return trial is not None and trial.passed
 
-    def knows_baseline(self, kind: Kind) -> bool:
+    def has_baseline(self, kind: LabKind) -> bool:
         """Return whether a baseline run is recorded for this kind of lab."""
         return kind in self._baseline
 
-    def add(self, trial: Trial) -> None:
+    def add(self, trial: FaultTrial) -> None:
         """Record a trial. It replaces any previous trial of the fault and keeps that trial's summary."""
         with self._lock:
             key = (trial.profile, trial.fault.name)
@@ -290,7 +292,7 @@ class Record:
             self._trials[key] = replace(trial, revision=self._revision, earlier=earlier)
             self._write()
 
-    def add_baseline(self, kind: Kind, checked: Mapping[str, str]) -> None:
+    def add_baseline(self, kind: LabKind, checked: Mapping[str, str]) -> None:
         """Record the checks that pass on a healthy lab, with their requirement ids."""
         with self._lock:
             self._baseline[kind] = checked
@@ -302,11 +304,11 @@ class Record:
             self._write()
 
     @property
-    def trials(self) -> list[Trial]:
+    def trials(self) -> list[FaultTrial]:
         """The trial of each fault in catalogue order, with placeholders for those not run."""
         missing = f"{NOT_TRIED}: the run was interrupted, or the lab did not start or failed its baseline"
         return [
-            self._trials.get((profile, fault.name), Trial(fault, profile, error=missing))
+            self._trials.get((profile, fault.name), FaultTrial(fault, profile, error=missing))
             for profile, faults in self._catalogues.items()
             for fault in faults
         ]
@@ -314,7 +316,7 @@ class Record:
     @property
     def data(self) -> dict[str, Any]:
         """The content of `proof.json`."""
-        return as_data(self.trials, self._baseline, time.monotonic() - self._began, self._revision.code)
+        return as_data(self.trials, self._baseline, time.monotonic() - self._started, self._revision.code)
 
     def _write(self) -> None:
         data = self.data
@@ -322,27 +324,27 @@ class Record:
         write_text(self._folder / "proof.md", as_markdown(self.trials, data))
 
 
-def _trial(entry: dict[str, Any], fault: Fault) -> Trial:
+def _parse_trial(entry: dict[str, Any], fault: Fault) -> FaultTrial:
     # Re-evaluate against the current catalogue, whose expectations may have changed.
-    return Trial(
+    return FaultTrial(
         fault,
         entry["profile"],
         killed=entry["verdicts"].get(fault.requirement) == Outcome.VIOLATED.value,
         verdicts=entry["verdicts"],
-        red=entry["red"],
+        violated_checks=entry["red"],
         unexpected=tuple(sorted(set(entry["verdicts"]) - {fault.requirement} - fault.follows)),
         layer_named=entry["layer_named"],
         seconds=entry["seconds"],
         cpu=entry["cpu_seconds"],
         error=entry["error"],
         narrow=entry["narrow"],
-        unlooked=tuple(entry["not_checked"]),
+        unchecked=tuple(entry["not_checked"]),
         revision=Revision(entry["commit"], entry["code"]),
         earlier=tuple(entry["earlier"]),
     )
 
 
-def as_markdown(trials: Sequence[Trial], data: dict[str, Any]) -> str:
+def as_markdown(trials: Sequence[FaultTrial], data: dict[str, Any]) -> str:
     """Render `proof.md`: the totals and, per profile, the trials and a matrix of faults by requirements."""
     lines = [
         "# Proof that the checks can fail",
@@ -350,14 +352,14 @@ def as_markdown(trials: Sequence[Trial], data: dict[str, Any]) -> str:
         f"{data['tried']} of {len(trials)} faults were planted, {sum(t.killed for t in trials)} killed "
         f"(kill rate {data['kill_rate']:.0%}), {data['false_alarms']} false alarms, in {data['seconds']} s.",
         "",
-        f"The diagnosis names the layer of {sum(t.layer_right for t in trials)} of {len(trials)} faults "
+        f"The diagnosis names the layer of {sum(t.layer_correct for t in trials)} of {len(trials)} faults "
         f"({data['layers_right']:.0%}).",
         "",
         "A fault is killed when its requirement is violated. Its declared consequences may also fail; any other",
         "failing requirement is a false alarm. `not_checked` in `proof.json` lists the requirements that a trial",
         "did not fully check.",
     ]
-    commits = sorted({trial.revision.commit[:12] for trial in trials if trial.held and trial.revision.commit})
+    commits = sorted({trial.revision.commit[:12] for trial in trials if trial.attempted and trial.revision.commit})
     if commits:
         lines += ["", f"Tried at commit {', '.join(commits)}."]
     if retried := [trial for trial in trials if len(trial.tries) > 1]:
@@ -366,11 +368,11 @@ def as_markdown(trials: Sequence[Trial], data: dict[str, Any]) -> str:
     if data["never_red"]:
         lines += ["", "Checks that detected no fault:", "", *(f"- `{check}`" for check in data["never_red"])]
     for profile, totals in data["profiles"].items():
-        lines += ["", f"## {profile}", "", *_profile([t for t in trials if t.profile == profile], totals)]
+        lines += ["", f"## {profile}", "", *_profile_section([t for t in trials if t.profile == profile], totals)]
     return "\n".join(lines) + "\n"
 
 
-def _profile(trials: Sequence[Trial], totals: dict[str, Any]) -> Iterator[str]:
+def _profile_section(trials: Sequence[FaultTrial], totals: dict[str, Any]) -> Iterator[str]:
     yield f"| {' | '.join(HEADINGS)} |"
     yield "|" + " --- |" * len(HEADINGS)
     for trial in trials:
@@ -379,7 +381,7 @@ def _profile(trials: Sequence[Trial], totals: dict[str, Any]) -> Iterator[str]:
         yield (
             f"| {trial.fault.name} | {trial.fault.summary} | {trial.fault.requirement} | "
             f"{'yes' if trial.killed else 'NO'} | {', '.join(trial.found_by) or '-'} | {trial.fault.layer.value} | "
-            f"{'the same' if trial.layer_right else (trial.layer_named or 'none').upper()} | "
+            f"{'the same' if trial.layer_correct else (trial.layer_named or 'none').upper()} | "
             f"{follows or '-'} | {alarms} | {len(trial.tries)} | {trial.seconds:.1f} |"
         )
     failing = sorted({requirement for trial in trials for requirement in trial.verdicts})

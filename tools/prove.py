@@ -38,43 +38,43 @@ from analysis.core.verdict import Outcome  # noqa: E402 - the path must be set f
 from lab import launcher, state  # noqa: E402
 from lab.faults import CATALOGUES  # noqa: E402
 from lab.faults.control import LabControl, wait_for  # noqa: E402
-from lab.faults.model import Fault, FaultError, Planted  # noqa: E402
-from lab.faults.steps.database_client import missing_of_database  # noqa: E402
+from lab.faults.model import Fault, FaultError, PlantedFault  # noqa: E402
+from lab.faults.steps.database_client import database_health_error  # noqa: E402
 from lab.runtime.stages import Stage  # noqa: E402
 from lab.topology import TOPOLOGIES  # noqa: E402
 from provision.progress import NoProgress  # noqa: E402
-from tools.calm import left_out  # noqa: E402
-from tools.proof import Catalogues, Kind, Past, Record, Trial, read, revision_of  # noqa: E402
+from tools.proof import Catalogues, FaultTrial, LabKind, PreviousResults, ProofRecord, current_revision, load_results  # noqa: E402
 from tools.suite_server import SuiteServer, SuitesTimeoutError  # noqa: E402
+from tools.trial_selection import read_deselected  # noqa: E402
 
 LAB_PREFIX = "prove-"
 LABS = 3
-CONFIRM_WITHIN = timedelta(seconds=20)
-HEAL_WITHIN = timedelta(seconds=60)
-DATABASE_WITHIN = timedelta(seconds=120)
+CONFIRM_TIMEOUT = timedelta(seconds=20)
+HEAL_TIMEOUT = timedelta(seconds=60)
+DATABASE_TIMEOUT = timedelta(seconds=120)
 """How long the database may take to become healthy, at lab start and after a fault."""
 REPORTS = ROOT / "reports"
 EVIDENCE = "proof"
 """The directory for the evidence of unexpected results."""
 
-LAYERS_RIGHT = 0.95
+MIN_LAYER_ACCURACY = 0.95
 """The fraction of faults for which root cause analysis must report the correct layer."""
 
-OUTAGES = "DB-SURV"
+SURVIVAL_AREA = "DB-SURV"
 """The area whose checks need outages."""
 
-POLICY = "NET-POL"
+POLICY_AREA = "NET-POL"
 """Its checks create and delete labelled pods, and cost as much as all other areas together."""
 
-EVERY = 5
+POLICY_SAMPLE_INTERVAL = 5
 """One in this many faults of other areas also runs the policy checks."""
 
-UNREAD = ("--alluredir=", "--junitxml=")
+NO_EXTRA_REPORTS = ("--alluredir=", "--junitxml=")
 """Disables the reports that trials do not use."""
 
 SUITE_TIMEOUT = timedelta(minutes=10)
-NO_SAY = {Outcome.NOT_APPLICABLE.value, Outcome.NOT_COVERED.value, Outcome.NOT_TESTED.value}
-HARMLESS = NO_SAY | {Outcome.MET.value, Outcome.WAIVED.value}
+NO_VERDICT = {Outcome.NOT_APPLICABLE.value, Outcome.NOT_COVERED.value, Outcome.NOT_TESTED.value}
+NOT_FAILING = NO_VERDICT | {Outcome.MET.value, Outcome.WAIVED.value}
 
 K = TypeVar("K", bound=Hashable)
 
@@ -94,9 +94,9 @@ class SuiteRun:
         return rows
 
     @property
-    def turned(self) -> dict[str, str]:
+    def failing(self) -> dict[str, str]:
         """The verdicts of the failing requirements, by id."""
-        return {row["id"]: row["verdict"] for row in self.rows if row["verdict"] not in HARMLESS}
+        return {row["id"]: row["verdict"] for row in self.rows if row["verdict"] not in NOT_FAILING}
 
     def checks(self, verdict: Outcome) -> dict[str, str]:
         """Return the requirement id of each check with this verdict, by node id without parameters."""
@@ -108,12 +108,12 @@ class SuiteRun:
         }
 
     @property
-    def unlooked(self) -> tuple[str, ...]:
+    def unchecked(self) -> tuple[str, ...]:
         """The requirements without a verdict or with deselected checks."""
-        without_verdict = {row["id"] for row in self.rows if row["verdict"] in NO_SAY}
-        return tuple(sorted(without_verdict | left_out(self.folder) - set(self.turned)))
+        without_verdict = {row["id"] for row in self.rows if row["verdict"] in NO_VERDICT}
+        return tuple(sorted(without_verdict | read_deselected(self.folder) - set(self.failing)))
 
-    def told(self, requirements: Iterable[str]) -> str:
+    def describe(self, requirements: Iterable[str]) -> str:
         """Return the verdicts and reasons of these requirements as text."""
         ids = set(requirements)
         return "\n".join(f"{row['id']} {row['verdict']}\n{row['reason']}\n" for row in self.rows if row["id"] in ids)
@@ -122,7 +122,7 @@ class SuiteRun:
 class TrialLab:
     """A lab that runs fault trials in sequence. Use it as a context manager."""
 
-    def __init__(self, kind: Kind, number: int, scratch: Path, evidence: Path, *, narrow: bool = False) -> None:
+    def __init__(self, kind: LabKind, number: int, scratch: Path, evidence: Path, *, narrow: bool = False) -> None:
         self.profile, self._database = kind
         self.name = f"{LAB_PREFIX}{os.getpid()}-{number}"
         self._reports = scratch / self.name
@@ -160,16 +160,16 @@ class TrialLab:
 
     def _await_database(self) -> None:
         if self._database:
-            wait_for(lambda: not missing_of_database(self.control), DATABASE_WITHIN, "the database to be healthy")
+            wait_for(lambda: not database_health_error(self.control), DATABASE_TIMEOUT, "the database to be healthy")
 
-    def suites(self, *selection: str) -> SuiteRun:
+    def run_suites(self, *selection: str) -> SuiteRun:
         """Run the suites on the lab with additional pytest arguments.
 
         Raises:
             FaultError: the run timed out or produced no usable report.
         """
         assert self._server is not None
-        arguments = ["suites/", "-q", "-p", "no:cacheprovider", "--tb=no", "-n", "0", *UNREAD]
+        arguments = ["suites/", "-q", "-p", "no:cacheprovider", "--tb=no", "-n", "0", *NO_EXTRA_REPORTS]
         arguments += ["--env", str(self.control.folder.environment), "--reports", str(self._reports), *selection]
         try:
             run = self._server.pytest(arguments, SUITE_TIMEOUT)
@@ -182,52 +182,52 @@ class TrialLab:
         latest.unlink()
         return SuiteRun(folder, json.loads((folder / "compliance.json").read_text()), run.cpu)
 
-    def baseline(self) -> dict[str, str]:
+    def run_baseline(self) -> dict[str, str]:
         """Run all checks without a fault and return those that pass, with their requirement ids.
 
         Raises:
             FaultError: a requirement failed.
         """
-        run = self.suites()
-        if run.turned:
-            directory = self._keep(run, "baseline", run.turned)
-            raise FaultError(f"the baseline run on {self.profile} failed: {run.turned}; see {directory}")
+        run = self.run_suites()
+        if run.failing:
+            directory = self._save_evidence(run, "baseline", run.failing)
+            raise FaultError(f"the baseline run on {self.profile} failed: {run.failing}; see {directory}")
         return run.checks(Outcome.MET)
 
-    def try_out(self, fault: Fault) -> Trial:
+    def run_trial(self, fault: Fault) -> FaultTrial:
         """Plant a fault, run the suites, heal it, and wait until the lab is healthy."""
         started = time.monotonic()
-        planted = Planted(fault, self.control)
+        planted = PlantedFault(fault, self.control)
         error, run = "", None
         try:
             planted.apply()
-            wait_for(lambda: fault.confirm(self.control), CONFIRM_WITHIN, f"{fault.name} to take effect")
-            run = self.suites(*self._selection(fault))
+            wait_for(lambda: fault.confirm(self.control), CONFIRM_TIMEOUT, f"{fault.name} to take effect")
+            run = self.run_suites(*self._selection(fault))
         except FaultError as failure:
             error = str(failure)
         try:
             planted.heal()
-            self.control.wait_healthy(HEAL_WITHIN)
+            self.control.wait_healthy(HEAL_TIMEOUT)
             self._await_database()
         except FaultError as failure:
             error = f"{error}; {failure}" if error else str(failure)
-        failing = run.turned if run else {}
-        trial = Trial(
+        failing = run.failing if run else {}
+        trial = FaultTrial(
             fault,
             self.profile,
             killed=failing.get(fault.requirement) == Outcome.VIOLATED.value,
             verdicts=failing,
-            red=run.checks(Outcome.VIOLATED) if run else {},
+            violated_checks=run.checks(Outcome.VIOLATED) if run else {},
             unexpected=tuple(sorted(set(failing) - {fault.requirement} - fault.follows)),
             layer_named=(run.report["root_cause"] or {}).get("layer") if run else None,
             seconds=time.monotonic() - started,
             cpu=run.cpu if run else 0.0,
             error=error,
             narrow=self._narrow,
-            unlooked=run.unlooked if run else (),
+            unchecked=run.unchecked if run else (),
         )
-        if run and not (trial.flawless and trial.layer_right):
-            self._keep(run, fault.name, trial.unexpected or [fault.requirement])
+        if run and not (trial.passed and trial.layer_correct):
+            self._save_evidence(run, fault.name, trial.unexpected or [fault.requirement])
         return trial
 
     def _selection(self, fault: Fault) -> tuple[str, ...]:
@@ -236,21 +236,21 @@ class TrialLab:
         Outages dominate the run time, so survival faults run only their own requirement. Port scans run only for policy
         faults. Other faults run the policy checks in a deterministic sample.
         """
-        is_policy_fault = fault.requirement.startswith(POLICY)
+        is_policy_fault = fault.requirement.startswith(POLICY_AREA)
         ports = () if is_policy_fault else ("--policy-sweep", "none")
-        if self._narrow or fault.requirement.startswith(OUTAGES):
+        if self._narrow or fault.requirement.startswith(SURVIVAL_AREA):
             return ("--requirement", fault.requirement, *ports)
-        checks_policy = is_policy_fault or crc32(fault.name.encode()) % EVERY == 0
-        without = () if checks_policy else ("--without", POLICY)
-        return ("-p", "tools.calm", "--disruptive-of", fault.requirement, *ports, *without)
+        checks_policy = is_policy_fault or crc32(fault.name.encode()) % POLICY_SAMPLE_INTERVAL == 0
+        without = () if checks_policy else ("--without", POLICY_AREA)
+        return ("-p", "tools.trial_selection", "--disruptive-of", fault.requirement, *ports, *without)
 
-    def _keep(self, run: SuiteRun, name: str, requirements: Iterable[str]) -> Path:
+    def _save_evidence(self, run: SuiteRun, name: str, requirements: Iterable[str]) -> Path:
         """Save a run's output and the lab's logs, because the result may not be reproducible."""
         directory = self._evidence / self.profile / name
         shutil.rmtree(directory, ignore_errors=True)
         shutil.copytree(run.folder, directory, ignore=shutil.ignore_patterns("fleet.json", "environment", ".*"))
         shutil.copytree(self.control.folder.logs, directory / "lab-logs")
-        (directory / "unexpected.txt").write_text(run.told(requirements))
+        (directory / "unexpected.txt").write_text(run.describe(requirements))
         return directory
 
 
@@ -258,45 +258,45 @@ class Backlog(Generic[K]):
     """Thread-safe queues of faults by kind of lab."""
 
     def __init__(self, catalogues: Mapping[K, Sequence[Fault]]) -> None:
-        self._waiting = {kind: deque(faults) for kind, faults in catalogues.items()}
+        self._queues = {kind: deque(faults) for kind, faults in catalogues.items()}
         self._labs = dict.fromkeys(catalogues, 0)
         self._lock = threading.Lock()
 
-    def join(self) -> tuple[K, bool] | None:
+    def assign_lab(self) -> tuple[K, bool] | None:
         """Assign a new lab to the kind with the most queued faults per lab.
 
         Returns:
             The kind and whether this is its first lab, or None if all queues are empty.
         """
         with self._lock:
-            waiting = [kind for kind, faults in self._waiting.items() if faults]
+            waiting = [kind for kind, faults in self._queues.items() if faults]
             if not waiting:
                 return None
-            kind = max(waiting, key=lambda name: len(self._waiting[name]) / (1 + self._labs[name]))
+            kind = max(waiting, key=lambda name: len(self._queues[name]) / (1 + self._labs[name]))
             self._labs[kind] += 1
             return kind, self._labs[kind] == 1
 
     def take(self, kind: K) -> Fault | None:
         """Pop the next fault of a kind, or return None."""
         with self._lock:
-            return self._waiting[kind].popleft() if self._waiting[kind] else None
+            return self._queues[kind].popleft() if self._queues[kind] else None
 
-    def give_up(self, kind: K) -> None:
+    def discard(self, kind: K) -> None:
         """Discard the queued faults of a kind."""
         with self._lock:
-            self._waiting[kind].clear()
+            self._queues[kind].clear()
 
 
-def prove(catalogues: Catalogues, labs: int, reports: Path, record: Record, *, narrow: bool = False) -> None:
+def prove(catalogues: Catalogues, labs: int, reports: Path, record: ProofRecord, *, narrow: bool = False) -> None:
     """Run every fault that has no passing trial on record, in `labs` parallel labs.
 
     A lab is replaced after a trial error. `narrow` checks only each fault's requirement and skips the baseline, so it
     detects neither false alarms nor uncovered requirements.
     """
-    by_kind: dict[Kind, list[Fault]] = {}
+    by_kind: dict[LabKind, list[Fault]] = {}
     for profile, faults in catalogues.items():
         for fault in faults:
-            if not record.clean(profile, fault):
+            if not record.has_passed(profile, fault):
                 by_kind.setdefault((profile, fault.database), []).append(fault)
     backlog = Backlog(by_kind)
     total = sum(map(len, by_kind.values()))
@@ -308,21 +308,21 @@ def prove(catalogues: Catalogues, labs: int, reports: Path, record: Record, *, n
     with tempfile.TemporaryDirectory(prefix="meshproof-prove-", ignore_cleanup_errors=True) as scratch:
 
         def work(number: int) -> None:
-            while task := backlog.join():
+            while task := backlog.assign_lab():
                 kind, first = task
                 try:
                     with TrialLab(kind, number, Path(scratch), evidence, narrow=narrow) as lab:
-                        if first and not narrow and not record.knows_baseline(kind):
-                            record.add_baseline(kind, lab.baseline())
+                        if first and not narrow and not record.has_baseline(kind):
+                            record.add_baseline(kind, lab.run_baseline())
                         while fault := backlog.take(kind):
-                            trial = lab.try_out(fault)
+                            trial = lab.run_trial(fault)
                             record.add(trial)
-                            _announce(trial, next(count), total)
+                            _print_progress(trial, next(count), total)
                             if trial.error:
                                 break
                 except Exception as error:  # the other labs continue; the remaining faults count as not tried
                     print(f"{kind[0]}: {type(error).__name__}: {error}", file=sys.stderr, flush=True)
-                    backlog.give_up(kind)
+                    backlog.discard(kind)
 
         # Daemon threads, so that an interrupt does not wait for running trials.
         threads = [threading.Thread(target=work, args=(number,), daemon=True) for number in range(min(labs, total))]
@@ -332,10 +332,10 @@ def prove(catalogues: Catalogues, labs: int, reports: Path, record: Record, *, n
             thread.join()
 
 
-def _announce(trial: Trial, count: int, total: int) -> None:
+def _print_progress(trial: FaultTrial, count: int, total: int) -> None:
     result = "killed" if trial.killed else "SURVIVED"
     notes = [f"false alarms: {', '.join(trial.unexpected)}"] if trial.unexpected else []
-    if trial.killed and not trial.layer_right:
+    if trial.killed and not trial.layer_correct:
         notes.append(f"the diagnosis names {trial.layer_named or 'no layer'}, not {trial.fault.layer.value}")
     notes += [trial.error] if trial.error else []
     print(f"[{count}/{total}] {trial.fault.name}: {result} in {trial.seconds:.1f} s {'; '.join(notes)}", flush=True)
@@ -363,7 +363,7 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _choose(options: argparse.Namespace) -> dict[str, list[Fault]]:
+def _select_faults(options: argparse.Namespace) -> dict[str, list[Fault]]:
     """Return the selected faults by profile. Raise ValueError for an unknown name."""
     selected = [(profile, fault) for profile in options.profile or CATALOGUES for fault in CATALOGUES[profile]()]
     if options.fault:
@@ -382,7 +382,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run the trials, write the results and return the exit code."""
     options = _parser().parse_args(arguments)
     try:
-        catalogues = _choose(options)
+        catalogues = _select_faults(options)
     except ValueError as error:
         print(error, file=sys.stderr)
         return 4
@@ -396,7 +396,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         signal.signal(number, signal.default_int_handler)  # background jobs inherit an ignored SIGINT
     options.reports.mkdir(parents=True, exist_ok=True)
     try:
-        record = _record(catalogues, options)
+        record = _open_record(catalogues, options)
     except ValueError as error:
         print(error, file=sys.stderr)
         return 4
@@ -410,22 +410,24 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 130
     record.write()
     trials, data = record.trials, record.data
-    passed = all(trial.flawless for trial in trials)
+    passed = all(trial.passed for trial in trials)
     print(
         f"{len(trials)} faults, kill rate {data['kill_rate']:.0%}, {data['false_alarms']} false alarms, "
         f"correct layer for {data['layers_right']:.0%}, {data['seconds']} s: {options.reports / 'proof.md'}"
     )
     # A narrow run has too few violations for root cause analysis.
-    diagnosed = options.narrow or data["layers_right"] >= LAYERS_RIGHT
+    diagnosed = options.narrow or data["layers_right"] >= MIN_LAYER_ACCURACY
     return 0 if passed and diagnosed else 1
 
 
-def _record(catalogues: Catalogues, options: argparse.Namespace) -> Record:
+def _open_record(catalogues: Catalogues, options: argparse.Namespace) -> ProofRecord:
     """Return a new or resumed record. Raise ValueError if the previous results are malformed."""
-    revision, previous = revision_of(), Past()
+    revision, previous = current_revision(), PreviousResults()
     if options.resume:
         all_faults = {profile: catalogue() for profile, catalogue in CATALOGUES.items()}
-        previous = read(options.reports, all_faults, None if options.any_code else revision.code, narrow=options.narrow)
+        previous = load_results(
+            options.reports, all_faults, None if options.any_code else revision.code, narrow=options.narrow
+        )
         selected = {(profile, fault.name) for profile, faults in catalogues.items() for fault in faults}
         known = selected | previous.trials.keys()  # keep the results of faults that are not selected now
         catalogues = {
@@ -434,7 +436,7 @@ def _record(catalogues: Catalogues, options: argparse.Namespace) -> Record:
         }
     else:
         shutil.rmtree(options.reports / EVIDENCE, ignore_errors=True)
-    record = Record(options.reports, catalogues, revision, previous)
+    record = ProofRecord(options.reports, catalogues, revision, previous)
     record.write()
     return record
 

@@ -43,7 +43,7 @@ class SuitesTimeoutError(Exception):
 
 
 @dataclass(frozen=True)
-class Ended:
+class PytestResult:
     """The exit code, combined output and CPU seconds of a pytest run."""
 
     code: int
@@ -59,21 +59,21 @@ class SuiteServer:
         self._process = subprocess.Popen(
             [sys.executable, __file__], cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0
         )
-        self._answers = b""
+        self._buffer = b""
 
-    def pytest(self, arguments: Sequence[str], within: timedelta) -> Ended:
+    def pytest(self, arguments: Sequence[str], timeout: timedelta) -> PytestResult:
         """Run pytest in the project root.
 
         Raises:
             SuitesTimeoutError: the run timed out and was killed.
         """
         assert self._process.stdin is not None
-        deadline = time.monotonic() + within.total_seconds()
+        deadline = time.monotonic() + timeout.total_seconds()
         request = {"arguments": list(arguments), "output": str(self._output)}
         self._process.stdin.write(json.dumps(request).encode() + b"\n")
-        pid = self._answer(deadline)["pid"]
+        pid = self._read_response(deadline)["pid"]
         try:
-            result = self._answer(deadline)
+            result = self._read_response(deadline)
         except KeyboardInterrupt:  # the child's separate session gets no terminal signals
             with suppress(ProcessLookupError):
                 os.killpg(pid, signal.SIGKILL)
@@ -81,9 +81,9 @@ class SuiteServer:
         except SuitesTimeoutError:
             with suppress(ProcessLookupError):
                 os.killpg(pid, signal.SIGKILL)
-            self._answer(time.monotonic() + within.total_seconds())
+            self._read_response(time.monotonic() + timeout.total_seconds())
             raise
-        return Ended(result["code"], self._output.read_text(errors="replace"), result["cpu"])
+        return PytestResult(result["code"], self._output.read_text(errors="replace"), result["cpu"])
 
     def close(self) -> None:
         """Stop the server."""
@@ -91,18 +91,18 @@ class SuiteServer:
         self._process.stdin.close()
         self._process.wait()
 
-    def _answer(self, deadline: float) -> dict[str, Any]:
+    def _read_response(self, deadline: float) -> dict[str, Any]:
         assert self._process.stdout is not None
         with selectors.DefaultSelector() as selector:
             selector.register(self._process.stdout, selectors.EVENT_READ)
-            while b"\n" not in self._answers:
+            while b"\n" not in self._buffer:
                 if not selector.select(max(0.0, deadline - time.monotonic())):
                     raise SuitesTimeoutError("pytest timed out")
                 chunk = os.read(self._process.stdout.fileno(), 1 << 16)
                 if not chunk:
                     raise RuntimeError(f"the fork server exited with {self._process.wait()}")
-                self._answers += chunk
-        line, _, self._answers = self._answers.partition(b"\n")
+                self._buffer += chunk
+        line, _, self._buffer = self._buffer.partition(b"\n")
         response: dict[str, Any] = json.loads(line)
         return response
 
@@ -110,7 +110,7 @@ class SuiteServer:
 def serve() -> None:
     """Serve requests until stdin is closed."""
     sys.path.insert(0, str(ROOT))
-    _prepare()
+    _preload()
     gc.collect()
     gc.freeze()  # avoid GC scans and copy-on-write of the preloaded modules
     for line in sys.stdin:
@@ -118,9 +118,9 @@ def serve() -> None:
         pid = os.fork()
         if pid == 0:
             _run(request)
-        _say({"pid": pid})
+        _respond({"pid": pid})
         _, status, usage = os.wait4(pid, 0)
-        _say({"code": os.waitstatus_to_exitcode(status), "cpu": usage.ru_utime + usage.ru_stime})
+        _respond({"code": os.waitstatus_to_exitcode(status), "cpu": usage.ru_utime + usage.ru_stime})
 
 
 def _run(request: dict[str, Any]) -> None:
@@ -145,7 +145,7 @@ def _run(request: dict[str, Any]) -> None:
     os._exit(exit_code)
 
 
-def _prepare() -> None:
+def _preload() -> None:
     """Import the libraries and build the probe agent once for all runs."""
     for name in LIBRARIES:
         importlib.import_module(name)
@@ -159,8 +159,8 @@ def _prepare() -> None:
     agent_program()
 
 
-def _say(answer: dict[str, Any]) -> None:
-    os.write(sys.stdout.fileno(), json.dumps(answer).encode() + b"\n")
+def _respond(response: dict[str, Any]) -> None:
+    os.write(sys.stdout.fileno(), json.dumps(response).encode() + b"\n")
 
 
 if __name__ == "__main__":

@@ -33,15 +33,15 @@ from reporting.gate import EXIT_MET, EXIT_UNDECIDED, EXIT_VIOLATED  # noqa: E402
 from storage.run_folder import point_latest_at  # noqa: E402
 
 _SEVERITY = {EXIT_MET: 0, EXIT_UNDECIDED: 1, EXIT_VIOLATED: 2}
-_BROKEN_OFF = 3
-_LOOK_EVERY_S = 0.25
-_TAIL = 2000
-_SHOWN = 100
+_ABORTED_SEVERITY = 3
+_POLL_INTERVAL_S = 0.25
+_TAIL_BYTES = 2000
+_STATUS_WIDTH = 100
 _REPORT = re.compile(r"^report: (.+)$", re.MULTILINE)
 
 
 @dataclass(frozen=True)
-class Run:
+class ProfileRun:
     """A pytest run on one profile. Its output is buffered in a file to prevent interleaving."""
 
     profile: str
@@ -58,7 +58,7 @@ class Run:
 
     def progress(self) -> str:
         """Return the last non-empty line of output."""
-        tail = os.pread(self.output.fileno(), _TAIL, max(0, os.fstat(self.output.fileno()).st_size - _TAIL))
+        tail = os.pread(self.output.fileno(), _TAIL_BYTES, max(0, os.fstat(self.output.fileno()).st_size - _TAIL_BYTES))
         lines = tail.decode(errors="replace").split("\n")
         return next((line.strip() for line in reversed(lines) if line.strip()), "starting")
 
@@ -69,26 +69,26 @@ class Run:
         return PROJECT / paths[-1] if paths else None
 
 
-def start(profile: str, arguments: list[str]) -> Run:
+def start(profile: str, arguments: list[str]) -> ProfileRun:
     """Start the suites on a lab of that profile."""
     output = tempfile.TemporaryFile("w+", encoding="utf-8", errors="replace")  # noqa: SIM115 - outlives this call
     command = [sys.executable, "-m", "pytest", "suites/", "-n", "auto", "--env", f"{LAB}:{profile}", "--gate=all"]
     command += arguments
-    return Run(profile, subprocess.Popen(command, cwd=PROJECT, stdout=output, stderr=subprocess.STDOUT), output)
+    return ProfileRun(profile, subprocess.Popen(command, cwd=PROJECT, stdout=output, stderr=subprocess.STDOUT), output)
 
 
-def watch(runs: list[Run]) -> None:
+def watch(runs: list[ProfileRun]) -> None:
     """Show progress until all runs exit. Return immediately if stdout is not a terminal."""
     if not sys.stdout.isatty():
         return
     with Console().status("") as line:
         while running := [run for run in runs if run.process.poll() is None]:
-            line.update("\n".join(f"{LAB}:{run.profile}: {escape(run.progress())[-_SHOWN:]}" for run in runs))
+            line.update("\n".join(f"{LAB}:{run.profile}: {escape(run.progress())[-_STATUS_WIDTH:]}" for run in runs))
             with suppress(subprocess.TimeoutExpired):
-                running[0].process.wait(_LOOK_EVERY_S)
+                running[0].process.wait(_POLL_INTERVAL_S)
 
 
-def end_with(runs: list[Run]) -> None:
+def forward_signals(runs: list[ProfileRun]) -> None:
     """Forward SIGTERM and SIGHUP to the runs. The terminal already sends them SIGINT."""
 
     def forward(number: int, _frame: FrameType | None) -> None:
@@ -113,7 +113,7 @@ def main() -> int:
         return 4
     print(f"verifying {' and '.join(f'{LAB}:{name}' for name in SIMULATED)} in parallel …", flush=True)
     runs = [start(profile, sys.argv[1:]) for profile in SIMULATED]
-    end_with(runs)
+    forward_signals(runs)
     try:
         watch(runs)
         codes = [run.finish() for run in runs]
@@ -124,7 +124,7 @@ def main() -> int:
     print()
     for run, code in zip(runs, codes, strict=True):
         print(f"{LAB}:{run.profile}: exit code {code}, {run.report() or 'no report'}")
-    worst, code = max(zip(runs, codes, strict=True), key=lambda result: _SEVERITY.get(result[1], _BROKEN_OFF))
+    worst, code = max(zip(runs, codes, strict=True), key=lambda result: _SEVERITY.get(result[1], _ABORTED_SEVERITY))
     if report := worst.report():
         point_latest_at(report.parent)
     return code

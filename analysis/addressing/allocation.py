@@ -7,12 +7,21 @@ from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv4Network
 from itertools import combinations
 
-from analysis.core.cidr import ADDRESS_BITS, PrefixTable, overlaps
-from analysis.core.formatting import count, listed, qualified, unseen_regions
+from analysis.core.cidr import ADDRESS_BITS, PrefixTable, find_overlaps
+from analysis.core.formatting import format_list, missing_region_gaps, pluralize, qualify_name
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni, Plan, RegionPlan
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.facts import Addressing, Block, Inventory, MeshConfiguration, Network, Networks, Node, Pool
+from analysis.facts import (
+    Addressing,
+    AddressPool,
+    CloudNetworks,
+    CloudVpc,
+    Inventory,
+    IpamBlock,
+    MeshConfiguration,
+    Node,
+)
 from analysis.facts.findings import gap_findings
 from analysis.routing.expected import is_reflector
 
@@ -23,7 +32,7 @@ DNS_SERVICE = ("kube-system", "kube-dns")
 """(namespace, name) of the cluster DNS Service."""
 
 
-def judge_networks_disjoint(plan: Plan, networks: Networks) -> Verdict:
+def judge_vpcs_disjoint(plan: Plan, networks: CloudNetworks) -> Verdict:
     """Verify that the VPC CIDRs are disjoint (NET-ADDR-001)."""
     cidrs = [(vpc.cidr, vpc.region) for vpc in networks.networks]
     return conclude(
@@ -37,23 +46,23 @@ def judge_networks_disjoint(plan: Plan, networks: Networks) -> Verdict:
                 f"{cidr} and {nested} overlap",
                 "VPC peering cannot route between overlapping CIDRs",
             )
-            for (cidr, region), (nested, other) in overlaps(cidrs)
+            for (cidr, region), (nested, other) in find_overlaps(cidrs)
         ],
-        gaps=gap_findings(networks.gaps, "networks") + _unknown_networks(plan, networks),
+        gaps=gap_findings(networks.gaps, "networks") + _vpc_gaps(plan, networks),
     )
 
 
-def judge_subnets_as_planned(plan: Plan, networks: Networks) -> Verdict:
+def judge_subnets_as_planned(plan: Plan, networks: CloudNetworks) -> Verdict:
     """Verify that each VPC has the planned node subnet and contains all its subnets (NET-ADDR-002)."""
     violations: list[Finding] = []
     warnings: list[str] = []
     examined = 0
-    for region, vpc in _meant(plan, networks):
+    for region, vpc in _select_vpcs(plan, networks):
         vpc_name = f"the VPC of {vpc.region}"
         if region.network is not None and vpc.cidr != region.network:
             violations.append(Finding(vpc_name, str(region.network), str(vpc.cidr)))
         if region.node_cidr not in vpc.subnets:
-            subnets = listed(vpc.subnets) or "no subnets"
+            subnets = format_list(vpc.subnets) or "no subnets"
             violations.append(Finding(vpc_name, f"the node subnet {region.node_cidr}", subnets))
         for subnet in vpc.subnets:
             examined += 1
@@ -67,12 +76,12 @@ def judge_subnets_as_planned(plan: Plan, networks: Networks) -> Verdict:
         examined=examined,
         what="subnets",
         violations=violations,
-        gaps=gap_findings(networks.gaps, "networks") + _unknown_networks(plan, networks),
+        gaps=gap_findings(networks.gaps, "networks") + _vpc_gaps(plan, networks),
         warnings=warnings,
     )
 
 
-def _meant(plan: Plan, networks: Networks) -> Iterator[tuple[RegionPlan, Network]]:
+def _select_vpcs(plan: Plan, networks: CloudNetworks) -> Iterator[tuple[RegionPlan, CloudVpc]]:
     """Yield one VPC per region, preferring the planned CIDR, then the node subnet. NET-UNDR-001 reports extra VPCs."""
     for region in plan.regions:
         vpcs = [vpc for vpc in networks.networks if vpc.region == region.name]
@@ -80,9 +89,9 @@ def _meant(plan: Plan, networks: Networks) -> Iterator[tuple[RegionPlan, Network
         yield from ((region, vpc) for vpc in vpcs[:1])
 
 
-def judge_pod_ranges_disjoint(plan: Plan, addressing: Addressing) -> Verdict:
+def judge_pod_cidrs_disjoint(plan: Plan, addressing: Addressing) -> Verdict:
     """Verify that the enabled IP pools of different clusters are disjoint (NET-ADDR-003)."""
-    pools = _enabled(plan, addressing)
+    pools = _enabled_pools(plan, addressing)
     regions = {pool.region for pool in pools}
     return conclude(
         expected=f"the pod CIDRs of the {len(plan.regions)} clusters do not overlap",
@@ -95,14 +104,14 @@ def judge_pod_ranges_disjoint(plan: Plan, addressing: Addressing) -> Verdict:
                 f"{pool.cidr} and {other.cidr} overlap",
                 "both clusters can allocate the same pod IP",
             )
-            for (_, pool), (_, other) in overlaps((pool.cidr, pool) for pool in pools)
+            for (_, pool), (_, other) in find_overlaps((pool.cidr, pool) for pool in pools)
             if pool.region != other.region
         ],
-        gaps=gap_findings(addressing.gaps) + unseen_regions(plan, regions, "an enabled IP pool"),
+        gaps=gap_findings(addressing.gaps) + missing_region_gaps(plan, regions, "an enabled IP pool"),
     )
 
 
-def judge_service_ranges(plan: Plan, configuration: MeshConfiguration) -> Verdict:
+def judge_service_cidrs(plan: Plan, configuration: MeshConfiguration) -> Verdict:
     """Verify that routed service CIDRs are disjoint, and that DNS does not rely on unrouted ones (NET-ADDR-004)."""
     pairs = [
         Finding(
@@ -111,7 +120,7 @@ def judge_service_ranges(plan: Plan, configuration: MeshConfiguration) -> Verdic
             f"{cidr} and {nested} overlap",
             "the same ClusterIP can refer to two Services",
         )
-        for (cidr, region), (nested, other) in overlaps(_service_ranges(plan, configuration))
+        for (cidr, region), (nested, other) in find_overlaps(_service_cidrs(plan, configuration))
         if region != other
     ]
     return conclude(
@@ -121,22 +130,22 @@ def judge_service_ranges(plan: Plan, configuration: MeshConfiguration) -> Verdic
         examined=len(list(combinations(plan.regions, 2))),
         what="cluster pairs",
         violations=pairs if plan.services_routed else _forwards_to_services(plan, configuration),
-        gaps=gap_findings(configuration.gaps) + _unknown_identities(plan, configuration),
+        gaps=gap_findings(configuration.gaps) + _identity_gaps(plan, configuration),
         warnings=() if plan.services_routed else [f"{pair.subject}: {pair.observed}" for pair in pairs],
     )
 
 
-def judge_ranges_apart(plan: Plan, addressing: Addressing, configuration: MeshConfiguration) -> Verdict:
+def judge_cidrs_disjoint(plan: Plan, addressing: Addressing, configuration: MeshConfiguration) -> Verdict:
     """Verify that the node, pod and service CIDRs of all clusters are disjoint (NET-ADDR-005)."""
-    observed = [(pool.cidr, (pool.region, "pod CIDR")) for pool in _enabled(plan, addressing)]
+    observed = [(pool.cidr, (pool.region, "pod CIDR")) for pool in _enabled_pools(plan, addressing)]
     cidrs = {
         *((region.node_cidr, (region.name, "node CIDR")) for region in plan.regions),
         *((region.pod_cidr, (region.name, "pod CIDR")) for region in plan.regions),
-        *((cidr, (region, "service CIDR")) for cidr, region in _service_ranges(plan, configuration)),
+        *((cidr, (region, "service CIDR")) for cidr, region in _service_cidrs(plan, configuration)),
         *observed,
     }
     violations = []
-    for (cidr, (region, kind)), (nested, (other, other_kind)) in overlaps(sorted(cidrs)):
+    for (cidr, (region, kind)), (nested, (other, other_kind)) in find_overlaps(sorted(cidrs)):
         if (region, kind) == (other, other_kind):
             continue
         one_subnet = region == other and {kind, other_kind} == {"node CIDR", "pod CIDR"}
@@ -158,8 +167,8 @@ def judge_ranges_apart(plan: Plan, addressing: Addressing, configuration: MeshCo
         violations=violations,
         gaps=[
             *gap_findings([*addressing.gaps, *configuration.gaps]),
-            *unseen_regions(plan, (pool.region for pool in addressing.pools), "pools"),
-            *_unknown_identities(plan, configuration),
+            *missing_region_gaps(plan, (pool.region for pool in addressing.pools), "pools"),
+            *_identity_gaps(plan, configuration),
         ],
     )
 
@@ -172,7 +181,7 @@ def judge_pod_addresses(plan: Plan, inventory: Inventory) -> Verdict:
     ]
     return conclude(
         expected="every pod IP lies in its cluster's pod CIDR: "
-        + listed((f"{name} {cidr}" for name, cidr in cidrs.items()), limit=8),
+        + format_list((f"{name} {cidr}" for name, cidr in cidrs.items()), limit=8),
         examined=len(pods),
         what="pod IPs",
         violations=[
@@ -180,12 +189,13 @@ def judge_pod_addresses(plan: Plan, inventory: Inventory) -> Verdict:
                 f"pod {pod.namespace}/{pod.name} in {pod.region}, on {pod.node}",
                 f"an IP address in {cidrs[pod.region]}",
                 str(address),
-                _owner_of(plan, IPv4Network(address)) or "the pod predates the CNI or uses another IP pool",
+                _describe_containing_cidr(plan, IPv4Network(address))
+                or "the pod predates the CNI or uses another IP pool",
             )
             for pod, address in pods
             if address not in cidrs[pod.region]
         ],
-        gaps=gap_findings(inventory.gaps) + unseen_regions(plan, (pod.region for pod in inventory.pods), "pods"),
+        gaps=gap_findings(inventory.gaps) + missing_region_gaps(plan, (pod.region for pod in inventory.pods), "pods"),
     )
 
 
@@ -216,11 +226,12 @@ def judge_service_addresses(plan: Plan, inventory: Inventory) -> Verdict:
             )
     return conclude(
         expected="every ClusterIP lies in its cluster's service CIDR, with kube-dns at "
-        + listed((region.dns_address for region in plan.regions), limit=8),
+        + format_list((region.dns_address for region in plan.regions), limit=8),
         examined=len(services),
         what="ClusterIPs",
         violations=violations,
-        gaps=gap_findings(inventory.gaps) + unseen_regions(plan, (service.region for service in services), "services"),
+        gaps=gap_findings(inventory.gaps)
+        + missing_region_gaps(plan, (service.region for service in services), "services"),
     )
 
 
@@ -230,24 +241,24 @@ def judge_node_addresses(plan: Plan, inventory: Inventory) -> Verdict:
     nodes = [node for node in inventory.nodes if node.region in cidrs]
     return conclude(
         expected="every node's InternalIP lies in its region's node subnet: "
-        + listed((f"{name} {cidr}" for name, cidr in cidrs.items()), limit=8),
+        + format_list((f"{name} {cidr}" for name, cidr in cidrs.items()), limit=8),
         examined=len(nodes),
         what="node InternalIPs",
         violations=[
             Finding(
-                f"node {qualified((node.region, node.name))}",
+                f"node {qualify_name((node.region, node.name))}",
                 f"an InternalIP in {cidrs[node.region]}",
                 str(node.internal_ip or "no InternalIP"),
-                _owner_of(plan, IPv4Network(node.internal_ip)) if node.internal_ip else None,
+                _describe_containing_cidr(plan, IPv4Network(node.internal_ip)) if node.internal_ip else None,
             )
             for node in nodes
             if node.internal_ip is None or node.internal_ip not in cidrs[node.region]
         ],
-        gaps=gap_findings(inventory.gaps) + _unknown_nodes(plan, inventory),
+        gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory),
     )
 
 
-def judge_blocks_in_own_range(plan: Plan, addressing: Addressing) -> Verdict:
+def judge_blocks_in_pod_cidr(plan: Plan, addressing: Addressing) -> Verdict:
     """Verify that every IPAM block lies in its cluster's pod CIDR (NET-ADDR-009)."""
     cidrs = {region.name: region.pod_cidr for region in plan.regions}
     blocks = [block for block in addressing.blocks if block.region in cidrs]
@@ -259,21 +270,23 @@ def judge_blocks_in_own_range(plan: Plan, addressing: Addressing) -> Verdict:
             Finding(
                 f"block {block.cidr} of {_block_owner(block)}",
                 f"inside {cidrs[block.region]}",
-                _owner_of(plan, block.cidr) or "outside all planned CIDRs",
-                "the IP pool for a remote CIDR is not disabled" if _owner_of(plan, block.cidr) else None,
+                _describe_containing_cidr(plan, block.cidr) or "outside all planned CIDRs",
+                "the IP pool for a remote CIDR is not disabled"
+                if _describe_containing_cidr(plan, block.cidr)
+                else None,
             )
             for block in blocks
             if not block.cidr.subnet_of(cidrs[block.region])
         ],
-        gaps=gap_findings(addressing.gaps) + _unknown_blocks(plan, addressing),
+        gaps=gap_findings(addressing.gaps) + _block_gaps(plan, addressing),
     )
 
 
-def judge_blocks_owned_once(plan: Plan, addressing: Addressing) -> Verdict:
+def judge_block_ownership(plan: Plan, addressing: Addressing) -> Verdict:
     """Verify that the IPAM blocks of different nodes are disjoint across the mesh (NET-ADDR-010)."""
     owned = {(block.cidr, (block.region, block.node)) for block in addressing.blocks if block.node is not None}
     owners: defaultdict[IPv4Network, set[tuple[str, str]]] = defaultdict(set)
-    for (cidr, owner), (_, other) in overlaps(sorted(owned)):
+    for (cidr, owner), (_, other) in find_overlaps(sorted(owned)):
         if owner != other:
             owners[cidr] |= {owner, other}
     return conclude(
@@ -284,12 +297,12 @@ def judge_blocks_owned_once(plan: Plan, addressing: Addressing) -> Verdict:
             Finding(
                 f"block {cidr}",
                 "a single owner across all clusters",
-                f"claimed by {listed(map(qualified, sorted(claimants)))}",
+                f"claimed by {format_list(map(qualify_name, sorted(claimants)))}",
                 "the block is routed to one of the nodes, so pods on the other are unreachable",
             )
             for cidr, claimants in owners.items()
         ],
-        gaps=gap_findings(addressing.gaps) + _unknown_blocks(plan, addressing),
+        gaps=gap_findings(addressing.gaps) + _block_gaps(plan, addressing),
     )
 
 
@@ -298,13 +311,13 @@ def judge_block_sizes(plan: Plan, addressing: Addressing) -> Verdict:
     sizes = {region.name: region.block_size for region in plan.regions}
     blocks = [block for block in addressing.blocks if block.region in sizes]
     return conclude(
-        expected="IPAM blocks are " + listed((f"/{size} in {name}" for name, size in sizes.items()), limit=8),
+        expected="IPAM blocks are " + format_list((f"/{size} in {name}" for name, size in sizes.items()), limit=8),
         examined=len(blocks),
         what="IPAM blocks",
         violations=[
             *(
                 Finding(f"pool {pool.name} of {pool.region}", f"blocks of /{sizes[pool.region]}", f"/{pool.block_size}")
-                for pool in _enabled(plan, addressing)
+                for pool in _enabled_pools(plan, addressing)
                 if pool.block_size != sizes[pool.region]
             ),
             *(
@@ -317,7 +330,7 @@ def judge_block_sizes(plan: Plan, addressing: Addressing) -> Verdict:
                 if block.cidr.prefixlen != sizes[block.region]
             ),
         ],
-        gaps=gap_findings(addressing.gaps) + _unknown_blocks(plan, addressing),
+        gaps=gap_findings(addressing.gaps) + _block_gaps(plan, addressing),
     )
 
 
@@ -334,13 +347,13 @@ def judge_node_names_unique(plan: Plan, inventory: Inventory) -> Verdict:
             Finding(
                 f"node name {name}",
                 "one node",
-                f"used in {listed(sorted(clusters))}",
+                f"used in {format_list(sorted(clusters))}",
                 "federation and monitoring cannot distinguish the nodes",
             )
             for name, clusters in sorted(regions.items())
             if len(clusters) > 1
         ],
-        gaps=gap_findings(inventory.gaps) + _unknown_nodes(plan, inventory),
+        gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory),
     )
 
 
@@ -351,24 +364,26 @@ def judge_node_count(plan: Plan, inventory: Inventory) -> Verdict:
         nodes = [node for node in inventory.nodes if node.region == region.name]
         if nodes and len(nodes) != region.node_count:
             violations.append(
-                Finding(region.name, count(region.node_count, "node"), f"{count(len(nodes), 'node')} registered")
+                Finding(
+                    region.name, pluralize(region.node_count, "node"), f"{pluralize(len(nodes), 'node')} registered"
+                )
             )
         violations += [
-            Finding(f"node {qualified((node.region, node.name))}", "Ready", "not Ready")
+            Finding(f"node {qualify_name((node.region, node.name))}", "Ready", "not Ready")
             for node in nodes
             if not node.ready
         ]
     return conclude(
         expected="the planned nodes are registered and Ready: "
-        + listed((f"{region.node_count} in {region.name}" for region in plan.regions), limit=8),
+        + format_list((f"{region.node_count} in {region.name}" for region in plan.regions), limit=8),
         examined=len(inventory.nodes),
         what="nodes",
         violations=violations,
-        gaps=gap_findings(inventory.gaps) + _unknown_nodes(plan, inventory),
+        gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory),
     )
 
 
-def borrowable_address(
+def find_borrowable_address(
     region: RegionPlan, inventory: Inventory, addressing: Addressing
 ) -> tuple[Node, IPv4Address] | None:
     """Return a Ready node and a free address in another node's block that it would advertise as a /32, or None.
@@ -388,7 +403,7 @@ def borrowable_address(
     return next(candidates, None)
 
 
-def spare_block(region: RegionPlan, addressing: Addressing) -> IPv4Network | None:
+def find_free_block(region: RegionPlan, addressing: Addressing) -> IPv4Network | None:
     """Return the highest block in the region's pod CIDR that overlaps no allocated block, or None."""
     allocated = PrefixTable((block.cidr, block) for block in addressing.blocks)
     owned = {block.cidr for block in addressing.blocks}
@@ -400,12 +415,12 @@ def spare_block(region: RegionPlan, addressing: Addressing) -> IPv4Network | Non
     return None
 
 
-def _enabled(plan: Plan, addressing: Addressing) -> list[Pool]:
+def _enabled_pools(plan: Plan, addressing: Addressing) -> list[AddressPool]:
     planned = {region.name for region in plan.regions}
     return [pool for pool in addressing.pools if not pool.disabled and pool.region in planned]
 
 
-def _service_ranges(plan: Plan, configuration: MeshConfiguration) -> list[tuple[IPv4Network, str]]:
+def _service_cidrs(plan: Plan, configuration: MeshConfiguration) -> list[tuple[IPv4Network, str]]:
     """Return the distinct (CIDR, region) pairs, planned or advertised."""
     return sorted(
         {
@@ -430,7 +445,7 @@ def _forwards_to_services(plan: Plan, configuration: MeshConfiguration) -> list[
         Finding(
             f"cluster {forward.region}: DNS zone {forward.zone}",
             "a target that is reachable across clusters, such as a NodePort",
-            f"forwarded to {address}:{port}, in the service CIDR of {listed(sorted(remotes))}",
+            f"forwarded to {address}:{port}, in the service CIDR of {format_list(sorted(remotes))}",
             "service CIDRs are not routed, so a ClusterIP is unreachable from other clusters",
             Layer.DNS,
         )
@@ -442,7 +457,7 @@ def _forwards_to_services(plan: Plan, configuration: MeshConfiguration) -> list[
     ]
 
 
-def _owner_of(plan: Plan, prefix: IPv4Network) -> str | None:
+def _describe_containing_cidr(plan: Plan, prefix: IPv4Network) -> str | None:
     """Describe the planned CIDR that contains the prefix; None if there is none."""
     for region in plan.regions:
         for kind, cidr in (("pod", region.pod_cidr), ("node", region.node_cidr), ("service", region.service_cidr)):
@@ -451,21 +466,23 @@ def _owner_of(plan: Plan, prefix: IPv4Network) -> str | None:
     return None
 
 
-def _block_owner(block: Block) -> str:
+def _block_owner(block: IpamBlock) -> str:
     return f"{block.region}, owned by {block.node or 'no node'}"
 
 
-def _unknown_networks(plan: Plan, networks: Networks) -> list[Finding]:
-    return unseen_regions(plan, (vpc.region for vpc in networks.networks), "its VPC")
+def _vpc_gaps(plan: Plan, networks: CloudNetworks) -> list[Finding]:
+    return missing_region_gaps(plan, (vpc.region for vpc in networks.networks), "its VPC")
 
 
-def _unknown_blocks(plan: Plan, addressing: Addressing) -> list[Finding]:
-    return unseen_regions(plan, (block.region for block in addressing.blocks), "IPAM blocks")
+def _block_gaps(plan: Plan, addressing: Addressing) -> list[Finding]:
+    return missing_region_gaps(plan, (block.region for block in addressing.blocks), "IPAM blocks")
 
 
-def _unknown_identities(plan: Plan, configuration: MeshConfiguration) -> list[Finding]:
-    return unseen_regions(plan, (identity.region for identity in configuration.identities), "advertised service CIDRs")
+def _identity_gaps(plan: Plan, configuration: MeshConfiguration) -> list[Finding]:
+    return missing_region_gaps(
+        plan, (identity.region for identity in configuration.identities), "advertised service CIDRs"
+    )
 
 
-def _unknown_nodes(plan: Plan, inventory: Inventory) -> list[Finding]:
-    return unseen_regions(plan, (node.region for node in inventory.nodes), "nodes")
+def _node_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:
+    return missing_region_gaps(plan, (node.region for node in inventory.nodes), "nodes")

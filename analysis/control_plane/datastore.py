@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 
-from analysis.core.formatting import count, listed, qualified, unseen_regions
+from analysis.core.formatting import format_list, missing_region_gaps, pluralize, qualify_name
 from analysis.core.plan import Plan, mesh_name, regions_by_mesh_name
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
-from analysis.facts import Access, AccessTrial, Credential, Federation, Inventory, Node, StoreCertificate
+from analysis.facts import AccessKind, AccessTrial, CredentialKind, DatastoreCertificate, Federation, Inventory, Node
 from analysis.facts.findings import gap_findings
 from analysis.routing.expected import planned_nodes
 
@@ -29,13 +29,13 @@ ETCD_COMPONENT = ("component", "etcd")
 """The label of the static pod that runs Kubernetes' etcd."""
 
 _UNTRUSTED = {
-    Credential.NONE: "without a client certificate",
-    Credential.FOREIGN: "with a certificate from an untrusted CA",
-    Credential.PLAIN: "without TLS",
+    CredentialKind.NONE: "without a client certificate",
+    CredentialKind.UNTRUSTED: "with a certificate from an untrusted CA",
+    CredentialKind.PLAINTEXT: "without TLS",
 }
 
 
-def judge_stores_own(plan: Plan, federation: Federation) -> Verdict:
+def judge_datastore_contents(plan: Plan, federation: Federation) -> Verdict:
     """Verify that every datastore holds its own cluster's state, and remote state only as a cache (MESH-CP-003)."""
     regions = regions_by_mesh_name(plan)
     entries: defaultdict[str, Counter[str]] = defaultdict(Counter)
@@ -63,7 +63,7 @@ def judge_stores_own(plan: Plan, federation: Federation) -> Verdict:
             Finding(
                 f"datastore of {region.name}",
                 f"entries of {local_name} only",
-                f"{number} of {owner} ({listed(sorted(kinds[region.name, owner]))})"
+                f"{number} of {owner} ({format_list(sorted(kinds[region.name, owner]))})"
                 + ("" if owner in regions else did_you_mean(owner, regions)),
                 "two clusters share a datastore or a cluster name",
             )
@@ -75,7 +75,7 @@ def judge_stores_own(plan: Plan, federation: Federation) -> Verdict:
         examined=len([region for region in plan.regions if region.name in observed]),
         what="datastores",
         violations=violations,
-        gaps=gap_findings(federation.gaps, "contents") + unseen_regions(plan, observed, "its datastore contents"),
+        gaps=gap_findings(federation.gaps, "contents") + missing_region_gaps(plan, observed, "its datastore contents"),
     )
 
 
@@ -84,32 +84,32 @@ def judge_remote_access(plan: Plan, federation: Federation) -> Verdict:
     trials = {
         (trial.tried_from, trial.region, trial.access): trial
         for trial in sorted(federation.trials, key=_severity)  # the worst endpoint's result overwrites the others
-        if trial.credential is Credential.REMOTE
+        if trial.credential is CredentialKind.REMOTE
     }
     violations: list[Finding] = []
     gaps = gap_findings(federation.gaps, "trials")
     examined = 0
     for source, target in plan.ordered_pairs():
         subject = f"{source.name} -> datastore of {target.name}"
-        read = trials.get((source.name, target.name, Access.READ))
-        write = trials.get((source.name, target.name, Access.WRITE))
+        read = trials.get((source.name, target.name, AccessKind.READ))
+        write = trials.get((source.name, target.name, AccessKind.WRITE))
         examined += read is not None and write is not None
         if read is not None and read.allowed is False:
             violations.append(
-                Finding(subject, "read allowed", f"read denied{_said(read)}", "the remote user lacks its role")
+                Finding(subject, "read allowed", f"read denied{_detail_suffix(read)}", "the remote user lacks its role")
             )
         if write is not None and write.allowed:
             violations.append(
                 Finding(
                     subject,
                     "write denied",
-                    f"write allowed{_said(write)}",
+                    f"write allowed{_detail_suffix(write)}",
                     "the remote user's role has write permissions",
                 )
             )
         gaps += [
             Finding(subject, f"a conclusive {access.value} attempt", trial.detail if trial else "not attempted")
-            for access, trial in ((Access.READ, read), (Access.WRITE, write))
+            for access, trial in ((AccessKind.READ, read), (AccessKind.WRITE, write))
             if trial is None or trial.allowed is None
         ]
     return conclude(
@@ -121,14 +121,14 @@ def judge_remote_access(plan: Plan, federation: Federation) -> Verdict:
     )
 
 
-def judge_stores_closed(plan: Plan, federation: Federation) -> Verdict:
+def judge_client_authentication(plan: Plan, federation: Federation) -> Verdict:
     """Verify that every datastore rejects plaintext and unauthenticated clients (MESH-CP-005)."""
     control_passed = {
         (trial.region, trial.tried_from)
         for trial in federation.trials
-        if trial.credential is Credential.REMOTE and trial.allowed
+        if trial.credential is CredentialKind.REMOTE and trial.allowed
     }
-    attempts: defaultdict[tuple[str, Credential], list[AccessTrial]] = defaultdict(list)
+    attempts: defaultdict[tuple[str, CredentialKind], list[AccessTrial]] = defaultdict(list)
     for trial in federation.trials:
         if trial.credential in _UNTRUSTED:
             attempts[trial.region, trial.credential].append(trial)
@@ -147,12 +147,12 @@ def judge_stores_closed(plan: Plan, federation: Federation) -> Verdict:
             ]
             examined += bool(accepted or proven)
             if accepted:
-                sources = listed(sorted({trial.tried_from for trial in accepted}))
+                sources = format_list(sorted({trial.tried_from for trial in accepted}))
                 violations.append(
                     Finding(
                         subject,
                         "rejected",
-                        f"accepted from {sources}{_said(accepted[0])}",
+                        f"accepted from {sources}{_detail_suffix(accepted[0])}",
                         "any client that reaches the port can read or modify the cluster's state",
                     )
                 )
@@ -176,7 +176,7 @@ def judge_stores_closed(plan: Plan, federation: Federation) -> Verdict:
     )
 
 
-def judge_store_certificates(plan: Plan, federation: Federation) -> Verdict:
+def judge_datastore_certificates(plan: Plan, federation: Federation) -> Verdict:
     """Verify every datastore's certificate with each remote cluster's CAs and host name (MESH-CP-006)."""
     certificates = {(item.seen_from, item.region): item for item in federation.certificates}
     violations: list[Finding] = []
@@ -196,8 +196,8 @@ def judge_store_certificates(plan: Plan, federation: Federation) -> Verdict:
                     f"{subject} ({certificate.host})",
                     f"a certificate valid for {certificate.host} from a CA that {source.name} trusts",
                     f"{certificate.problem or 'verification failed'}; valid for "
-                    f"{listed(certificate.names) or 'no name'}, issued by {certificate.issuer or 'an unknown CA'}",
-                    _why_unverified(certificate),
+                    f"{format_list(certificate.names) or 'no name'}, issued by {certificate.issuer or 'an unknown CA'}",
+                    _verification_cause(certificate),
                 )
             )
     return conclude(
@@ -209,7 +209,7 @@ def judge_store_certificates(plan: Plan, federation: Federation) -> Verdict:
     )
 
 
-def judge_common_authority(plan: Plan, federation: Federation) -> Verdict:
+def judge_ca_trust(plan: Plan, federation: Federation) -> Verdict:
     """Verify that all clusters trust a common CA or each other's CAs (MESH-CP-007)."""
     settings = [setting for setting in federation.settings if setting.remote in regions_by_mesh_name(plan)]
     with_ca = [setting for setting in settings if setting.trusted]
@@ -230,15 +230,15 @@ def judge_common_authority(plan: Plan, federation: Federation) -> Verdict:
         violations=[
             Finding(
                 f"{setting.region}: configuration for {setting.remote}",
-                f"the CA that {number} of {len(with_ca)} configurations trust ({_short(common)})",
-                f"trusts {listed(map(_short, setting.trusted))}",
+                f"the CA that {number} of {len(with_ca)} configurations trust ({_abbreviate(common)})",
+                f"trusts {format_list(map(_abbreviate, setting.trusted))}",
                 "the cluster was installed with its own CA, and CA certificates were not exchanged",
             )
             for setting in outliers
         ],
         gaps=[
             *gap_findings(federation.gaps, "settings", "certificates"),
-            *unseen_regions(plan, (setting.region for setting in settings), "its trusted CAs"),
+            *missing_region_gaps(plan, (setting.region for setting in settings), "its trusted CAs"),
             *(
                 Finding(f"{setting.region}: configuration for {setting.remote}", "a trusted CA", "none was observed")
                 for setting in settings
@@ -270,15 +270,15 @@ def judge_credentials(plan: Plan, federation: Federation) -> Verdict:
                 f"{setting.region}: configuration for {setting.remote}",
                 "a CA certificate, and a client key pair or a token",
                 f"no {' and no '.join(missing)}"
-                + (f"; found {listed(setting.credentials)}" if setting.credentials else ""),
+                + (f"; found {format_list(setting.credentials)}" if setting.credentials else ""),
                 "a Secret is missing or empty",
             )
             for setting in settings
-            if setting.credentials is not None and (missing := _missing(setting.credentials))
+            if setting.credentials is not None and (missing := _missing_credentials(setting.credentials))
         ],
         gaps=[
             *gap_findings(federation.gaps, "settings"),
-            *unseen_regions(plan, (setting.region for setting in settings), "its remote cluster credentials"),
+            *missing_region_gaps(plan, (setting.region for setting in settings), "its remote cluster credentials"),
             *(
                 Finding(f"{setting.region}: configuration for {setting.remote}", "credentials", "not observed")
                 for setting in settings
@@ -288,7 +288,7 @@ def judge_credentials(plan: Plan, federation: Federation) -> Verdict:
     )
 
 
-def judge_store_port_apart(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
+def judge_etcd_port_conflicts(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
     """Verify that the Cluster Mesh kvstore does not use the ports of k3s' embedded etcd (MESH-CP-013)."""
     nodes = planned_nodes(plan, inventory)
     members = {(node.region, node.name): node for node in nodes if node.label(ETCD_ROLE) is not None}
@@ -297,9 +297,9 @@ def judge_store_port_apart(plan: Plan, inventory: Inventory, federation: Federat
         return not_applicable(expected, _NO_EMBEDDED_ETCD)
     violations = [
         Finding(
-            f"pod {pod.namespace}/{pod.name} on {qualified((pod.region, pod.node))}",
-            f"host ports other than {listed(sorted(ETCD_PORTS))}",
-            f"host port {listed(conflicts)}",
+            f"pod {pod.namespace}/{pod.name} on {qualify_name((pod.region, pod.node))}",
+            f"host ports other than {format_list(sorted(ETCD_PORTS))}",
+            f"host port {format_list(conflicts)}",
             "ServiceLB binds the port of the kvstore's LoadBalancer Service on every node; use a NodePort",
         )
         for pod in inventory.pods
@@ -313,7 +313,7 @@ def judge_store_port_apart(plan: Plan, inventory: Inventory, federation: Federat
         Finding(
             f"{setting.region}: configuration for {setting.remote}",
             "a port that Kubernetes' etcd does not use",
-            f"port {setting.port} of {qualified((owner.region, owner.name))} ({address})",
+            f"port {setting.port} of {qualify_name((owner.region, owner.name))} ({address})",
             "agents connect to Kubernetes' etcd instead of the kvstore",
         )
         for setting in federation.settings
@@ -328,19 +328,19 @@ def judge_store_port_apart(plan: Plan, inventory: Inventory, federation: Federat
         gaps=[
             *gap_findings(inventory.gaps),
             *gap_findings(federation.gaps, "settings"),
-            *unseen_regions(plan, (node.region for node in nodes), "its nodes"),
+            *missing_region_gaps(plan, (node.region for node in nodes), "its nodes"),
         ],
     )
 
 
-def judge_store_members(plan: Plan, inventory: Inventory) -> Verdict:
+def judge_etcd_quorum(plan: Plan, inventory: Inventory) -> Verdict:
     """Verify that all k3s servers are etcd voters and that quorum survives the loss of one (MESH-CP-019)."""
     nodes = planned_nodes(plan, inventory)
     expected = "all k3s servers are voting etcd members, and quorum survives the loss of one"
     if not plan.has_embedded_etcd:
         return not_applicable(expected, _NO_EMBEDDED_ETCD)
     violations: list[Finding] = []
-    gaps = gap_findings(inventory.gaps) + unseen_regions(plan, (node.region for node in nodes), "its nodes")
+    gaps = gap_findings(inventory.gaps) + missing_region_gaps(plan, (node.region for node in nodes), "its nodes")
     examined = 0
     for region in plan.regions:
         servers = [node for node in nodes if node.region == region.name and _is_server(node)]
@@ -352,7 +352,7 @@ def judge_store_members(plan: Plan, inventory: Inventory) -> Verdict:
         voters = [node for node in servers if dict(node.conditions).get(ETCD_VOTER) == "True"]
         violations += [
             Finding(
-                f"server {qualified((node.region, node.name))}",
+                f"server {qualify_name((node.region, node.name))}",
                 "a voting member of its cluster's etcd",
                 _membership(node),
                 "the server did not join the etcd cluster, or is still a learner",
@@ -361,7 +361,7 @@ def judge_store_members(plan: Plan, inventory: Inventory) -> Verdict:
             if node not in voters and (node.label(ETCD_ROLE) is None or node.conditions)
         ]
         gaps += [
-            Finding(f"server {qualified((node.region, node.name))}", f"condition {ETCD_VOTER}", "no node conditions")
+            Finding(f"server {qualify_name((node.region, node.name))}", f"condition {ETCD_VOTER}", "no node conditions")
             for node in servers
             if node not in voters and node.label(ETCD_ROLE) is not None and not node.conditions
         ]
@@ -372,7 +372,7 @@ def judge_store_members(plan: Plan, inventory: Inventory) -> Verdict:
                 Finding(
                     f"etcd of {region.name}",
                     "quorum after the loss of one more member",
-                    f"{count(len(voters), 'voting member')}, {ready} of them Ready, {quorum} needed",
+                    f"{pluralize(len(voters), 'voting member')}, {ready} of them Ready, {quorum} needed",
                     "the loss of one more server stops the cluster's control plane",
                 )
             )
@@ -381,18 +381,18 @@ def judge_store_members(plan: Plan, inventory: Inventory) -> Verdict:
 
 def _severity(trial: AccessTrial) -> tuple[bool, bool]:
     """Sort the expected result first, then an unknown one, then a denied read or an allowed write."""
-    return trial.allowed is (trial.access is Access.WRITE), trial.allowed is None
+    return trial.allowed is (trial.access is AccessKind.WRITE), trial.allowed is None
 
 
-def _said(trial: AccessTrial) -> str:
+def _detail_suffix(trial: AccessTrial) -> str:
     return f" ({trial.detail})" if trial.detail else ""
 
 
-def _short(fingerprint: str) -> str:
+def _abbreviate(fingerprint: str) -> str:
     return f"{fingerprint[:16]}…" if len(fingerprint) > 16 else fingerprint
 
 
-def _missing(credentials: tuple[str, ...]) -> list[str]:
+def _missing_credentials(credentials: tuple[str, ...]) -> list[str]:
     present = set(credentials)
     missing = [] if "ca" in present else ["ca"]
     return (
@@ -400,15 +400,15 @@ def _missing(credentials: tuple[str, ...]) -> list[str]:
     )
 
 
-def _why_unverified(certificate: StoreCertificate) -> str | None:
-    if not _names(certificate.host, certificate.names):
+def _verification_cause(certificate: DatastoreCertificate) -> str | None:
+    if not _matches_san(certificate.host, certificate.names):
         return "the configured host name is not among the certificate's SANs"
     if "expired" in certificate.problem:
         return f"the certificate has expired ({certificate.not_after})"
     return "the connecting cluster does not trust the issuing CA"
 
 
-def _names(host: str, names: Iterable[str]) -> bool:
+def _matches_san(host: str, names: Iterable[str]) -> bool:
     """Return whether a SAN matches the host; a wildcard matches exactly one label (RFC 6125)."""
     parent = host.partition(".")[2]
     return any(name.lower() in (host.lower(), f"*.{parent.lower()}") for name in names)

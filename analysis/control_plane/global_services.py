@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable
 
-from analysis.core.formatting import count, listed, unseen_regions
+from analysis.core.formatting import format_list, missing_region_gaps, pluralize
 from analysis.core.plan import Plan, mesh_name, regions_by_mesh_name
 from analysis.core.verdict import Finding, Verdict, conclude, not_tested
-from analysis.facts import BalanceTrial, Federation, RemoteCluster
+from analysis.facts import Federation, LoadBalancingTrial, RemoteCluster
 from analysis.facts.findings import gap_findings
 
-NOBODY = "an unknown cluster"
+UNKNOWN_CLUSTER = "an unknown cluster"
 """The owner of backends that belong to no cluster, such as deleted pods."""
 
-UNSERVED = "needs the federated services controller: no cluster populates the backends of the test Service"
+NEEDS_CONTROLLER = "needs the federated services controller: no cluster populates the backends of the test Service"
 
 
 def judge_global_services(plan: Plan, federation: Federation) -> Verdict:
@@ -30,7 +30,7 @@ def judge_global_services(plan: Plan, federation: Federation) -> Verdict:
     views: defaultdict[tuple[str, str], dict[str, list[str]]] = defaultdict(dict)
     violations: list[Finding] = []
     for service in federation.services:
-        clusters = sorted(cluster or NOBODY for cluster, backends in service.backends if backends)
+        clusters = sorted(cluster or UNKNOWN_CLUSTER for cluster, backends in service.backends if backends)
         views[service.namespace, service.name][service.region] = clusters
         if (service.region, service.namespace) in database_namespaces:
             violations.append(
@@ -46,17 +46,17 @@ def judge_global_services(plan: Plan, federation: Federation) -> Verdict:
             Finding(
                 f"service {namespace}/{name} in {region}",
                 "backends in more than one cluster",
-                f"backends in {listed(named)} only" if named else "no backends",
+                f"backends in {format_list(named)} only" if named else "no backends",
                 "the remote clusters lack the Service, do not share it, or are disconnected",
             )
             for region, clusters in sorted(by_region.items())
-            if len(named := [cluster for cluster in clusters if cluster != NOBODY]) < 2
+            if len(named := [cluster for cluster in clusters if cluster != UNKNOWN_CLUSTER]) < 2
         ]
         violations += [
             Finding(
                 f"service {namespace}/{name} in {region}",
                 "backends in planned clusters only",
-                f"backends in {listed(unknown)}",
+                f"backends in {format_list(unknown)}",
             )
             for region, clusters in sorted(by_region.items())
             if (unknown := [cluster for cluster in clusters if cluster not in regions])
@@ -68,32 +68,32 @@ def judge_global_services(plan: Plan, federation: Federation) -> Verdict:
         violations=violations,
         gaps=gaps,
         warnings=[
-            f"{count(len(without_ttl), 'cluster')} will keep sending connections to a failed region: "
-            f"clustermesh-cache-ttl is not set in {listed(without_ttl)}"
+            f"{pluralize(len(without_ttl), 'cluster')} will keep sending connections to a failed region: "
+            f"clustermesh-cache-ttl is not set in {format_list(without_ttl)}"
         ]
-        if (without_ttl := sorted({service.region for service in federation.services if service.keeps_lost}))
+        if (without_ttl := sorted({service.region for service in federation.services if service.keeps_stale_backends}))
         else (),
     )
 
 
-def judge_balance(plan: Plan, federation: Federation) -> Verdict:
+def judge_load_balancing(plan: Plan, federation: Federation) -> Verdict:
     """Verify that connections to a global Service reach backends in every connected cluster (MESH-CP-018)."""
     expected = "connections to a global Service reach backends in every connected cluster"
-    if not are_served(federation):
-        return not_tested(expected, UNSERVED)
+    if not supports_global_services(federation):
+        return not_tested(expected, NEEDS_CONTROLLER)
     violations: list[Finding] = []
     examined = 0
     for trial in federation.balance:
-        connected = followed_clusters(federation.remotes, trial.region, trial.node)
+        connected = ready_remotes(federation.remotes, trial.region, trial.node)
         targets = [
             region
             for region in plan.regions
             if region.name in trial.direct and (region.name == trial.region or mesh_name(region) in connected)
         ]
         examined += len(targets) > 1
-        reached = {name for name, _ in trial.answers}
+        reached = {name for name, _ in trial.served_by}
         violations += [
-            _left_out(trial, region.name, known=mesh_name(region) in trial.known)
+            _unreached_region(trial, region.name, known=mesh_name(region) in trial.known)
             for region in targets
             if region.name not in reached
         ]
@@ -103,30 +103,30 @@ def judge_balance(plan: Plan, federation: Federation) -> Verdict:
         what="clients of the global test Service",
         violations=violations,
         gaps=gap_findings(federation.gaps, "balance", "remotes")
-        + unseen_regions(plan, (trial.region for trial in federation.balance), "connections to a global Service"),
+        + missing_region_gaps(plan, (trial.region for trial in federation.balance), "connections to a global Service"),
     )
 
 
-def followed_clusters(remotes: Iterable[RemoteCluster], region: str, node: str) -> frozenset[str]:
+def ready_remotes(remotes: Iterable[RemoteCluster], region: str, node: str) -> frozenset[str]:
     """Return the remote clusters that are ready on the node's agent, or cluster-wide if agents report none."""
     links = [link for link in remotes if link.region == region]
     by_agents = any(link.node for link in links)
     return frozenset(link.remote for link in links if link.ready and link.node == (node if by_agents else None))
 
 
-def are_served(federation: Federation) -> bool:
+def supports_global_services(federation: Federation) -> bool:
     """Return whether any cluster populates global Services; Calico Enterprise's controller is optional."""
     return any(trial.known for trial in federation.balance) or not federation.balance
 
 
-def _left_out(trial: BalanceTrial, region: str, *, known: bool) -> Finding:
-    total = sum(number for _, number in trial.answers) + trial.unanswered
-    served = [f"{number} reached {name}" for name, number in trial.answers]
-    failed = [f"{trial.unanswered} failed ({trial.detail})"] if trial.unanswered else []
+def _unreached_region(trial: LoadBalancingTrial, region: str, *, known: bool) -> Finding:
+    total = sum(number for _, number in trial.served_by) + trial.failed
+    served = [f"{number} reached {name}" for name, number in trial.served_by]
+    failed = [f"{trial.failed} failed ({trial.detail})"] if trial.failed else []
     return Finding(
         f"global Service from {trial.region}/{trial.node}",
         f"some connections to reach {region}, whose pods are directly reachable",
-        f"of {count(total, 'connection')}, {listed([*served, *failed], limit=6)}",
+        f"of {pluralize(total, 'connection')}, {format_list([*served, *failed], limit=6)}",
         "the node has these backends, but forwarded packets are dropped or, with Cilium, kube-proxy handles the "
         "ClusterIP and selects local backends only"
         if known

@@ -6,15 +6,15 @@ import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 
-from analysis.core.formatting import listed, qualified, unseen_regions
+from analysis.core.formatting import format_list, missing_region_gaps, qualify_name
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni, Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Component, Components, Datapath, Inventory, Pod
-from analysis.facts.findings import gap_findings, name_nodes, node_gap
+from analysis.facts.findings import describe_nodes, gap_findings, node_gap
 from analysis.routing.expected import planned_nodes
 
-MOST_MINORS_APART = 1
+MAX_MINOR_SKEW = 1
 """The minor version skew allowed between clusters, as during an upgrade."""
 
 _VERSION = re.compile(r"v?(\d+)\.(\d+)")
@@ -33,7 +33,7 @@ PLUGIN_PODS = {
 }
 """CNI plugins by DaemonSet name, which prefixes their pod names."""
 
-OWN_PLUGIN = {Cni.CALICO_BGP: "Calico", Cni.CILIUM_CLUSTERMESH: "Cilium", Cni.NATIVE: "the native CNI"}
+PLUGIN_NAMES = {Cni.CALICO_BGP: "Calico", Cni.CILIUM_CLUSTERMESH: "Cilium", Cni.NATIVE: "the native CNI"}
 OVERLAY_PLUGINS = frozenset({"Canal", "Flannel", "Kube-OVN", "Weave Net"})
 """Plugins that conflict with native routing. The others may be the native CNI, or only enforce NetworkPolicy."""
 
@@ -53,21 +53,21 @@ def judge_components_healthy(plan: Plan, components: Components) -> Verdict:
     installed = [item for item in components.components if item.region in planned]
     present: defaultdict[str, set[str]] = defaultdict(set)
     for item in installed:
-        if not _of_node(item):
+        if not _is_node_agent(item):
             present[item.name].add(item.region)
     observed_regions = {item.region for item in installed}
     incomplete = {gap.region for gap in components.gaps}
     violations = [
-        Finding(f"{item.name} in {item.region}", expected, observed, cause, _ails_at(observed))
+        Finding(f"{item.name} in {item.region}", expected, observed, cause, _problem_layer(observed))
         for item in installed
-        for expected, observed, cause in _ailments(item)
+        for expected, observed, cause in _health_problems(item)
     ]
     violations += [
         Finding(
             f"{name} in {region}",
             "installed, as in the other clusters",
             "not found",
-            f"{listed(sorted(regions))} {'has' if len(regions) == 1 else 'have'} it",
+            f"{format_list(sorted(regions))} {'has' if len(regions) == 1 else 'have'} it",
         )
         for name, regions in sorted(present.items())
         for region in sorted(observed_regions - regions - incomplete)
@@ -80,7 +80,7 @@ def judge_components_healthy(plan: Plan, components: Components) -> Verdict:
         violations=violations,
         gaps=[
             *gap_findings(components.gaps),
-            *unseen_regions(plan, observed_regions, "its components"),
+            *missing_region_gaps(plan, observed_regions, "its components"),
             *(
                 Finding(f"{item.name} in {item.region}", "a health status", item.message or "no status reported")
                 for item in installed
@@ -94,14 +94,14 @@ def judge_same_datapath(plan: Plan, inventory: Inventory, components: Components
     """Verify that all nodes use the same datapath settings and compatible versions (MESH-CP-014)."""
     planned = {region.name for region in plan.regions}
     datapaths = [item for item in components.datapaths if item.region in planned]
-    settings = Counter(_setting(item) for item in datapaths)
+    settings = Counter(_describe_datapath(item) for item in datapaths)
     prevailing = max(settings, key=lambda setting: (settings[setting], setting), default="")
     outliers: defaultdict[str, list[tuple[str, str]]] = defaultdict(list)
     for item in datapaths:
-        if _setting(item) != prevailing:
-            outliers[_setting(item)].append((item.region, item.node))
+        if _describe_datapath(item) != prevailing:
+            outliers[_describe_datapath(item)].append((item.region, item.node))
     observed = {(item.region, item.node) for item in datapaths}
-    versions, remarks, unknown = _versions(plan, components)
+    versions, remarks, unknown = _compare_versions(plan, components)
     return conclude(
         expected=f"all nodes use the same datapath{f' ({prevailing})' if prevailing else ''} and compatible versions",
         examined=len(datapaths),
@@ -110,7 +110,7 @@ def judge_same_datapath(plan: Plan, inventory: Inventory, components: Components
         violations=[
             *(
                 Finding(
-                    name_nodes(nodes, inventory),
+                    describe_nodes(nodes, inventory),
                     f"{prevailing}, as on {settings[prevailing]} of {len(datapaths)} nodes",
                     setting,
                     "nodes with different tunnel settings cannot decapsulate each other's packets",
@@ -138,9 +138,9 @@ def judge_single_plugin(plan: Plan, inventory: Inventory, components: Components
     observed = {(item.region, item.node): item for item in components.datapaths}
     violations = [
         Finding(
-            f"node {qualified(key)}",
+            f"node {qualify_name(key)}",
             "no interfaces of another CNI plugin",
-            listed(item.foreign_devices),
+            format_list(item.foreign_devices),
             "another CNI plugin is running, or left its interfaces behind",
         )
         for key, item in sorted(observed.items())
@@ -148,20 +148,20 @@ def judge_single_plugin(plan: Plan, inventory: Inventory, components: Components
     ]
     violations += [
         Finding(
-            f"pod {pod.namespace}/{pod.name} on {qualified((pod.region, pod.node or 'no node'))}",
+            f"pod {pod.namespace}/{pod.name} on {qualify_name((pod.region, pod.node or 'no node'))}",
             "no other CNI plugin",
             f"a pod of {plugin}",
             "two CNI plugins allocate addresses and install routes on the same node",
         )
         for pod in inventory.pods
         if (plugin := _plugin(pod)) is not None
-        and (plugin in OVERLAY_PLUGINS if plan.cni is Cni.NATIVE else plugin != OWN_PLUGIN[plan.cni])
+        and (plugin in OVERLAY_PLUGINS if plan.cni is Cni.NATIVE else plugin != PLUGIN_NAMES[plan.cni])
     ]
     for node in nodes:
         flannel = [name for name, _ in node.annotations if name.startswith(FLANNEL_ANNOTATION)]
         arguments = dict(node.annotations).get(K3S_ARGUMENTS, "")
         missing_flags = [(problem, flag) for pattern, problem, flag in K3S_REQUIRED if not pattern.search(arguments)]
-        subject = f"node {qualified((node.region, node.name))}"
+        subject = f"node {qualify_name((node.region, node.name))}"
         if flannel:
             violations.append(
                 Finding(subject, "no Flannel annotation", f"annotation {flannel[0]}", "Flannel is running")
@@ -172,7 +172,7 @@ def judge_single_plugin(plan: Plan, inventory: Inventory, components: Components
                 for problem, flag in missing_flags
             ]
     return conclude(
-        expected=f"{OWN_PLUGIN[plan.cni]} is the only CNI plugin on every node",
+        expected=f"{PLUGIN_NAMES[plan.cni]} is the only CNI plugin on every node",
         examined=sum((node.region, node.name) in observed for node in nodes),
         what="nodes",
         violations=violations,
@@ -187,28 +187,28 @@ def judge_single_plugin(plan: Plan, inventory: Inventory, components: Components
     )
 
 
-def _of_node(item: Component) -> bool:
+def _is_node_agent(item: Component) -> bool:
     return " on " in item.name
 
 
-def _ailments(item: Component) -> list[tuple[str, str, str | None]]:
+def _health_problems(item: Component) -> list[tuple[str, str, str | None]]:
     message = f" ({item.message})" if item.message else ""
-    if item.wanted == 0 and not _of_node(item):
+    if item.desired == 0 and not _is_node_agent(item):
         return [("at least 1 replica", f"0 replicas desired{message}", "it is scaled to zero or selects no node")]
-    if item.wanted is not None and (item.ready or 0) < item.wanted:
-        observed = f"{item.ready or 0} of {item.wanted} replicas ready{message}"
-        return [(f"{item.wanted} replicas ready", observed, "its pods are missing or not Ready")]
+    if item.desired is not None and (item.ready or 0) < item.desired:
+        observed = f"{item.ready or 0} of {item.desired} replicas ready{message}"
+        return [(f"{item.desired} replicas ready", observed, "its pods are missing or not Ready")]
     if item.healthy is False:
         return [("healthy", item.message or "unhealthy", None)]
     return []
 
 
-def _ails_at(observed: str) -> Layer:
+def _problem_layer(observed: str) -> Layer:
     """Attribute readiness failures that mention BGP to the session layer."""
     return Layer.SESSION if re.search(r"\bBGP\b", observed) else Layer.CONTROL
 
 
-def _setting(item: Datapath) -> str:
+def _describe_datapath(item: Datapath) -> str:
     parts = [item.routing, item.encapsulation]
     if item.port is not None:
         parts.append(f"port {item.port}")
@@ -217,7 +217,7 @@ def _setting(item: Datapath) -> str:
     return " ".join(parts)
 
 
-def _versions(plan: Plan, components: Components) -> tuple[list[Finding], list[str], list[Finding]]:
+def _compare_versions(plan: Plan, components: Components) -> tuple[list[Finding], list[str], list[Finding]]:
     """Return violations (excessive skew), remarks (allowed skew) and gaps (unknown versions)."""
     by_name: defaultdict[str, defaultdict[str, set[str]]] = defaultdict(lambda: defaultdict(set))
     known = set()
@@ -227,11 +227,13 @@ def _versions(plan: Plan, components: Components) -> tuple[list[Finding], list[s
             known.add(item.region)
     violations: list[Finding] = []
     remarks: list[str] = []
-    unknown = unseen_regions(plan, known, "the versions of its components")
+    unknown = missing_region_gaps(plan, known, "the versions of its components")
     for name, by_version in sorted(by_name.items()):
         if len(by_version) < 2:
             continue
-        text = listed(f"{version} in {listed(sorted(regions))}" for version, regions in sorted(by_version.items()))
+        text = format_list(
+            f"{version} in {format_list(sorted(regions))}" for version, regions in sorted(by_version.items())
+        )
         if _compatible(by_version):
             remarks.append(f"{name} versions differ: {text}")
             if not all(map(_VERSION.match, by_version)):
@@ -240,7 +242,7 @@ def _versions(plan: Plan, components: Components) -> tuple[list[Finding], list[s
             violations.append(
                 Finding(
                     name,
-                    f"a skew of at most {MOST_MINORS_APART} minor version",
+                    f"a skew of at most {MAX_MINOR_SKEW} minor version",
                     text,
                     "an upgrade was not completed in all clusters",
                     Layer.CONTROL,
@@ -252,7 +254,7 @@ def _versions(plan: Plan, components: Components) -> tuple[list[Finding], list[s
 def _compatible(versions: Iterable[str]) -> bool:
     numbers = [tuple(map(int, match.groups())) for text in versions if (match := _VERSION.match(text))]
     majors, minors = {number[0] for number in numbers}, [number[1] for number in numbers]
-    return len(majors) <= 1 and (not minors or max(minors) - min(minors) <= MOST_MINORS_APART)
+    return len(majors) <= 1 and (not minors or max(minors) - min(minors) <= MAX_MINOR_SKEW)
 
 
 def _plugin(pod: Pod) -> str | None:

@@ -5,18 +5,34 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 
-from analysis.core.formatting import NodeKey, count, listed, qualified, together, unseen_regions
+from analysis.core.formatting import (
+    NodeKey,
+    format_list,
+    group_by_location,
+    missing_region_gaps,
+    pluralize,
+    qualify_name,
+)
 from analysis.core.plan import Plan, RegionPlan, mesh_name, regions_by_mesh_name
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.facts import Components, Federation, Inventory, Node, ProbeOutcome, RemoteCluster, RemoteSetting, Service
-from analysis.facts.findings import OUTCOME_WORDS, gap_findings, name_nodes, node_gap
+from analysis.facts import (
+    Components,
+    Federation,
+    Inventory,
+    Node,
+    ProbeOutcome,
+    RemoteCluster,
+    RemoteClusterConfig,
+    Service,
+)
+from analysis.facts.findings import OUTCOME_TEXT, describe_nodes, gap_findings, node_gap
 from analysis.routing.expected import planned_nodes
 
-STORE = "clustermesh-apiserver"
+CLUSTERMESH_APISERVER = "clustermesh-apiserver"
 """The Deployment and Service that expose a cluster's kvstore."""
 
-RECOMMENDED_SERVERS = 2
+RECOMMENDED_REPLICAS = 2
 
 # Likely causes by substring of an etcd client or Go network error, most specific first.
 _CAUSES = (
@@ -33,35 +49,37 @@ _CAUSES = (
 )
 
 
-def judge_store_redundancy(plan: Plan, components: Components) -> Verdict:
+def judge_kvstore_redundancy(plan: Plan, components: Components) -> Verdict:
     """Verify that every cluster has two ready replicas of clustermesh-apiserver (NET-ROUTE-004).
 
     A single replica has a subject of its own, so that a waiver for it does not cover a cluster that has none.
     """
-    desired = {item.region: item.wanted for item in components.components if item.name == STORE}
+    desired = {item.region: item.desired for item in components.components if item.name == CLUSTERMESH_APISERVER}
     observed = {item.region for item in components.components} - (
         {gap.region for gap in components.gaps} - set(desired)
     )
     known = [region.name for region in plan.regions if region.name in observed]
     too_few = [
         Finding(
-            f"single {STORE} of {item.region}" if item.wanted == 1 else f"cluster {item.region}",
-            f"{RECOMMENDED_SERVERS} ready replicas of {STORE}",
-            f"{item.ready or 0} of {item.wanted} replicas ready, expected {RECOMMENDED_SERVERS}",
+            f"single {CLUSTERMESH_APISERVER} of {item.region}" if item.desired == 1 else f"cluster {item.region}",
+            f"{RECOMMENDED_REPLICAS} ready replicas of {CLUSTERMESH_APISERVER}",
+            f"{item.ready or 0} of {item.desired} replicas ready, expected {RECOMMENDED_REPLICAS}",
             "remote clusters receive no updates while no replica is running",
         )
         for item in components.components
-        if item.name == STORE and item.wanted and min(item.wanted, item.ready or 0) < RECOMMENDED_SERVERS
+        if item.name == CLUSTERMESH_APISERVER
+        and item.desired
+        and min(item.desired, item.ready or 0) < RECOMMENDED_REPLICAS
     ]
     return conclude(
-        expected=f"every cluster has {RECOMMENDED_SERVERS} ready replicas of {STORE}",
+        expected=f"every cluster has {RECOMMENDED_REPLICAS} ready replicas of {CLUSTERMESH_APISERVER}",
         examined=len(known),
-        what=f"{STORE} Deployments",
+        what=f"{CLUSTERMESH_APISERVER} Deployments",
         violations=[
             Finding(
                 f"cluster {name}",
-                f"a running {STORE}",
-                "0 replicas desired" if name in desired else f"{STORE} not found",
+                f"a running {CLUSTERMESH_APISERVER}",
+                "0 replicas desired" if name in desired else f"{CLUSTERMESH_APISERVER} not found",
                 "remote clusters receive no updates from this cluster",
             )
             for name in known
@@ -70,18 +88,20 @@ def judge_store_redundancy(plan: Plan, components: Components) -> Verdict:
         + too_few,
         gaps=[
             *gap_findings(components.gaps),
-            *unseen_regions(plan, known, f"its {STORE}"),
+            *missing_region_gaps(plan, known, f"its {CLUSTERMESH_APISERVER}"),
             *(
-                Finding(f"cluster {name}", f"replicas of {STORE} to be observed", "replica count unknown")
+                Finding(
+                    f"cluster {name}", f"replicas of {CLUSTERMESH_APISERVER} to be observed", "replica count unknown"
+                )
                 for name in known
                 if name in desired and desired[name] is None
             ),
         ],
-        remedy=f"kubectl -n kube-system scale deployment/{STORE} --replicas={RECOMMENDED_SERVERS}",
+        remedy=f"kubectl -n kube-system scale deployment/{CLUSTERMESH_APISERVER} --replicas={RECOMMENDED_REPLICAS}",
     )
 
 
-def judge_agents_at_home(plan: Plan, inventory: Inventory, components: Components) -> Verdict:
+def judge_agents_healthy(plan: Plan, inventory: Inventory, components: Components) -> Verdict:
     """Verify that every Cilium agent is healthy and connected to its own cluster's control plane (NET-ROUTE-005)."""
     agents = {
         (item.region, item.name.partition(" on ")[2]): item for item in components.components if " on " in item.name
@@ -99,12 +119,12 @@ def judge_agents_at_home(plan: Plan, inventory: Inventory, components: Component
         what="Cilium agents",
         violations=[
             Finding(
-                f"agent on {name_nodes(affected, inventory)}",
+                f"agent on {describe_nodes(affected, inventory)}",
                 "connected to its own cluster's control plane",
                 message,
                 "without its API server, an agent keeps its state but receives no updates",
             )
-            for affected, messages in together(unhealthy)
+            for affected, messages in group_by_location(unhealthy)
             for message in messages
         ],
         gaps=[
@@ -124,7 +144,7 @@ def judge_agents_connected(plan: Plan, inventory: Inventory, federation: Federat
 
     If an agent reads a KVStoreMesh cache, the upstream connection of KVStoreMesh must be healthy too.
     """
-    connections = _Agents(federation)
+    connections = _AgentConnections(federation)
     deviations: list[tuple[NodeKey, tuple[str, str]]] = []
     messages: dict[tuple[str, str], str] = {}
     unobserved: list[Node] = []
@@ -132,13 +152,13 @@ def judge_agents_connected(plan: Plan, inventory: Inventory, federation: Federat
     examined = 0
     for node in planned_nodes(plan, inventory):
         key = (node.region, node.name)
-        if not connections.knows(key):
+        if not connections.has_reported(key):
             unobserved.append(node)
             continue
         for remote in plan.others(node.region):
             examined += 1
             link = connections.link(key, mesh_name(remote))
-            problem = _problem(link) or _wrong_id(link, remote)
+            problem = _problem(link) or _id_mismatch(link, remote)
             if link and link.cached and not problem:
                 link = connections.link((node.region, None), mesh_name(remote))
                 if link is None:
@@ -146,7 +166,7 @@ def judge_agents_connected(plan: Plan, inventory: Inventory, federation: Federat
                 elif _problem(link):
                     problem = f"KVStoreMesh is {_problem(link)}"
                 else:
-                    problem = _wrong_id(link, remote)
+                    problem = _id_mismatch(link, remote)
             if problem:
                 failure = (mesh_name(remote), problem)
                 deviations.append((key, failure))
@@ -158,17 +178,17 @@ def judge_agents_connected(plan: Plan, inventory: Inventory, federation: Federat
         what="agent connections to remote clusters",
         violations=[
             Finding(
-                f"{name_nodes(nodes, inventory)} -> {remote}",
+                f"{describe_nodes(nodes, inventory)} -> {remote}",
                 "connected, ready and synchronized",
                 problem + (f": {messages[remote, problem]}" if messages[remote, problem] else ""),
-                why_disconnected(messages[remote, problem])
+                _disconnection_cause(messages[remote, problem])
                 or (
                     "the Secret cilium-clustermesh lacks this cluster, or the agent has not loaded it"
                     if problem == _UNKNOWN
                     else None
                 ),
             )
-            for nodes, failures in together(deviations)
+            for nodes, failures in group_by_location(deviations)
             for remote, problem in failures
         ],
         gaps=[
@@ -189,14 +209,14 @@ def judge_agents_connected(plan: Plan, inventory: Inventory, federation: Federat
     )
 
 
-def judge_store_addresses(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
+def judge_kvstore_endpoints(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
     """Verify that remote cluster endpoints match current node addresses and Service ports (NET-ROUTE-007).
 
     Any other address is accepted as a load balancer if a node connected to it. A host name without known addresses is a
     gap if the cluster is connected, because DNS must have resolved it.
     """
     owners = {node.internal_ip: node for node in inventory.nodes if node.internal_ip is not None}
-    services = {service.region: service for service in inventory.services if service.name == STORE}
+    services = {service.region: service for service in inventory.services if service.name == CLUSTERMESH_APISERVER}
     listed_services = {service.region for service in inventory.services}
     opened = {(probe.address, probe.port) for probe in federation.connects if probe.outcome is ProbeOutcome.OPEN}
     reached = {(link.region, link.remote) for link in federation.remotes if link.connected and not link.cached}
@@ -218,7 +238,7 @@ def judge_store_addresses(plan: Plan, inventory: Inventory, federation: Federati
                 cause = "the node was replaced after the configuration was written"
                 violations.append(Finding(subject, expected, f"{resolution}, which belongs to no node", cause))
             elif owner is not None and owner.region != remote.name:
-                owner_name = f"node {qualified((owner.region, owner.name))}"
+                owner_name = f"node {qualify_name((owner.region, owner.name))}"
                 violations.append(
                     Finding(subject, expected, f"{resolution}, {owner_name}", "agents connect to the wrong cluster")
                 )
@@ -231,12 +251,18 @@ def judge_store_addresses(plan: Plan, inventory: Inventory, federation: Federati
         service = services.get(remote.name)
         if service is None:
             if remote.name in listed_services:
-                violations.append(Finding(f"cluster {remote.name}", f"a Service {STORE}", f"{STORE} not found"))
-        elif setting.port not in (ports := _ports(service)):
+                violations.append(
+                    Finding(
+                        f"cluster {remote.name}",
+                        f"a Service {CLUSTERMESH_APISERVER}",
+                        f"{CLUSTERMESH_APISERVER} not found",
+                    )
+                )
+        elif setting.port not in (ports := _external_ports(service)):
             violations.append(
                 Finding(
                     subject,
-                    f"port {listed(ports) or 'of a NodePort or LoadBalancer Service'}",
+                    f"port {format_list(ports) or 'of a NodePort or LoadBalancer Service'}",
                     f"port {setting.port}",
                     "the Service was recreated with another NodePort",
                 )
@@ -247,7 +273,7 @@ def judge_store_addresses(plan: Plan, inventory: Inventory, federation: Federati
         examined=len(settings),
         what="remote cluster endpoints",
         violations=violations,
-        gaps=gaps + unseen_regions(plan, configured, "its remote cluster configurations"),
+        gaps=gaps + missing_region_gaps(plan, configured, "its remote cluster configurations"),
         remedy="set clustermesh.config.clusters[].ips and .port to those of the other cluster",
     )
 
@@ -259,7 +285,7 @@ def judge_clusters_connected(plan: Plan, federation: Federation) -> Verdict:
         links[link.region, link.remote].append(link)
     reported = {link.region for link in federation.remotes}
     incomplete = {gap.region for gap in federation.gaps if gap.concerns("remotes")}
-    observed = reported | (_observed(federation) - incomplete)
+    observed = reported | (_observed_regions(federation) - incomplete)
     configured = {(setting.region, setting.remote) for setting in federation.settings}
     violations: list[Finding] = []
     examined = 0
@@ -275,9 +301,11 @@ def judge_clusters_connected(plan: Plan, federation: Federation) -> Verdict:
             violations.append(Finding(subject, "a connection", "not configured"))
         elif down:
             message = next((link.message for link in down if link.message), "")
-            summary = f"{len(down)} of {count(len(present), 'connection')} are down" if len(present) > 1 else "down"
+            summary = f"{len(down)} of {pluralize(len(present), 'connection')} are down" if len(present) > 1 else "down"
             violations.append(
-                Finding(subject, "connected", summary + (f": {message}" if message else ""), why_disconnected(message))
+                Finding(
+                    subject, "connected", summary + (f": {message}" if message else ""), _disconnection_cause(message)
+                )
             )
     return conclude(
         expected="every cluster is connected to the datastore of every other cluster",
@@ -285,16 +313,16 @@ def judge_clusters_connected(plan: Plan, federation: Federation) -> Verdict:
         what="ordered cluster pairs",
         violations=violations,
         gaps=gap_findings(federation.gaps, "remotes")
-        + unseen_regions(plan, observed, "its remote cluster connections"),
+        + missing_region_gaps(plan, observed, "its remote cluster connections"),
     )
 
 
-def judge_settings_complete(plan: Plan, federation: Federation) -> Verdict:
+def judge_remotes_configured(plan: Plan, federation: Federation) -> Verdict:
     """Verify that every cluster has an endpoint configured for exactly the planned remote clusters (MESH-CP-008)."""
-    settings: defaultdict[str, dict[str, RemoteSetting]] = defaultdict(dict)
+    settings: defaultdict[str, dict[str, RemoteClusterConfig]] = defaultdict(dict)
     for setting in federation.settings:
         settings[setting.region][setting.remote] = setting
-    observed = _observed(federation) | set(settings)
+    observed = _observed_regions(federation) | set(settings)
     unread = {gap.region for gap in federation.gaps if "settings" in gap.parts}
     violations: list[Finding] = []
     examined = 0
@@ -328,7 +356,7 @@ def judge_settings_complete(plan: Plan, federation: Federation) -> Verdict:
         what="remote cluster configurations",
         violations=violations,
         gaps=gap_findings(federation.gaps, "settings")
-        + unseen_regions(plan, observed, "its remote cluster configurations"),
+        + missing_region_gaps(plan, observed, "its remote cluster configurations"),
     )
 
 
@@ -341,14 +369,14 @@ def judge_endpoints_open(plan: Plan, inventory: Inventory, federation: Federatio
     probed = {(probe.region, probe.node, probe.remote) for probe in probes}
     conclusive = [probe for probe in probes if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
     closed = [
-        ((probe.region, probe.node), (probe.remote, f"{probe.address}:{probe.port}", OUTCOME_WORDS[probe.outcome]))
+        ((probe.region, probe.node), (probe.remote, f"{probe.address}:{probe.port}", OUTCOME_TEXT[probe.outcome]))
         for probe in conclusive
         if probe.outcome is not ProbeOutcome.OPEN
     ]
     gaps = gap_findings(inventory.gaps)
     gaps += [
         Finding(
-            f"{qualified((probe.region, probe.node))} -> {probe.remote} ({probe.address}:{probe.port})",
+            f"{qualify_name((probe.region, probe.node))} -> {probe.remote} ({probe.address}:{probe.port})",
             "a conclusive connection attempt",
             probe.detail,
         )
@@ -367,21 +395,21 @@ def judge_endpoints_open(plan: Plan, inventory: Inventory, federation: Federatio
         what="TCP connections to remote datastores",
         violations=[
             Finding(
-                f"{name_nodes(nodes, inventory)} -> {remote} ({endpoint})",
+                f"{describe_nodes(nodes, inventory)} -> {remote} ({endpoint})",
                 "an open port",
                 outcome,
                 "the datastore is down or listens on another port"
-                if outcome == OUTCOME_WORDS[ProbeOutcome.REFUSED]
+                if outcome == OUTCOME_TEXT[ProbeOutcome.REFUSED]
                 else "a firewall drops the packets, or the node with that address is down",
             )
-            for nodes, failures in together(closed)
+            for nodes, failures in group_by_location(closed)
             for remote, endpoint, outcome in failures
         ],
         gaps=gaps,
     )
 
 
-def why_disconnected(message: str) -> str | None:
+def _disconnection_cause(message: str) -> str | None:
     """Return the likely cause of a connection error, or None if the message is not recognized."""
     return next((cause for needle, cause in _CAUSES if needle in message), None)
 
@@ -389,21 +417,21 @@ def why_disconnected(message: str) -> str | None:
 _UNKNOWN = "not in the agent's list of remote clusters"
 
 
-class _Agents:
+class _AgentConnections:
     """An index of remote cluster connections by agent."""
 
     def __init__(self, federation: Federation) -> None:
         # Of several KVStoreMesh replicas, an unhealthy one sorts last and overwrites the others.
         links = sorted(federation.remotes, key=lambda link: _problem(link) is not None)
         self._links = {(link.region, link.node, link.remote): link for link in links}
-        self._answered = {(link.region, link.node) for link in federation.remotes}
+        self._reported = {(link.region, link.node) for link in federation.remotes}
         unreported = [gap.subject for gap in federation.gaps if "remotes" in gap.parts]
         others = {(known.region, known.node) for known in federation.nodes}
-        self._answered |= {key for key in others if not any(key[1] in subject for subject in unreported)}
+        self._reported |= {key for key in others if not any(key[1] in subject for subject in unreported)}
 
-    def knows(self, node: NodeKey) -> bool:
+    def has_reported(self, node: NodeKey) -> bool:
         """Return whether the node's agent reported its connections, even if there are none."""
-        return node in self._answered
+        return node in self._reported
 
     def link(self, node: tuple[str, str | None], remote: str) -> RemoteCluster | None:
         """Return an agent's connection to `remote`, or that of KVStoreMesh if the node name is None."""
@@ -420,14 +448,14 @@ def _problem(link: RemoteCluster | None) -> str | None:
     return "connected, but not synchronized" if link.synced is False else None
 
 
-def _wrong_id(link: RemoteCluster | None, remote: RegionPlan) -> str | None:
+def _id_mismatch(link: RemoteCluster | None, remote: RegionPlan) -> str | None:
     """Agents validate a cluster's nodes and identities against the id in its cluster configuration."""
     if link is None or link.cluster_id is None or not remote.cluster_id or link.cluster_id == int(remote.cluster_id):
         return None
     return f"its cluster configuration has cluster id {link.cluster_id}, not {remote.cluster_id}"
 
 
-def _observed(federation: Federation) -> set[str]:
+def _observed_regions(federation: Federation) -> set[str]:
     """Return the regions whose list of remote clusters is known, even if it is empty.
 
     A region with datastore contents, no connections and no relevant gap has no remote clusters.
@@ -440,6 +468,6 @@ def _observed(federation: Federation) -> set[str]:
     return reported | read
 
 
-def _ports(service: Service) -> Sequence[int]:
+def _external_ports(service: Service) -> Sequence[int]:
     """Return the externally reachable ports of a Service."""
     return (*service.node_ports, *(service.ports if service.kind == "LoadBalancer" else ()))

@@ -6,17 +6,17 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Network
 
-from analysis.core.formatting import NodeKey, listed, qualified, together
+from analysis.core.formatting import NodeKey, format_list, group_by_location, qualify_name
 from analysis.core.plan import Plan, RegionPlan, mesh_name, regions_by_mesh_name
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Addressing, Federation, Inventory, KnownNode, Node
-from analysis.facts.findings import gap_findings, name_nodes, node_gap
+from analysis.facts.findings import describe_nodes, gap_findings, node_gap
 from analysis.routing.expected import planned_nodes
 
 _MISNAMED = "a cluster's name differs from the plan or duplicates another cluster's"
-_LEFT = "the agent missed the deletion of the node"
-_UNREAD = "the node is missing from its cluster's kvstore, or the agent has not synchronized"
+_MISSED_DELETION = "the agent missed the deletion of the node"
+_NOT_SYNCED = "the node is missing from its cluster's kvstore, or the agent has not synchronized"
 
 
 def judge_known_nodes(plan: Plan, inventory: Inventory, addressing: Addressing, federation: Federation) -> Verdict:
@@ -27,7 +27,7 @@ def judge_known_nodes(plan: Plan, inventory: Inventory, addressing: Addressing, 
     for block in addressing.blocks:
         if block.node is not None:
             blocks[block.region, block.node].add(block.cidr)
-    lists = _lists(federation)
+    lists = _node_lists(federation)
     deviations: list[tuple[NodeKey, tuple[str, str, str, str | None]]] = []
     examined = 0
     nodes = planned_nodes(plan, inventory)
@@ -39,13 +39,13 @@ def judge_known_nodes(plan: Plan, inventory: Inventory, addressing: Addressing, 
         others = [node for node in nodes if node.region != agent.region]
         examined += len(others)
         for node in others:
-            target = qualified((node.region, node.name))
+            target = qualify_name((node.region, node.name))
             entry = entries.get((node.region, node.name))
             if entry is None:
-                deviations.append((key, (target, "listed", "not in the agent's list", _UNREAD)))
+                deviations.append((key, (target, "listed", "not in the agent's list", _NOT_SYNCED)))
                 continue
             deviations += [
-                (key, (target, *mismatch)) for mismatch in _wrong(entry, node, blocks[node.region, node.name])
+                (key, (target, *mismatch)) for mismatch in _node_mismatches(entry, node, blocks[node.region, node.name])
             ]
         for entry in lists[key]:
             name = f"{entry.cluster}/{entry.name}"
@@ -54,19 +54,19 @@ def judge_known_nodes(plan: Plan, inventory: Inventory, addressing: Addressing, 
                 deviations.append((key, (name, "nodes of planned clusters only", actual, _MISNAMED)))
             elif (regions[entry.cluster].name, entry.name) not in present and not inventory.gaps:
                 actual = "listed, but the cluster has no such node"
-                deviations.append((key, (name, "not listed", actual, _LEFT)))
+                deviations.append((key, (name, "not listed", actual, _MISSED_DELETION)))
     return conclude(
         expected="every agent lists every remote node with its cluster name, current address and pod CIDRs",
         examined=examined,
         what="remote node entries",
         violations=[
-            Finding(f"agents on {name_nodes(agents, inventory)}: node {target}", expected, observed, cause)
-            for agents, failures in together(deviations)
+            Finding(f"agents on {describe_nodes(agents, inventory)}: node {target}", expected, observed, cause)
+            for agents, failures in group_by_location(deviations)
             for target, expected, observed, cause in failures
         ],
         gaps=[
             *gap_findings([*inventory.gaps, *addressing.gaps]),
-            *_silent_agents(nodes, set(lists), "the agent's node list", federation),
+            *_agent_gaps(nodes, set(lists), "the agent's node list", federation),
         ],
         remedy="compare `cilium-dbg node list` on that node with the CiliumNode objects of the other cluster",
     )
@@ -75,7 +75,7 @@ def judge_known_nodes(plan: Plan, inventory: Inventory, addressing: Addressing, 
 def judge_tunnel_peers(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
     """Verify that every agent has tunnel peers in each remote node subnet and none outside the plan (NET-ROUTE-015)."""
     regions = regions_by_mesh_name(plan)
-    lists = _lists(federation)
+    lists = _node_lists(federation)
     deviations: list[tuple[NodeKey, tuple[str, str, str]]] = []
     nodes = planned_nodes(plan, inventory)
     subnets = [region.node_cidr for region in plan.regions]
@@ -84,7 +84,7 @@ def judge_tunnel_peers(plan: Plan, inventory: Inventory, federation: Federation)
         key = (agent.region, agent.name)
         if key not in lists:
             continue
-        remote = [entry for entry in lists[key] if entry.address is not None and not _is_own(entry, agent, regions)]
+        remote = [entry for entry in lists[key] if entry.address is not None and not _is_local(entry, agent, regions)]
         examined += len(remote)
         for other in plan.others(agent.region):
             if not any(entry.address in other.node_cidr for entry in remote):
@@ -101,13 +101,13 @@ def judge_tunnel_peers(plan: Plan, inventory: Inventory, federation: Federation)
         examined=examined,
         what="remote tunnel peers",
         violations=[
-            Finding(f"agents on {name_nodes(agents, inventory)}", expected, observed, cause)
-            for agents, failures in together(deviations)
+            Finding(f"agents on {describe_nodes(agents, inventory)}", expected, observed, cause)
+            for agents, failures in group_by_location(deviations)
             for observed, expected, cause in failures
         ],
         gaps=[
             *gap_findings(inventory.gaps),
-            *_silent_agents(nodes, set(lists), "the agent's node list", federation),
+            *_agent_gaps(nodes, set(lists), "the agent's node list", federation),
         ],
     )
 
@@ -123,13 +123,13 @@ def judge_known_identities(plan: Plan, inventory: Inventory, federation: Federat
         if item.cluster not in names:
             actual = f"{item.identities} identities{did_you_mean(item.cluster, names)}"
             deviations.append((key, (item.cluster, "a planned cluster name", actual, _MISNAMED)))
-        elif item.foreign_numbers:
+        elif item.out_of_range:
             required = "identities in the numeric range of its cluster id"
-            actual = f"{item.foreign_numbers} of {item.identities} out of range"
+            actual = f"{item.out_of_range} of {item.identities} out of range"
             cause = "the cluster's id was changed, or another cluster uses its name"
             deviations.append((key, (item.cluster, required, actual, cause)))
         elif item.missing:
-            actual = f"identity {listed(item.missing)} missing"
+            actual = f"identity {format_list(item.missing)} missing"
             cause = "the agent missed an update: policy on that node drops traffic of those workloads"
             deviations.append((key, (item.cluster, "all identities that the cluster's own agents list", actual, cause)))
     nodes = planned_nodes(plan, inventory)
@@ -144,17 +144,17 @@ def judge_known_identities(plan: Plan, inventory: Inventory, federation: Federat
                 mismatch = (name, "identities of its pods", "no identities", "its kvstore is empty or not synchronized")
                 deviations.append((key, mismatch))
     return conclude(
-        expected=f"every agent has all identities of the clusters {listed(names, limit=8)}",
+        expected=f"every agent has all identities of the clusters {format_list(names, limit=8)}",
         examined=examined,
         what="per-cluster identity lists of agents",
         violations=[
-            Finding(f"agents on {name_nodes(agents, inventory)}: {cluster}", expected, observed, cause)
-            for agents, failures in together(deviations)
+            Finding(f"agents on {describe_nodes(agents, inventory)}: {cluster}", expected, observed, cause)
+            for agents, failures in group_by_location(deviations)
             for cluster, expected, observed, cause in failures
         ],
         gaps=[
             *gap_findings(inventory.gaps),
-            *_silent_agents(nodes, set(known), "the agent's identity list", federation),
+            *_agent_gaps(nodes, set(known), "the agent's identity list", federation),
             *_unconfirmed_shortfalls(federation),
         ],
     )
@@ -168,7 +168,7 @@ def _unconfirmed_shortfalls(federation: Federation) -> Iterator[Finding]:
     for item in federation.identities:
         if item.missing is None and item.identities < highest[item.cluster]:
             yield Finding(
-                f"agent on {qualified((item.region, item.node))}: {item.cluster}",
+                f"agent on {qualify_name((item.region, item.node))}: {item.cluster}",
                 "as many identities as other agents list",
                 f"{item.identities} of {highest[item.cluster]}, in a single sample",
             )
@@ -196,7 +196,7 @@ def judge_node_health(plan: Plan, inventory: Inventory, federation: Federation) 
                 pending.append((key, (node.region, node.name)))
             elif not reachable:
                 failure = (
-                    qualified((node.region, node.name)),
+                    qualify_name((node.region, node.name)),
                     "not a probe target" if reachable is None else "not reachable",
                 )
                 deviations.append((key, failure))
@@ -207,33 +207,33 @@ def judge_node_health(plan: Plan, inventory: Inventory, federation: Federation) 
         what="node-to-node health probes",
         violations=[
             Finding(
-                f"{name_nodes(agents, inventory)} -> {target}",
+                f"{describe_nodes(agents, inventory)} -> {target}",
                 "reachable by cilium-health",
                 problem + (f": {details[target, problem]}" if details[target, problem] else ""),
                 "the node is down, or the tunnel, ICMP or TCP 4240 to it is blocked"
                 if problem == "not reachable"
                 else "the node is missing from the agent's list: see NET-ROUTE-019",
             )
-            for agents, failures in together(deviations)
+            for agents, failures in group_by_location(deviations)
             for target, problem in failures
         ],
         gaps=[
             *gap_findings(inventory.gaps),
-            *_silent_agents(nodes, set(results), "the agent's view of node health", federation),
+            *_agent_gaps(nodes, set(results), "the agent's view of node health", federation),
             *(
                 Finding(
-                    f"{name_nodes(agents, inventory)} -> {name_nodes(targets, inventory)}",
+                    f"{describe_nodes(agents, inventory)} -> {describe_nodes(targets, inventory)}",
                     "a probe result",
                     "not probed yet",
                 )
-                for agents, targets in together(pending)
+                for agents, targets in group_by_location(pending)
             ),
         ],
         remedy="kubectl -n kube-system exec POD -c cilium-agent -- cilium-health status --probe",
     )
 
 
-def _wrong(entry: KnownNode, node: Node, blocks: set[IPv4Network]) -> list[tuple[str, str, str | None]]:
+def _node_mismatches(entry: KnownNode, node: Node, blocks: set[IPv4Network]) -> list[tuple[str, str, str | None]]:
     """Return (expected, observed, cause) for each difference between an agent's entry and the node."""
     mismatches: list[tuple[str, str, str | None]] = []
     if entry.address != node.internal_ip:
@@ -241,21 +241,21 @@ def _wrong(entry: KnownNode, node: Node, blocks: set[IPv4Network]) -> list[tuple
         mismatches.append((f"at {node.internal_ip}", f"at {entry.address or 'no address'}", cause))
     missing = sorted(blocks - set(entry.pod_cidrs))
     if missing:
-        observed = f"listed with {listed(entry.pod_cidrs) or 'no pod CIDR'}"
-        mismatches.append((f"pod CIDR {listed(missing)}", observed, "packets for its pods are misrouted"))
+        observed = f"listed with {format_list(entry.pod_cidrs) or 'no pod CIDR'}"
+        mismatches.append((f"pod CIDR {format_list(missing)}", observed, "packets for its pods are misrouted"))
     return mismatches
 
 
-def _lists(federation: Federation) -> dict[NodeKey, list[KnownNode]]:
+def _node_lists(federation: Federation) -> dict[NodeKey, list[KnownNode]]:
     lists: defaultdict[NodeKey, list[KnownNode]] = defaultdict(list)
     for entry in federation.nodes:
         lists[entry.region, entry.node].append(entry)
     return dict(lists)
 
 
-def _is_own(entry: KnownNode, agent: Node, regions: Mapping[str, RegionPlan]) -> bool:
+def _is_local(entry: KnownNode, agent: Node, regions: Mapping[str, RegionPlan]) -> bool:
     return entry.cluster in regions and regions[entry.cluster].name == agent.region
 
 
-def _silent_agents(nodes: list[Node], observed: set[NodeKey], what: str, federation: Federation) -> list[Finding]:
+def _agent_gaps(nodes: list[Node], observed: set[NodeKey], what: str, federation: Federation) -> list[Finding]:
     return [node_gap(node, what, federation.gaps) for node in nodes if (node.region, node.name) not in observed]

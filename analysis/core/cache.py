@@ -11,7 +11,7 @@ P = ParamSpec("P")
 Result = TypeVar("Result")
 
 
-def once(
+def cached_on_facts(
     derive: Callable[Concatenate[Facts, P], Result],
 ) -> Callable[Concatenate[Facts, P], Result]:
     """Cache a function's results on its first argument, as `functools.cached_property` does.

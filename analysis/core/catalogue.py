@@ -102,7 +102,7 @@ class Requirement:
             return replace(verdict, remedy=self.remedy)
         return verdict
 
-    def unavailable(self, fleet: Fleet, extra_needs: Iterable[Capability] = ()) -> Verdict | None:
+    def skip_verdict(self, fleet: Fleet, extra_needs: Iterable[Capability] = ()) -> Verdict | None:
         """Decide from the environment file and the flags alone whether a check of this requirement can run.
 
         Args:
@@ -117,10 +117,10 @@ class Requirement:
             return not_applicable(self.title, f"applies to {' and '.join(self.cni)}; cni.kind is {plan.cni.value}")
         if self.cloud and plan.underlay.cloud not in ("", self.cloud):
             return not_applicable(self.title, f"applies to {self.cloud}; underlay.cloud is {plan.underlay.cloud}")
-        return lacking_capability(fleet, self.needs.union(extra_needs))
+        return missing_capability_verdict(fleet, self.needs.union(extra_needs))
 
 
-def lacking_capability(fleet: Fleet, needs: frozenset[Capability]) -> Verdict | None:
+def missing_capability_verdict(fleet: Fleet, needs: frozenset[Capability]) -> Verdict | None:
     """Return a not-applicable or not-tested verdict if the fleet lacks one of the capabilities, otherwise None."""
     missing = needs - fleet.effective_capabilities
     for capability, reason in ABSENT_BY_DESIGN.items():
@@ -192,7 +192,7 @@ def load_catalogue(suites: Path = _SUITES) -> Catalogue:
 
 @cache
 def _load(suites: Path) -> Catalogue:
-    with _located(path := suites / "catalogue.yaml"):
+    with _error_context(path := suites / "catalogue.yaml"):
         index = _fields(yaml.load(path.read_bytes(), _LOADER), _INDEX, _INDEX)  # noqa: S506 - a safe loader
         if unlisted := {file.parent.name for file in suites.glob("*/requirements.yaml")} - set(index["areas"]):
             raise CatalogueError(f"areas: {min(unlisted)} is missing")
@@ -202,10 +202,10 @@ def _load(suites: Path) -> Catalogue:
 
 
 def _read_area(path: Path) -> Iterator[Requirement]:
-    with _located(path):
+    with _error_context(path):
         area = _fields(yaml.load(path.read_bytes(), _LOADER), _AREA, ("area", "name", "requirements"))  # noqa: S506
         for identifier, entry in area["requirements"].items():
-            with _located(identifier):
+            with _error_context(identifier):
                 if str(identifier).rpartition("-")[0] != area["area"]:
                     raise CatalogueError(f"expected an id of the area {area['area']}")
                 values = _fields(entry, _ENTRY, _REQUIRED)
@@ -228,7 +228,7 @@ def _link(suites: Path, requirements: Sequence[Requirement], modes: Mapping[str,
     for name in modes:
         expansion[name] = symptoms(name) | expand(modes[name].implies)
     for item in requirements:
-        with _located(f"{suites / item.suite / 'requirements.yaml'}: {item.id}"):
+        with _error_context(f"{suites / item.suite / 'requirements.yaml'}: {item.id}"):
             _names(list(item.symptom_of), expansion)
             _names(list(item.depends_on), ids)
             direct = expand(item.explains) | symptoms(item.id)
@@ -239,7 +239,7 @@ def _failure_modes(data: Any) -> dict[str, FailureMode]:
     """Parse the failure modes and order each after those that it implies."""
     modes = {}
     for name, entry in _typed(dict, data).items():
-        with _located(name):
+        with _error_context(name):
             parsers: _Parsers = {"description": _text, "implies": partial(_names, known=data)}
             modes[name] = FailureMode(**_fields(entry, parsers, ("description",)))
     order = TopologicalSorter({name: mode.implies for name, mode in modes.items()}).static_order()
@@ -247,7 +247,7 @@ def _failure_modes(data: Any) -> dict[str, FailureMode]:
 
 
 @contextmanager
-def _located(location: object) -> Iterator[None]:
+def _error_context(location: object) -> Iterator[None]:
     try:
         yield
     except (OSError, ValueError, yaml.YAMLError) as error:
@@ -258,7 +258,7 @@ def _fields(data: Any, parsers: _Parsers, required: Iterable[str]) -> dict[str, 
     values = {}
     for key, value in _typed(dict, data).items():
         parse = parsers[_name(key, parsers)]
-        with _located(key):
+        with _error_context(key):
             values[key] = parse(value)
     if missing := [key for key in required if key not in values]:
         raise CatalogueError(f"{missing[0]} is missing")

@@ -11,7 +11,7 @@ T = TypeVar("T")
 ADDRESS_BITS = 32
 
 
-def read_address(text: str | None) -> IPv4Address | None:
+def parse_ipv4(text: str | None) -> IPv4Address | None:
     """Parse an IPv4 address; return None if the text is empty or invalid."""
     try:
         return IPv4Address(text) if text else None
@@ -47,7 +47,9 @@ class PrefixTable(Generic[T]):
         return ()
 
 
-def overlaps(entries: Iterable[tuple[IPv4Network, T]]) -> list[tuple[tuple[IPv4Network, T], tuple[IPv4Network, T]]]:
+def find_overlaps(
+    entries: Iterable[tuple[IPv4Network, T]],
+) -> list[tuple[tuple[IPv4Network, T], tuple[IPv4Network, T]]]:
     """Return every pair of entries whose CIDRs overlap, the shorter prefix first.
 
     CIDRs are either nested or disjoint, so one pass with a stack suffices: O(n log n + pairs).

@@ -89,7 +89,7 @@ ENABLED_BY = {
 """All other capabilities, with the key or flag that enables each. A check that lacks one is not tested."""
 
 
-class Stand(str, Enum):
+class VantageKind(str, Enum):
     """The network location of a vantage point."""
 
     NODE = "node"
@@ -98,7 +98,7 @@ class Stand(str, Enum):
     ROUTER = "router"
     """On the path between two regions (lab only)."""
 
-    OPERATOR = "admin"
+    ADMIN = "admin"
     """Outside the regions, at an administrator address, such as that of the runner."""
 
     INTERNET = "internet"
@@ -137,7 +137,7 @@ class OutageMode(str, Enum):
 
 
 @dataclass(frozen=True)
-class Outpost:
+class VantagePoint:
     """A host, other than a pod, on which probe commands can run.
 
     Attributes:
@@ -147,7 +147,7 @@ class Outpost:
         address: its source address, if known. Targets may see another one after SNAT.
     """
 
-    stand: Stand
+    kind: VantageKind
     name: str
     command: tuple[str, ...]
     region: str = ""
@@ -177,7 +177,7 @@ class DatabaseAccess:
     """
 
     user: str
-    authority: str
+    ca_file: str
     certificate: str | None = None
     key: str | None = None
     password: str | None = None
@@ -227,7 +227,7 @@ class Fleet:
     probe_pull_secret: str | None = None
     probes_per_node: int = 1
     full_mesh_limit: int = DEFAULT_FULL_MESH_LIMIT
-    outposts: tuple[Outpost, ...] = ()
+    vantage_points: tuple[VantagePoint, ...] = ()
     database: DatabaseAccess | None = None
     outage_modes: frozenset[OutageMode] = frozenset()
     outage_timer: bool = False

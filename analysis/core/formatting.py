@@ -13,24 +13,24 @@ NodeKey: TypeAlias = tuple[str, str]
 """(region, name). A name alone is ambiguous: a faulty mesh can use it in two clusters."""
 
 
-FEW = 2
+MAX_EXCEPTIONS = 2
 """Up to this many unaffected members are listed as "all ... but X" instead of listing the affected ones."""
 
 Location = TypeVar("Location", bound=Hashable)
 Item = TypeVar("Item")
 
 
-def count(number: int, noun: str) -> str:
+def pluralize(number: int, noun: str) -> str:
     """Format a number with its noun: "1 node", "4 nodes"."""
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"
 
 
-def file_first(keys: str, advice: str) -> str:
+def check_file_first(keys: str, advice: str) -> str:
     """Return a remedy that suggests checking these keys of the environment file before changing the clusters."""
     return f"first check {keys} in the environment file; if the file is right, {advice}"
 
 
-def listed(items: Iterable[object], limit: int = 3) -> str:
+def format_list(items: Iterable[object], limit: int = 3) -> str:
     """Format items as "a, b and c", or as "a, b, c and 2 more" if at least two exceed the limit."""
     texts = [str(item) for item in items]
     shown = texts if len(texts) <= limit + 1 else texts[:limit]
@@ -40,7 +40,7 @@ def listed(items: Iterable[object], limit: int = 3) -> str:
     return " and ".join(filter(None, [", ".join(shown[:-1]), *shown[-1:]]))
 
 
-def name_members(members: Collection[NodeKey], population: Iterable[NodeKey], noun: str) -> str:
+def describe_members(members: Collection[NodeKey], population: Iterable[NodeKey], noun: str) -> str:
     """Summarize a set of nodes or pods: "all 4 pods of us-east-1", "all pods but X", or their names.
 
     `analysis.diagnosis.root_cause` parses these phrases.
@@ -60,18 +60,18 @@ def name_members(members: Collection[NodeKey], population: Iterable[NodeKey], no
     if len(full_regions) > 1 and full_regions == {region for region, names in by_region.items() if names}:
         return f"all {len(members)} {noun}"
     others = [(region, name) for region in sorted(by_region) for name in sorted(by_region[region] - selected[region])]
-    if 0 < len(others) <= FEW < len(members):
-        return f"all {noun} but {listed(map(qualified, others))}"
+    if 0 < len(others) <= MAX_EXCEPTIONS < len(members):
+        return f"all {noun} but {format_list(map(qualify_name, others))}"
     parts = [f"all {len(selected[region])} {noun} of {region}" for region in sorted(full_regions)]
     names = [
-        qualified((region, name))
+        qualify_name((region, name))
         for region in sorted(selected.keys() - full_regions)
         for name in sorted(selected[region])
     ]
-    return listed([*parts, *([listed(names)] if names else [])])
+    return format_list([*parts, *([format_list(names)] if names else [])])
 
 
-def together(deviations: Iterable[tuple[Location, Item]]) -> list[tuple[frozenset[Location], list[Item]]]:
+def group_by_location(deviations: Iterable[tuple[Location, Item]]) -> list[tuple[frozenset[Location], list[Item]]]:
     """Group (location, item) pairs so that items with identical sets of locations form one group.
 
     Groups are ordered by the number of pairs that they cover, descending, then by first appearance.
@@ -85,7 +85,7 @@ def together(deviations: Iterable[tuple[Location, Item]]) -> list[tuple[frozense
     return sorted(groups.items(), key=lambda group: -len(group[0]) * len(group[1]))
 
 
-def unseen_regions(plan: Plan, observed: Iterable[str], what: str) -> list[Finding]:
+def missing_region_gaps(plan: Plan, observed: Iterable[str], what: str) -> list[Finding]:
     """Return a gap finding for each planned region that was not observed. `what` names the facts ("its pools")."""
     known = set(observed)
     return [
@@ -95,12 +95,12 @@ def unseen_regions(plan: Plan, observed: Iterable[str], what: str) -> list[Findi
     ]
 
 
-def qualified(member: NodeKey) -> str:
+def qualify_name(member: NodeKey) -> str:
     """Return REGION/NAME for a node or pod, or only NAME if it starts with the region."""
     region, name = member
     return name if name.startswith(region) else f"{region}/{name}"
 
 
-def megabytes(number: int) -> str:
+def format_megabytes(number: int) -> str:
     """Format a byte count: "4.19 MB"."""
     return f"{number / 1e6:.3g} MB"

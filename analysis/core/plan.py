@@ -165,7 +165,7 @@ class DatabasePlan:
         """Return the database namespace in a region; the default is the region name."""
         return dict(self.namespaces).get(region, region)
 
-    def pod_name(self, region: str, pod: str) -> str:
+    def pod_fqdn(self, region: str, pod: str) -> str:
         """Return the FQDN that a database pod advertises to all regions."""
         return f"{pod}.{self.service}.{self.namespace(region)}.svc.cluster.local"
 
@@ -183,7 +183,7 @@ class UnderlayPlan:
 
     cloud: str = ""
     path_mtu: int = 1500
-    operators: tuple[IPv4Network, ...] = ()
+    administrators: tuple[IPv4Network, ...] = ()
     open_ports: tuple[tuple[int, int], ...] = ((22, 22), (6443, 6443), (30000, 32767))
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from difflib import get_close_matches
 
 
-def nearest(word: str, known: Iterable[str]) -> str | None:
+def closest_match(word: str, known: Iterable[str]) -> str | None:
     """Return the most similar known name, ignoring case, or None if none is close."""
     names = {name.lower(): name for name in known}
     matches = get_close_matches(word.lower(), sorted(names), n=1, cutoff=0.6)
@@ -15,5 +15,5 @@ def nearest(word: str, known: Iterable[str]) -> str | None:
 
 def did_you_mean(word: str, known: Iterable[str]) -> str:
     """Return the error message suffix ``, did you mean 'x'?``, or "" if no name is close."""
-    name = nearest(word, known)
+    name = closest_match(word, known)
     return f", did you mean {name!r}?" if name else ""

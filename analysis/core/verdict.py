@@ -121,7 +121,7 @@ def conclude(
             cause or first.cause,
             remedy,
             tuple(warnings),
-            _lowest(violated),
+            _lowest_layer(violated),
             missing,
         )
     if missing or examined == 0:
@@ -153,7 +153,7 @@ def not_tested(expected: str, reason: str, *, opt_in: bool = False) -> Verdict:
     return Verdict(Outcome.NOT_TESTED, expected, reason, opt_in=opt_in)
 
 
-def worst(outcomes: Iterable[Outcome]) -> Outcome:
+def worst_outcome(outcomes: Iterable[Outcome]) -> Outcome:
     """Combine the outcomes of a requirement's checks; not covered if there are none.
 
     Not-applicable outcomes count only if there is no other, because a requirement can have one check per CNI.
@@ -163,7 +163,7 @@ def worst(outcomes: Iterable[Outcome]) -> Outcome:
     return max(applicable or candidates, key=lambda outcome: outcome.rank, default=Outcome.NOT_COVERED)
 
 
-def _lowest(findings: Sequence[Finding]) -> Layer | None:
+def _lowest_layer(findings: Sequence[Finding]) -> Layer | None:
     order = list(Layer)
     layers = [finding.layer for finding in findings]
     return None if None in layers else min((layer for layer in layers if layer), key=order.index, default=None)

@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from analysis.core.cidr import PrefixTable
-from analysis.core.formatting import NodeKey, count, listed, qualified
+from analysis.core.formatting import NodeKey, format_list, pluralize, qualify_name
 from analysis.core.plan import Plan, RegionPlan, mesh_name
-from analysis.diagnosis.partition import crossings
+from analysis.diagnosis.partition import cross_region_probes
 from analysis.facts import (
     Addressing,
     Federation,
@@ -26,7 +26,7 @@ from analysis.facts import (
 )
 from analysis.routing.expected import RemoteBlock, remote_blocks
 
-NAMED_NODE_PAIRS = 3
+MAX_LISTED_PAIRS = 3
 
 
 @dataclass(frozen=True)
@@ -50,7 +50,7 @@ class Contradiction:
 
 
 @dataclass(frozen=True)
-class Observed:
+class MeshFacts:
     """The facts to compare. A family that was not gathered is empty and is ignored."""
 
     inventory: Inventory
@@ -62,15 +62,15 @@ class Observed:
 
 
 @dataclass
-class _Control:
+class _ControlState:
     """Descriptions of the healthy and failed control plane indicators for one direction."""
 
-    well: list[str] = field(default_factory=list)
+    healthy: list[str] = field(default_factory=list)
     down: list[str] = field(default_factory=list)
 
 
 @dataclass
-class _Data:
+class _ProbeResults:
     """The pod probe results for one direction."""
 
     passed: int = 0
@@ -83,43 +83,47 @@ class _Data:
         return sum(map(len, self.by_pair.values()))
 
     @property
-    def dead_pairs(self) -> list[tuple[str, str]]:
+    def failed_pairs(self) -> list[tuple[str, str]]:
         """Node pairs for which every probe failed."""
         return [pair for pair, passed in self.by_pair.items() if not any(passed)]
 
     @property
-    def dead_protocols(self) -> list[ProbeProtocol]:
+    def failed_protocols(self) -> list[ProbeProtocol]:
         """Protocols for which every probe failed."""
         return [protocol for protocol, passed in self.by_protocol.items() if not any(passed)]
 
 
-def find_contradictions(plan: Plan, observed: Observed) -> tuple[Contradiction, ...]:
+def find_contradictions(plan: Plan, observed: MeshFacts) -> tuple[Contradiction, ...]:
     """Return the directions between regions in which control plane and data path disagree, in plan order."""
-    data = _data(observed.reachability)
-    remote_routes = _Routed(plan, observed)
+    data = _results_by_direction(observed.reachability)
+    remote_routes = _RemoteRoutes(plan, observed)
     contradictions = []
     for local, remote_region in plan.ordered_pairs():
         results = data.get((local.name, remote_region.name))
         if results is None or not results.probed:
             continue
-        control = _control(local, remote_region, observed, remote_routes)
+        control = _control_state(local, remote_region, observed, remote_routes)
         subject = f"{local.name} -> {remote_region.name}"
-        loss = _lost(local, remote_region, results)
-        if loss and control.well and not control.down:
+        loss = _describe_loss(local, remote_region, results)
+        if loss and control.healthy and not control.down:
             contradictions.append(
                 Contradiction(
                     subject,
-                    listed(control.well, limit=8),
+                    format_list(control.healthy, limit=8),
                     loss,
                     "packets are dropped in a packet filter, the tunnel or the underlay",
                     "capture on the underlay interface and the tunnel device of both nodes to locate the drop",
                 )
             )
-        elif control.down and results.passed == results.probed and not remote_routes.by_a_detour(local, remote_region):
+        elif (
+            control.down
+            and results.passed == results.probed
+            and not remote_routes.has_transit_path(local, remote_region)
+        ):
             contradictions.append(
                 Contradiction(
                     subject,
-                    listed(control.down, limit=8),
+                    format_list(control.down, limit=8),
                     f"pods are still reachable: {results.passed}/{results.probed} probes passed",
                     "traffic uses stale forwarding state (graceful restart, or entries that outlive their agent): "
                     "new pods, blocks and nodes will be unreachable, and deleted ones will not be withdrawn",
@@ -129,50 +133,56 @@ def find_contradictions(plan: Plan, observed: Observed) -> tuple[Contradiction, 
     return tuple(contradictions)
 
 
-def _lost(local: RegionPlan, remote_region: RegionPlan, results: _Data) -> str:
+def _describe_loss(local: RegionPlan, remote_region: RegionPlan, results: _ProbeResults) -> str:
     """Describe total loss for the direction, a node pair or a protocol; "" if there is none."""
     if not results.passed:
         return f"no pod in {local.name} can reach a pod in {remote_region.name}: 0/{results.probed} probes passed"
-    if pairs := results.dead_pairs:
-        names = listed((f"{a} -> {b}" for a, b in pairs), limit=NAMED_NODE_PAIRS)
+    if pairs := results.failed_pairs:
+        names = format_list((f"{a} -> {b}" for a, b in pairs), limit=MAX_LISTED_PAIRS)
         return f"all pod probes failed for {len(pairs)}/{len(results.by_pair)} node pairs: {names}"
-    if protocols := results.dead_protocols:
-        return f"all {listed(protocol.value.upper() for protocol in protocols)} probes failed; other protocols work"
+    if protocols := results.failed_protocols:
+        return (
+            f"all {format_list(protocol.value.upper() for protocol in protocols)} probes failed; other protocols work"
+        )
     return ""
 
 
-def _data(matrix: ReachabilityMatrix) -> dict[tuple[str, str], _Data]:
-    data: defaultdict[tuple[str, str], _Data] = defaultdict(_Data)
-    for source, target, protocol, passed in crossings(matrix):
+def _results_by_direction(matrix: ReachabilityMatrix) -> dict[tuple[str, str], _ProbeResults]:
+    data: defaultdict[tuple[str, str], _ProbeResults] = defaultdict(_ProbeResults)
+    for source, target, protocol, passed in cross_region_probes(matrix):
         direction = data[source.region, target.region]
         direction.passed += passed
         direction.by_protocol[protocol].append(passed)
-        nodes = qualified((source.region, source.node)), qualified((target.region, target.node))
+        nodes = qualify_name((source.region, source.node)), qualify_name((target.region, target.node))
         direction.by_pair[nodes].append(passed)
     return dict(data)
 
 
-def _control(local: RegionPlan, remote_region: RegionPlan, observed: Observed, remote_routes: _Routed) -> _Control:
-    state = _Control()
-    _sessions(local, remote_region, observed, state)
-    _stores(local, remote_region, observed, state)
-    missing = remote_routes.missing(local, remote_region)
+def _control_state(
+    local: RegionPlan, remote_region: RegionPlan, observed: MeshFacts, remote_routes: _RemoteRoutes
+) -> _ControlState:
+    state = _ControlState()
+    _add_bgp_state(local, remote_region, observed, state)
+    _add_kvstore_state(local, remote_region, observed, state)
+    missing = remote_routes.count_missing(local, remote_region)
     if missing is not None:
         if missing:
-            state.down.append(f"nodes of {local.name} lack {count(missing, 'route')} to blocks of {remote_region.name}")
+            state.down.append(
+                f"nodes of {local.name} lack {pluralize(missing, 'route')} to blocks of {remote_region.name}"
+            )
         else:
-            state.well.append(f"every node of {local.name} has a route to every block of {remote_region.name}")
+            state.healthy.append(f"every node of {local.name} has a route to every block of {remote_region.name}")
     health = [
         item.reachable
         for item in observed.federation.health
         if item.region == local.name and item.cluster == mesh_name(remote_region)
     ]
     if health and all(health):
-        state.well.append(f"the agents' health probes reach all nodes of {remote_region.name}")
+        state.healthy.append(f"the agents' health probes reach all nodes of {remote_region.name}")
     return state
 
 
-def _sessions(local: RegionPlan, remote_region: RegionPlan, observed: Observed, state: _Control) -> None:
+def _add_bgp_state(local: RegionPlan, remote_region: RegionPlan, observed: MeshFacts, state: _ControlState) -> None:
     regions = {node.internal_ip: node.region for node in observed.inventory.nodes if node.internal_ip is not None}
     states = [
         session.established
@@ -181,12 +191,12 @@ def _sessions(local: RegionPlan, remote_region: RegionPlan, observed: Observed, 
         and {session.region, regions.get(session.peer_address)} == {local.name, remote_region.name}
     ]
     if states and all(states):
-        state.well.append("the BGP sessions between the regions are established")
+        state.healthy.append("the BGP sessions between the regions are established")
     elif states and not any(states):
         state.down.append("no BGP session between the regions is established")
 
 
-def _stores(local: RegionPlan, remote_region: RegionPlan, observed: Observed, state: _Control) -> None:
+def _add_kvstore_state(local: RegionPlan, remote_region: RegionPlan, observed: MeshFacts, state: _ControlState) -> None:
     """Only direct agent connections count: cluster-level and KVStoreMesh cache connections do not imply forwarding."""
     links = [
         remote.connected and remote.ready
@@ -197,15 +207,15 @@ def _stores(local: RegionPlan, remote_region: RegionPlan, observed: Observed, st
         and remote.remote == mesh_name(remote_region)
     ]
     if links and all(links):
-        state.well.append(f"every agent of {local.name} is connected to the kvstore of {remote_region.name}")
+        state.healthy.append(f"every agent of {local.name} is connected to the kvstore of {remote_region.name}")
     elif links and not any(links):
         state.down.append(f"no agent of {local.name} is connected to the kvstore of {remote_region.name}")
 
 
-class _Routed:
+class _RemoteRoutes:
     """The nodes' FIB entries for the IPAM blocks of remote regions."""
 
-    def __init__(self, plan: Plan, observed: Observed) -> None:
+    def __init__(self, plan: Plan, observed: MeshFacts) -> None:
         self._observed = observed
         self._blocks = remote_blocks(plan, observed.inventory, observed.addressing)
         tables: defaultdict[NodeKey, list[FibRoute]] = defaultdict(list)
@@ -214,14 +224,14 @@ class _Routed:
                 tables[route.region, route.node].append(route)
         self._tables = {node: PrefixTable((route.prefix, route) for route in routes) for node, routes in tables.items()}
 
-    def missing(self, local: RegionPlan, remote_region: RegionPlan) -> int | None:
+    def count_missing(self, local: RegionPlan, remote_region: RegionPlan) -> int | None:
         """Count the (node, remote block) pairs without a route; None if no FIB or no block was observed."""
         pairs = list(self._pairs(local, remote_region))
         if not pairs:
             return None
         return sum(not any(route.kind == "unicast" for route in table.longest(block.cidr)) for table, block in pairs)
 
-    def by_a_detour(self, local: RegionPlan, remote_region: RegionPlan) -> bool:
+    def has_transit_path(self, local: RegionPlan, remote_region: RegionPlan) -> bool:
         """Return whether BGP has failed over to a path through a third region."""
         return any(
             route.best and route.from_bgp and len(route.as_path) > 1 and route.prefix.subnet_of(remote_region.pod_cidr)

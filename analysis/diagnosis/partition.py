@@ -9,12 +9,12 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain
 
-from analysis.core.cache import once
-from analysis.facts import Endpoint, ProbeOutcome, ProbeProtocol, ReachabilityMatrix, Scope
+from analysis.core.cache import cached_on_facts
+from analysis.facts import ProbeEndpoint, ProbeOutcome, ProbeProtocol, ProbeScope, ReachabilityMatrix
 
 
 @dataclass(frozen=True)
-class Cuts:
+class Partitions:
     """The region pairs that have no connectivity in either direction."""
 
     pairs: frozenset[frozenset[str]] = frozenset()
@@ -23,7 +23,7 @@ class Cuts:
         """Return whether two regions are partitioned from each other."""
         return frozenset((region, other)) in self.pairs
 
-    def parts(self, regions: Iterable[str]) -> tuple[tuple[str, ...], ...]:
+    def components(self, regions: Iterable[str]) -> tuple[tuple[str, ...], ...]:
         """Group the regions into connected components."""
         components: list[tuple[str, ...]] = []
         for region in regions:
@@ -37,22 +37,22 @@ class Cuts:
         return tuple(components)
 
 
-@once
-def find_cuts(matrix: ReachabilityMatrix, *, nodes: bool = False) -> Cuts:
+@cached_on_facts
+def find_partitions(matrix: ReachabilityMatrix, *, nodes: bool = False) -> Partitions:
     """Return the region pairs for which every conclusive pod probe failed.
 
     Args:
         matrix: the probe results.
         nodes: require that every node-to-node probe failed too.
     """
-    pairs = _silent(matrix)
-    return Cuts(pairs & _silent(matrix, on_host=True) if nodes else pairs)
+    pairs = _unreachable_pairs(matrix)
+    return Partitions(pairs & _unreachable_pairs(matrix, on_host=True) if nodes else pairs)
 
 
-def _silent(matrix: ReachabilityMatrix, *, on_host: bool = False) -> frozenset[frozenset[str]]:
+def _unreachable_pairs(matrix: ReachabilityMatrix, *, on_host: bool = False) -> frozenset[frozenset[str]]:
     probed: set[tuple[str, str]] = set()
     connected: set[tuple[str, str]] = set()
-    for source, target, _protocol, passed in crossings(matrix, on_host=on_host):
+    for source, target, _protocol, passed in cross_region_probes(matrix, on_host=on_host):
         pair = source.region, target.region
         probed.add(pair)
         if passed:
@@ -60,9 +60,9 @@ def _silent(matrix: ReachabilityMatrix, *, on_host: bool = False) -> frozenset[f
     return frozenset(map(frozenset, probed)) - frozenset(map(frozenset, connected))
 
 
-def crossings(
+def cross_region_probes(
     matrix: ReachabilityMatrix, *, on_host: bool = False
-) -> Iterator[tuple[Endpoint, Endpoint, ProbeProtocol, bool]]:
+) -> Iterator[tuple[ProbeEndpoint, ProbeEndpoint, ProbeProtocol, bool]]:
     """Yield (source, target, protocol, passed) for each conclusive cross-region probe between pods or hosts.
 
     Endpoints that failed their loopback control are excluded, which distinguishes a node failure from a path failure.
@@ -70,7 +70,7 @@ def crossings(
     healthy = {agent.endpoint for agent in matrix.agents if agent.loopback_ok and not agent.error}
     endpoints = [endpoint if index in healthy else None for index, endpoint in enumerate(matrix.endpoints)]
     for protocol in ProbeProtocol:
-        probes = matrix.among(Scope.BETWEEN_HOSTS if on_host else Scope.BETWEEN_CLUSTERS, protocol)
+        probes = matrix.select(ProbeScope.BETWEEN_HOSTS if on_host else ProbeScope.BETWEEN_CLUSTERS, protocol)
         for source_index, target_index, outcome in zip(probes.source, probes.target, probes.outcome, strict=True):
             source, target = endpoints[source_index], endpoints[target_index]
             if source is None or target is None or outcome is ProbeOutcome.INCONCLUSIVE:

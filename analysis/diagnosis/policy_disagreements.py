@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from analysis.core.formatting import listed
+from analysis.core.formatting import format_list
 from analysis.core.plan import Plan
 from analysis.diagnosis.contradictions import Contradiction
 from analysis.facts import Enforcement, Policies
-from analysis.policy.judges.connectivity import Ways
-from analysis.policy.judges.flows import by_pair, flows_of, kinds, subject
-from analysis.policy.judges.observed import IN_TIME, Fate, Tried, called
-from analysis.policy.judges.predicted import Said
+from analysis.policy.judges.connectivity import WorkingPaths
+from analysis.policy.judges.flows import flow_subject, format_flows, group_by_peers, observed_flows
+from analysis.policy.judges.observed import PROPAGATION_MODES, FlowResult, ObservedFlow, describe_participant
+from analysis.policy.judges.predicted import PolicyPredictor
 
 
 def find_disagreements(plan: Plan, policies: Policies, enforcement: Enforcement) -> tuple[Contradiction, ...]:
@@ -18,27 +18,29 @@ def find_disagreements(plan: Plan, policies: Policies, enforcement: Enforcement)
     An allowed flow that fails counts only if other traffic passes between the same nodes. A denied flow that succeeds
     always counts.
     """
-    predicted = Said(plan, policies, enforcement.participants)
-    flows = [flow for flow in flows_of(enforcement) if flow.trial.mode not in IN_TIME and flow.target.healthy]
-    paths = Ways(flows)
-    mismatches = [flow for flow in flows if _tells(flow, paths) and predicted.disagrees(flow)]
+    predicted = PolicyPredictor(plan, policies, enforcement.participants)
+    flows = [
+        flow for flow in observed_flows(enforcement) if flow.trial.mode not in PROPAGATION_MODES and flow.target.healthy
+    ]
+    paths = WorkingPaths(flows)
+    mismatches = [flow for flow in flows if _is_conclusive(flow, paths) and predicted.disagrees(flow)]
     contradictions = []
-    for group in by_pair(mismatches).values():
-        for result in (Fate.PASSED, Fate.STOPPED):
-            if matching := [flow for flow in group if flow.fate is result]:
+    for group in group_by_peers(mismatches).values():
+        for result in (FlowResult.PASSED, FlowResult.BLOCKED):
+            if matching := [flow for flow in group if flow.result is result]:
                 contradictions.append(_contradiction(matching, predicted))
     return tuple(contradictions)
 
 
-def _tells(flow: Tried, ways: Ways) -> bool:
-    if flow.fate is Fate.STOPPED:
-        return flow.trial.control is not False and ways.is_open(flow)
-    return flow.fate is Fate.PASSED
+def _is_conclusive(flow: ObservedFlow, paths: WorkingPaths) -> bool:
+    if flow.result is FlowResult.BLOCKED:
+        return flow.trial.control is not False and paths.is_open(flow)
+    return flow.result is FlowResult.PASSED
 
 
-def _contradiction(group: list[Tried], predicted: Said) -> Contradiction:
+def _contradiction(group: list[ObservedFlow], predicted: PolicyPredictor) -> Contradiction:
     first = group[0]
-    if first.fate is Fate.PASSED:
+    if first.result is FlowResult.PASSED:
         meaning = (
             "the policy exists but is not enforced: the node's agent has not programmed it, or SNAT changes the "
             "source address"
@@ -50,11 +52,16 @@ def _contradiction(group: list[Tried], predicted: Said) -> Contradiction:
             "filter drops the traffic first"
         )
         remedy = "compare the pod's address, labels and identity in the policy engine with the Kubernetes API"
-    pairs = listed(dict.fromkeys(f"{flow.source.name} -> {flow.target.name}" for flow in group))
-    outcome = "was allowed" if first.fate is Fate.PASSED else "was blocked"
-    data = f"{kinds(group)} {outcome} ({pairs})"
-    return Contradiction(subject(first), _said(first, predicted), data, meaning, remedy, "policy objects and packets")
+    pairs = format_list(dict.fromkeys(f"{flow.source.name} -> {flow.target.name}" for flow in group))
+    outcome = "was allowed" if first.result is FlowResult.PASSED else "was blocked"
+    data = f"{format_flows(group)} {outcome} ({pairs})"
+    return Contradiction(
+        flow_subject(first), _describe_prediction(first, predicted), data, meaning, remedy, "policy objects and packets"
+    )
 
 
-def _said(flow: Tried, predicted: Said) -> str:
-    return f"{called(flow.source)} to {called(flow.target)}, {flow.flow}: {predicted.told(flow).partition(', yet')[0]}"
+def _describe_prediction(flow: ObservedFlow, predicted: PolicyPredictor) -> str:
+    return (
+        f"{describe_participant(flow.source)} to {describe_participant(flow.target)}, "
+        f"{flow.port_label}: {predicted.explain(flow).partition(', yet')[0]}"
+    )

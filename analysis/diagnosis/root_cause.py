@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from analysis.core.catalogue import Requirement
 from analysis.core.layer import Layer
 
-_HEIGHT = {layer: height for height, layer in enumerate(Layer)}
+_LAYER_INDEX = {layer: height for height, layer in enumerate(Layer)}
 
 _OPEN_ENDED = re.compile(r"\ball \w+ but\b|\b\d+ more\b(?!\))|\ball \d+ \w+\b(?! of)")
 """Phrases from `analysis.core.formatting` that omit object names: "all nodes but X", "and 3 more", "all 9 pods"."""
@@ -43,9 +43,9 @@ class Violation:
     nodes: frozenset[str] = frozenset()
 
     @property
-    def height(self) -> int:
+    def layer_index(self) -> int:
         """The index of its layer, lowest first."""
-        return _HEIGHT[self.layer or self.requirement.layer]
+        return _LAYER_INDEX[self.layer or self.requirement.layer]
 
 
 @dataclass(frozen=True)
@@ -61,31 +61,33 @@ class RootCause:
     explains: tuple[str, ...] = field(default=())
 
 
-def root_cause(violated: Sequence[Violation]) -> RootCause | None:
+def find_root_cause(violated: Sequence[Violation]) -> RootCause | None:
     """Return the root cause, or None if there is no violation. Input (catalogue) order breaks remaining ties."""
     if not violated:
         return None
     # Direct links ignore the layers and can form a cycle; every violation is then a candidate.
     unexplained = [item for item in violated if not _causes(item, violated)] or violated
-    effects = {item.requirement.id: _reach(item, violated) for item in unexplained}
+    effects = {item.requirement.id: _transitive_effects(item, violated) for item in unexplained}
     first = min(
         unexplained,
-        key=lambda item: (-len(effects[item.requirement.id]), not item.requirement.affects_service, item.height),
+        key=lambda item: (-len(effects[item.requirement.id]), not item.requirement.affects_service, item.layer_index),
     )
     explained = effects[first.requirement.id]
     return RootCause(
-        tuple(Layer)[first.height],
+        tuple(Layer)[first.layer_index],
         first.requirement.id,
         tuple(item.requirement.id for item in violated if item.requirement.id in explained),
     )
 
 
-def follows_from(effect: Violation, violated: Sequence[Violation]) -> tuple[str, ...]:
+def find_causes(effect: Violation, violated: Sequence[Violation]) -> tuple[str, ...]:
     """Return the ids of the violations that can explain a violated or inconclusive requirement, lowest layer first."""
-    return tuple(other.requirement.id for other in sorted(_causes(effect, violated), key=lambda other: other.height))
+    return tuple(
+        other.requirement.id for other in sorted(_causes(effect, violated), key=lambda other: other.layer_index)
+    )
 
 
-def locate(
+def locate_violation(
     requirement: Requirement,
     layer: Layer | None,
     subjects: Sequence[str],
@@ -140,15 +142,15 @@ def regions_named(subjects: Iterable[str], regions: Collection[str]) -> frozense
 
 def _causes(effect: Violation, violated: Sequence[Violation]) -> list[Violation]:
     if effect not in violated:
-        return [other for other in violated if _prevents_verdict(other, effect) and not _symptom(other, violated)]
+        return [other for other in violated if _prevents_verdict(other, effect) and not _is_symptom(other, violated)]
     return [
         other
         for other in violated
-        if _explains(other, effect) and (_directly_linked(other, effect) or not _symptom(other, violated))
+        if _explains(other, effect) and (_directly_linked(other, effect) or not _is_symptom(other, violated))
     ]
 
 
-def _symptom(effect: Violation, violated: Sequence[Violation]) -> bool:
+def _is_symptom(effect: Violation, violated: Sequence[Violation]) -> bool:
     return any(_directly_linked(other, effect) and _explains(other, effect) for other in violated)
 
 
@@ -160,7 +162,7 @@ def _explains(cause: Violation, effect: Violation) -> bool:
     if not _same_objects(cause, effect) or _directly_linked(effect, cause):
         return False
     return _directly_linked(cause, effect) or (
-        cause.height < effect.height and effect.requirement.id in cause.requirement.higher_layer_effects
+        cause.layer_index < effect.layer_index and effect.requirement.id in cause.requirement.higher_layer_effects
     )
 
 
@@ -180,7 +182,7 @@ def _same_objects(cause: Violation, effect: Violation) -> bool:
     return not any(left and right and left.isdisjoint(right) for left, right in named)
 
 
-def _reach(cause: Violation, violated: Sequence[Violation]) -> set[str]:
+def _transitive_effects(cause: Violation, violated: Sequence[Violation]) -> set[str]:
     reached: dict[str, Violation] = {}
     pending = [cause]
     while pending:

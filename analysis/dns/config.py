@@ -7,33 +7,33 @@ from collections.abc import Iterator, Mapping, Sequence
 from graphlib import CycleError, TopologicalSorter
 from ipaddress import IPv4Address
 
-from analysis.core.cache import once
-from analysis.core.formatting import count, listed
+from analysis.core.cache import cached_on_facts
+from analysis.core.formatting import format_list, pluralize
 from analysis.core.plan import Plan, RegionPlan
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.dns.coredns import (
     Forward,
-    Handling,
+    QueryHandling,
     ZoneForward,
-    handling,
-    kept_for,
-    load,
-    own_ttl,
-    within,
+    in_zone,
+    kubernetes_ttl,
+    load_corefile,
+    max_cache_seconds,
+    trace_query,
     zone_forwards,
 )
 from analysis.dns.coredns_plugins import parse_version
-from analysis.facts import Dns, DnsAnswer, DnsEntrance, ProbeOutcome, ProbeProtocol
+from analysis.facts import Dns, DnsFrontend, DnsResponse, ProbeOutcome, ProbeProtocol
 from analysis.facts.findings import gap_findings
 from analysis.parsers.corefile import Corefile
 
 CLUSTER_DOMAIN = "cluster.local"
 SERVICE_DOMAIN = f"svc.{CLUSTER_DOMAIN}"
-ANSWERED = ("NOERROR", "NXDOMAIN")
+DEFINITIVE_RCODES = ("NOERROR", "NXDOMAIN")
 """Response codes that show that a query reached a server for the zone."""
 
-SPARE_UPSTREAMS = 2
+MIN_DNS_NODES = 2
 
 
 def namespace_of(plan: Plan, region: str) -> str:
@@ -46,19 +46,19 @@ def zone_of(plan: Plan, region: str) -> str:
     return f"{namespace_of(plan, region)}.{SERVICE_DOMAIN}"
 
 
-def judge_zones(plan: Plan, dns: Dns) -> Verdict:
+def judge_forwarded_zones(plan: Plan, dns: Dns) -> Verdict:
     """Verify that every cluster forwards exactly the zones of the other regions (NET-DNS-001)."""
     corefiles = _corefiles(dns)
     violations: list[Finding] = []
-    gaps = _unread(plan, dns)
+    gaps = _config_gaps(plan, dns)
     for region in plan.regions:
         if region.name not in corefiles:
             continue
         corefile = corefiles[region.name]
         planned = {zone_of(plan, other.name): other.name for other in plan.others(region.name)}
-        forwarded = _zones_of_clusters(corefile)
+        forwarded = _cluster_zone_forwards(corefile)
         for zone, owner in planned.items():
-            match = handling(corefile, f"name.{zone}")
+            match = trace_query(corefile, f"name.{zone}")
             if match.zone != zone and not (match.forward and match.forward.base == zone):
                 # An unread import may define the zone.
                 (gaps if corefile.unread else violations).append(
@@ -66,17 +66,19 @@ def judge_zones(plan: Plan, dns: Dns) -> Verdict:
                         f"cluster {region.name}: zone {zone}",
                         f"to be forwarded to {owner}",
                         "no server block",
-                        _fate(match),
+                        _describe_handling(match),
                     )
                 )
             elif match.forward is None:
                 violations.append(
-                    Finding(f"cluster {region.name}: zone {zone}", f"to be forwarded to {owner}", _fate(match))
+                    Finding(
+                        f"cluster {region.name}: zone {zone}", f"to be forwarded to {owner}", _describe_handling(match)
+                    )
                 )
         violations += [
             Finding(
                 f"cluster {region.name}: zone {zone}",
-                f"only the zones {listed(sorted(planned))} to be forwarded",
+                f"only the zones {format_list(sorted(planned))} to be forwarded",
                 f"unplanned forward at {match.forward.position}",
             )
             for zone, match in forwarded.items()
@@ -99,12 +101,13 @@ def judge_own_zone(plan: Plan, dns: Dns) -> Verdict:
     for region in plan.regions:
         zone = zone_of(plan, region.name)
         corefile = corefiles.get(region.name)
-        match = handling(corefile, f"name.{zone}") if corefile else None
+        match = trace_query(corefile, f"name.{zone}") if corefile else None
         forward = match.forward if match else None
         if forward and match and match.authority and match.authority.name == "kubernetes":
             warnings.append(
                 f"cluster {region.name}: queries for nonexistent names in its own zone are forwarded to "
-                f"{_named(forward)}, because `fallthrough` of the kubernetes plugin ({match.authority.position}) "
+                f"{_format_upstreams(forward)}, because `fallthrough` "
+                f"of the kubernetes plugin ({match.authority.position}) "
                 "is not limited to specific zones"
             )
         elif forward:
@@ -112,22 +115,22 @@ def judge_own_zone(plan: Plan, dns: Dns) -> Verdict:
                 Finding(
                     f"cluster {region.name}: its own zone {zone}",
                     "to be served by the kubernetes plugin",
-                    f"forwarded to {_named(forward)} ({forward.position})",
+                    f"forwarded to {_format_upstreams(forward)} ({forward.position})",
                     "local pod names do not resolve, or depend on another DNS server",
                 )
             )
-    violations += _circles(plan, dns, corefiles)
+    violations += _find_loops(plan, dns, corefiles)
     return conclude(
         expected="no cluster forwards queries for existing names of its own zone, and there is no forwarding loop",
         examined=len(corefiles),
         what="Corefiles",
         violations=violations,
-        gaps=_unread(plan, dns, "frontends") + _unread_imports(dns),
+        gaps=_config_gaps(plan, dns, "frontends") + _unread_imports(dns),
         warnings=warnings,
     )
 
 
-def judge_spelling(plan: Plan, dns: Dns) -> Verdict:
+def judge_zone_names(plan: Plan, dns: Dns) -> Verdict:
     """Verify that every forwarded zone matches an existing namespace of its region (NET-DNS-003)."""
     corefiles, namespaces = _corefiles(dns), {region: set(names) for region, names in dns.namespaces}
     owners = {namespace_of(plan, region.name): region.name for region in plan.regions}
@@ -135,7 +138,7 @@ def judge_spelling(plan: Plan, dns: Dns) -> Verdict:
     gaps: list[Finding] = []
     examined = 0
     for region, corefile in corefiles.items():
-        for zone, rule in _zones_of_clusters(corefile).items():
+        for zone, rule in _cluster_zone_forwards(corefile).items():
             examined += 1
             name = zone.removesuffix(SERVICE_DOMAIN).rstrip(".").rpartition(".")[2]
             subject = f"cluster {region}: zone {zone} ({rule.address.position})"
@@ -153,13 +156,13 @@ def judge_spelling(plan: Plan, dns: Dns) -> Verdict:
         examined=examined,
         what="forwarded zones",
         violations=violations,
-        gaps=gaps or _unread(plan, dns, "namespaces") + _unread_imports(dns),
+        gaps=gaps or _config_gaps(plan, dns, "namespaces") + _unread_imports(dns),
     )
 
 
-def judge_lasting(plan: Plan, dns: Dns) -> Verdict:
+def judge_forward_persistence(plan: Plan, dns: Dns) -> Verdict:
     """Verify that no controller reverts the ConfigMap that forwards remote zones (NET-DNS-016)."""
-    reconciled = {(region, rule.zone): reconciler for region, rule, reconciler in _passing(plan, dns)}
+    reconciled = {(region, rule.zone): reconciler for region, rule, reconciler in _reconciled_forwards(plan, dns)}
     forwards = [(region.name, rule) for region, _, rule in _planned_forwards(plan, dns)]
     return conclude(
         expected="remote zones are forwarded in a ConfigMap that neither k3s nor the add-on manager overwrites",
@@ -175,7 +178,7 @@ def judge_lasting(plan: Plan, dns: Dns) -> Verdict:
             for region, rule in forwards
             if (region, rule.zone) in reconciled
         ],
-        gaps=_unread(plan, dns),
+        gaps=_config_gaps(plan, dns),
     )
 
 
@@ -191,10 +194,10 @@ def judge_servers(plan: Plan, dns: Dns) -> Verdict:
             else:
                 warnings.append(f"cluster {region}: {problem}")
     zones_at_risk: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
-    for region, rule, reconciler in _passing(plan, dns):
+    for region, rule, reconciler in _reconciled_forwards(plan, dns):
         zones_at_risk[region, reconciler].append(rule.zone)
     warnings += [
-        f"cluster {region}: {reconciler} overwrites its ConfigMap, and then {listed(zones)} "
+        f"cluster {region}: {reconciler} overwrites its ConfigMap, and then {format_list(zones)} "
         f"{'is' if len(zones) == 1 else 'are'} no longer forwarded (see NET-DNS-016)"
         for (region, reconciler), zones in zones_at_risk.items()
     ]
@@ -208,7 +211,7 @@ def judge_servers(plan: Plan, dns: Dns) -> Verdict:
     for server in dns.servers:
         subject = f"DNS server {server.region}/{server.pod}"
         if not server.ready:
-            restarts = f", restarted {count(server.restarts, 'time')}" if server.restarts else ""
+            restarts = f", restarted {pluralize(server.restarts, 'time')}" if server.restarts else ""
             violations.append(Finding(subject, "to be Ready", f"not Ready{restarts}", next(iter(server.errors), None)))
         elif server.errors:
             violations.append(
@@ -219,17 +222,17 @@ def judge_servers(plan: Plan, dns: Dns) -> Verdict:
         examined=len(dns.servers),
         what="DNS servers",
         violations=violations,
-        gaps=_unread(plan, dns, "servers") + _unread_imports(dns),
+        gaps=_config_gaps(plan, dns, "servers") + _unread_imports(dns),
         warnings=warnings,
     )
 
 
-def judge_targets(plan: Plan, dns: Dns) -> Verdict:
+def judge_upstreams(plan: Plan, dns: Dns) -> Verdict:
     """Verify that every upstream is a current DNS address of the remote cluster and responds (NET-DNS-005)."""
     violations: list[Finding] = []
     gaps: list[Finding] = []
     examined = 0
-    direct = _heard(dns)
+    direct = _direct_responses(dns)
     for region, other, rule in _planned_forwards(plan, dns):
         subject = f"cluster {region.name}: zone {rule.zone} ({rule.forward.position})"
         usable = {(frontend.address, frontend.port) for frontend in _frontends(plan, dns, other.name)}
@@ -238,23 +241,25 @@ def judge_targets(plan: Plan, dns: Dns) -> Verdict:
         protocol = ProbeProtocol.TCP if rule.forward.force_tcp else ProbeProtocol.UDP
         for target in rule.forward.targets:
             examined += 1
-            upstream_address = _address(target)
-            if usable and target not in usable and not _unresolved(dns, other.name, target[0]):
-                addresses = listed(map(_address, sorted(usable)))
+            upstream_address = _format_target(target)
+            if usable and target not in usable and not _may_be_load_balancer(dns, other.name, target[0]):
+                addresses = format_list(map(_format_target, sorted(usable)))
                 violations.append(
                     Finding(
                         f"{subject} to {upstream_address}",
                         f"a DNS address of {other.name}: {addresses}",
-                        _whose(dns, target),
+                        _describe_wrong_upstream(dns, target),
                     )
                 )
                 continue
             responses = [each for each in direct.get((region.name, target), []) if each.protocol is protocol]
-            definitive = [response for response in responses if response.code in ANSWERED]
+            definitive = [response for response in responses if response.code in DEFINITIVE_RCODES]
             if responses and not definitive:
                 violations.append(
                     Finding(
-                        f"{subject} to {upstream_address}", "NOERROR or NXDOMAIN for a direct query", told(responses[0])
+                        f"{subject} to {upstream_address}",
+                        "NOERROR or NXDOMAIN for a direct query",
+                        describe_dns_response(responses[0]),
                     )
                 )
             elif not responses:
@@ -266,13 +271,13 @@ def judge_targets(plan: Plan, dns: Dns) -> Verdict:
         examined=examined,
         what="upstreams",
         violations=violations,
-        gaps=[*gaps, *_unread(plan, dns, "responses", "frontends")],
+        gaps=[*gaps, *_config_gaps(plan, dns, "responses", "frontends")],
     )
 
 
-def judge_spare_upstreams(plan: Plan, dns: Dns) -> Verdict:
+def judge_dns_redundancy(plan: Plan, dns: Dns) -> Verdict:
     """Verify that neither the upstreams nor the DNS servers depend on a single node (NET-DNS-014)."""
-    gaps = _unread(plan, dns, "frontends", "servers")
+    gaps = _config_gaps(plan, dns, "frontends", "servers")
     violations: list[Finding] = []
     examined = 0
     for region, other, rule in _planned_forwards(plan, dns):
@@ -284,32 +289,34 @@ def judge_spare_upstreams(plan: Plan, dns: Dns) -> Verdict:
         if not frontends:
             gaps.append(Finding(f"cluster {other.name}", f"a DNS address for {region.name}", "none was found"))
             continue
-        if upstreams & virtual_ips or len(upstreams & nodes) >= SPARE_UPSTREAMS:
+        if upstreams & virtual_ips or len(upstreams & nodes) >= MIN_DNS_NODES:
             continue
-        if any(_unresolved(dns, other.name, address) for address in upstreams):
+        if any(_may_be_load_balancer(dns, other.name, address) for address in upstreams):
             continue
         violations.append(
             Finding(
                 f"cluster {region.name}: zone {rule.zone} ({rule.forward.position})",
-                f"upstreams on at least {SPARE_UPSTREAMS} nodes of {other.name} ({len(nodes)} available)",
-                f"only {listed(sorted(upstreams & nodes))}" if upstreams & nodes else "no upstream is a node address",
+                f"upstreams on at least {MIN_DNS_NODES} nodes of {other.name} ({len(nodes)} available)",
+                f"only {format_list(sorted(upstreams & nodes))}"
+                if upstreams & nodes
+                else "no upstream is a node address",
                 "a single node failure stops resolution of the zone",
             )
         )
     unobserved = {gap.region for gap in dns.gaps if gap.concerns("servers")}
     for region in plan.regions:
         hosts = {server.node for server in dns.servers if server.region == region.name and server.ready}
-        if len(hosts) < SPARE_UPSTREAMS and region.name not in unobserved:
+        if len(hosts) < MIN_DNS_NODES and region.name not in unobserved:
             violations.append(
                 Finding(
                     f"cluster {region.name}",
-                    f"Ready DNS servers on at least {SPARE_UPSTREAMS} nodes",
-                    f"Ready DNS servers only on {listed(sorted(hosts))}" if hosts else "no Ready DNS server",
+                    f"Ready DNS servers on at least {MIN_DNS_NODES} nodes",
+                    f"Ready DNS servers only on {format_list(sorted(hosts))}" if hosts else "no Ready DNS server",
                     "a single node failure stops resolution until a DNS pod is rescheduled",
                 )
             )
     return conclude(
-        expected=f"the upstreams of every zone and every cluster's DNS servers span at least {SPARE_UPSTREAMS} nodes",
+        expected=f"the upstreams of every zone and every cluster's DNS servers span at least {MIN_DNS_NODES} nodes",
         examined=examined,
         what="forwarded zones",
         violations=violations,
@@ -317,7 +324,7 @@ def judge_spare_upstreams(plan: Plan, dns: Dns) -> Verdict:
     )
 
 
-def judge_caches(plan: Plan, dns: Dns) -> Verdict:
+def judge_cache_ttls(plan: Plan, dns: Dns) -> Verdict:
     """Verify that cached records expire within the DNS change budget (NET-DNS-011)."""
     corefiles, limit = _corefiles(dns), plan.budgets.dns_change.total_seconds()
     violations: list[Finding] = []
@@ -326,11 +333,11 @@ def judge_caches(plan: Plan, dns: Dns) -> Verdict:
         if other.name not in corefiles:
             continue
         name = f"name.{rule.zone}"
-        remote, local = handling(corefiles[other.name], name), handling(corefiles[region.name], name)
-        ttl = own_ttl(corefiles[other.name], name)
-        remote_s = kept_for(remote.block, ttl, name) if remote.block else 0
+        remote, local = trace_query(corefiles[other.name], name), trace_query(corefiles[region.name], name)
+        ttl = kubernetes_ttl(corefiles[other.name], name)
+        remote_s = max_cache_seconds(remote.block, ttl, name) if remote.block else 0
         # A cached record is served with its remaining TTL, so the local cache adds only its minimum TTL.
-        local_s = kept_for(local.block, 0 if remote_s else ttl, name) if local.block else 0
+        local_s = max_cache_seconds(local.block, 0 if remote_s else ttl, name) if local.block else 0
         totals.append(remote_s + local_s)
         if remote_s + local_s > limit:
             violations.append(
@@ -347,23 +354,23 @@ def judge_caches(plan: Plan, dns: Dns) -> Verdict:
         measured=f"cached for at most {max(totals, default=0)} s, budget {limit:g} s",
         what="forwarded zones",
         violations=violations,
-        gaps=_unread(plan, dns),
+        gaps=_config_gaps(plan, dns),
     )
 
 
-def told(answer: DnsAnswer) -> str:
+def describe_dns_response(response: DnsResponse) -> str:
     """Format a query result for a finding, such as "NOERROR 10.0.0.1" or "no response (dropped)"."""
-    if answer.outcome is not ProbeOutcome.OPEN:
-        reason = f"{answer.outcome.value}: {answer.detail}" if answer.detail else answer.outcome.value
+    if response.outcome is not ProbeOutcome.OPEN:
+        reason = f"{response.outcome.value}: {response.detail}" if response.detail else response.outcome.value
         return f"no response ({reason})"
-    addresses = f" {listed(sorted(set(answer.addresses)))}" if answer.addresses else ""
-    return f"{answer.code}{addresses or (' without an address' if answer.code == 'NOERROR' else '')}"
+    addresses = f" {format_list(sorted(set(response.addresses)))}" if response.addresses else ""
+    return f"{response.code}{addresses or (' without an address' if response.code == 'NOERROR' else '')}"
 
 
-@once
+@cached_on_facts
 def _corefiles(dns: Dns) -> dict[str, Corefile]:
     return {
-        config.region: load(
+        config.region: load_corefile(
             config.files,
             sorted({parse_version(server.version) for server in dns.servers if server.region == config.region}),
         )
@@ -371,7 +378,7 @@ def _corefiles(dns: Dns) -> dict[str, Corefile]:
     }
 
 
-def _unread(plan: Plan, dns: Dns, *parts: str) -> list[Finding]:
+def _config_gaps(plan: Plan, dns: Dns, *parts: str) -> list[Finding]:
     """Return the gaps in the configurations and in the given parts of the facts."""
     known = {config.region for config in dns.configurations}
     gaps = gap_findings(dns.gaps, "configurations", *parts)
@@ -391,24 +398,24 @@ def _unread_imports(dns: Dns) -> list[Finding]:
     ]
 
 
-def _zones_of_clusters(corefile: Corefile) -> dict[str, ZoneForward]:
+def _cluster_zone_forwards(corefile: Corefile) -> dict[str, ZoneForward]:
     """Map each forwarded zone in the cluster domain to its first forward."""
     forwards: dict[str, ZoneForward] = {}
     for forward in zone_forwards(corefile):
-        if within(forward.zone, CLUSTER_DOMAIN):
+        if in_zone(forward.zone, CLUSTER_DOMAIN):
             forwards.setdefault(forward.zone, forward)
     return forwards
 
 
 def _planned_forwards(plan: Plan, dns: Dns) -> Iterator[tuple[RegionPlan, RegionPlan, ZoneForward]]:
     """Yield (forwarding region, zone owner, forward) for each planned forward that is configured."""
-    zones = {region: _zones_of_clusters(corefile) for region, corefile in _corefiles(dns).items()}
+    zones = {region: _cluster_zone_forwards(corefile) for region, corefile in _corefiles(dns).items()}
     for region, other in plan.ordered_pairs():
         if rule := zones.get(region.name, {}).get(zone_of(plan, other.name)):
             yield region, other, rule
 
 
-def _passing(plan: Plan, dns: Dns) -> Iterator[tuple[str, ZoneForward, str]]:
+def _reconciled_forwards(plan: Plan, dns: Dns) -> Iterator[tuple[str, ZoneForward, str]]:
     """Yield (region, forward, controller) for each forward in a ConfigMap that a controller overwrites."""
     reconcilers = {
         config.region: {"coredns": config.reconciler, "coredns-custom": config.custom_reconciler}
@@ -419,19 +426,22 @@ def _passing(plan: Plan, dns: Dns) -> Iterator[tuple[str, ZoneForward, str]]:
             yield region.name, rule, reconciler
 
 
-def _fate(match: Handling) -> str:
+def _describe_handling(match: QueryHandling) -> str:
     if match.forward:
-        return f"queries leak to {_named(match.forward)} via server block {match.zone!r} ({match.forward.position})"
+        return (
+            f"queries leak to {_format_upstreams(match.forward)} via "
+            f"server block {match.zone!r} ({match.forward.position})"
+        )
     if match.authority:
         return f"the {match.authority.name} plugin of server block {match.zone!r} serves the zone locally"
     return "queries are refused" if match.zone is None else f"no plugin of server block {match.zone!r} serves the zone"
 
 
-def _named(forward: Forward) -> str:
-    return listed(upstream.text for upstream in forward.upstreams)
+def _format_upstreams(forward: Forward) -> str:
+    return format_list(upstream.text for upstream in forward.upstreams)
 
 
-def _frontends(plan: Plan, dns: Dns, region: str) -> list[DnsEntrance]:
+def _frontends(plan: Plan, dns: Dns, region: str) -> list[DnsFrontend]:
     """Return the DNS frontends of a region that other regions can use."""
     return [
         frontend
@@ -440,16 +450,16 @@ def _frontends(plan: Plan, dns: Dns, region: str) -> list[DnsEntrance]:
     ]
 
 
-def _unresolved(dns: Dns, region: str, address: IPv4Address) -> bool:
+def _may_be_load_balancer(dns: Dns, region: str, address: IPv4Address) -> bool:
     """Return whether the address may belong to a load balancer of the region whose hostname did not resolve."""
     return any(gap.region == region and "frontends" in gap.parts for gap in dns.gaps) and not any(
         frontend.address == address for frontend in dns.frontends
     )
 
 
-def _heard(dns: Dns) -> Mapping[tuple[str, tuple[IPv4Address, int]], Sequence[DnsAnswer]]:
+def _direct_responses(dns: Dns) -> Mapping[tuple[str, tuple[IPv4Address, int]], Sequence[DnsResponse]]:
     """Group the conclusive direct queries by client region and upstream."""
-    direct: defaultdict[tuple[str, tuple[IPv4Address, int]], list[DnsAnswer]] = defaultdict(list)
+    direct: defaultdict[tuple[str, tuple[IPv4Address, int]], list[DnsResponse]] = defaultdict(list)
     for response in dns.responses:
         if response.direct and response.outcome is not ProbeOutcome.INCONCLUSIVE:
             direct[response.source.region, (response.server, response.port)].append(response)
@@ -462,18 +472,18 @@ def _owners(dns: Dns, target: tuple[IPv4Address, int], client_region: str) -> se
     return {client_region} if client_region in regions else regions
 
 
-def _whose(dns: Dns, target: tuple[IPv4Address, int]) -> str:
+def _describe_wrong_upstream(dns: Dns, target: tuple[IPv4Address, int]) -> str:
     address, port = target
     owners = sorted({frontend.region for frontend in dns.frontends if (frontend.address, frontend.port) == target})
     if owners:
-        return f"the address belongs to the DNS of {listed(owners)}"
+        return f"the address belongs to the DNS of {format_list(owners)}"
     ports = sorted({frontend.port for frontend in dns.frontends if frontend.address == address})
     if ports:
-        return f"DNS is served on port {listed(ports)}, not {port}"
+        return f"DNS is served on port {format_list(ports)}, not {port}"
     return "not a DNS address of any cluster"
 
 
-def _circles(plan: Plan, dns: Dns, corefiles: Mapping[str, Corefile]) -> Iterator[Finding]:
+def _find_loops(plan: Plan, dns: Dns, corefiles: Mapping[str, Corefile]) -> Iterator[Finding]:
     """Yield one finding for each set of clusters that forward a zone in a loop."""
     shared = {zone_of(plan, region.name) for region in plan.regions}
     known: set[frozenset[str]] = set()
@@ -481,7 +491,7 @@ def _circles(plan: Plan, dns: Dns, corefiles: Mapping[str, Corefile]) -> Iterato
         name = zone if zone == "." else f"name.{zone}"
         graph: dict[str, set[str]] = {}
         for region, corefile in corefiles.items():
-            forward = handling(corefile, name).forward
+            forward = trace_query(corefile, name).forward
             targets = forward.targets if forward else ()
             graph[region] = {owner for target in targets for owner in _owners(dns, target, region)}
         try:
@@ -494,5 +504,5 @@ def _circles(plan: Plan, dns: Dns, corefiles: Mapping[str, Corefile]) -> Iterato
                 yield Finding(f"zone {zone}", "no forwarding loop", observed, "no authoritative server is reached")
 
 
-def _address(target: tuple[IPv4Address, int]) -> str:
+def _format_target(target: tuple[IPv4Address, int]) -> str:
     return f"{target[0]}:{target[1]}"

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from analysis.core.suggestions import did_you_mean
-from analysis.parsers.corefile import Directive, Problem, ServerBlock
+from analysis.parsers.corefile import CorefileProblem, Directive, ServerBlock
 
 Version: TypeAlias = tuple[int, ...]
 
@@ -111,38 +111,42 @@ def parse_version(tag: str) -> Version:
     return tuple(map(int, match.groups())) if match else LATEST
 
 
-def setup_problems(block: ServerBlock, version: Version) -> Iterator[Problem]:
+def setup_problems(block: ServerBlock, version: Version) -> Iterator[CorefileProblem]:
     """Yield the errors that the plugins of a release report for a server block at start-up."""
     for plugin in (*_SINGLE_USE, *(["forward"] if version < _FORWARD_REPEATS_SINCE else [])):
         uses = block.all(plugin)
         for repeat in uses[1:]:
-            yield Problem(repeat.position, f"{plugin} may be used once per server block; first use: {uses[0].position}")
+            yield CorefileProblem(
+                repeat.position, f"{plugin} may be used once per server block; first use: {uses[0].position}"
+            )
     for directive in block.directives:
         for line in directive.block if directive.name in _OPTIONS else ():
             if not line.name.startswith("{") and (problem := _option_problem(directive.name, line, version)):
                 yield problem
 
 
-def _option_problem(plugin: str, line: Directive, version: Version) -> Problem | None:
+def _option_problem(plugin: str, line: Directive, version: Version) -> CorefileProblem | None:
     option, arguments = _OPTIONS[plugin].get(line.name), " ".join(line.arguments)
     subject = f"option {line.name!r} of {plugin}"
     if option is None:
         text = f"unknown {subject}{did_you_mean(line.name, _OPTIONS[plugin])}"
-        return Problem(line.position, text, fatal=version <= LATEST)  # a later release may have added it
+        return CorefileProblem(line.position, text, fatal=version <= LATEST)  # a later release may have added it
     if option.removed and version >= option.removed:
-        return Problem(line.position, f"{subject} was removed in CoreDNS {_dotted(option.removed)}")
+        return CorefileProblem(line.position, f"{subject} was removed in CoreDNS {_format_version(option.removed)}")
     if version < option.added:
-        return Problem(line.position, f"{subject} needs CoreDNS {_dotted(option.added)}, not {_dotted(version)}")
+        return CorefileProblem(
+            line.position, f"{subject} needs CoreDNS {_format_version(option.added)}, not {_format_version(version)}"
+        )
     if "{" in arguments:  # substituted from the server's environment
         return None
     if not re.fullmatch(option.arguments, arguments):
-        return Problem(
+        return CorefileProblem(
             line.position, f"{subject} " + (f"does not take {arguments!r}" if arguments else "needs a value")
         )
     if line.name == "ttl" and int(line.arguments[0]) > _MAX_TTL_S:
-        return Problem(line.position, f"{subject} is above {_MAX_TTL_S}")
+        return CorefileProblem(line.position, f"{subject} is above {_MAX_TTL_S}")
     return None
 
 
-def _dotted(version: Version) -> str:
+def _format_version(version: Version) -> str:
     return ".".join(map(str, version))

@@ -7,91 +7,108 @@ from collections.abc import Iterable, Iterator
 from datetime import timedelta
 from ipaddress import IPv4Address
 
-from analysis.core.formatting import count, listed
+from analysis.core.formatting import format_list, pluralize
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.dns.config import ANSWERED, SERVICE_DOMAIN, namespace_of, told, zone_of
-from analysis.facts import DatabaseMember, Dns, DnsAnswer, ProbeOutcome, ProbeProtocol, Purpose, Underlay
+from analysis.dns.config import DEFINITIVE_RCODES, SERVICE_DOMAIN, describe_dns_response, namespace_of, zone_of
+from analysis.facts import DatabasePodDns, Dns, DnsResponse, ProbeOutcome, ProbeProtocol, QueryPurpose, Underlay
 from analysis.facts.findings import gap_findings
 from analysis.formation.members import database_of
-from analysis.underlay.nodes import known_to_the_internet
+from analysis.underlay.nodes import confirmed_public_addresses
 
 DATABASE_NAMES = (
-    Purpose.DATABASE_POD,
-    Purpose.DATABASE_MEMBERS,
-    Purpose.DATABASE_PORTS,
-    Purpose.DATABASE_PUBLIC,
+    QueryPurpose.DATABASE_POD,
+    QueryPurpose.DATABASE_MEMBERS,
+    QueryPurpose.DATABASE_PORTS,
+    QueryPurpose.DATABASE_PUBLIC,
 )
 
 Deviation = tuple[str, str, str, str]
 """Client region, region of the name, expected response and observed response."""
 
 
-def judge_members(plan: Plan, dns: Dns) -> Verdict:
+def judge_pod_records(plan: Plan, dns: Dns) -> Verdict:
     """Verify that every database pod's name resolves to its current IP in every cluster (NET-DNS-006)."""
-    pods = {(member.region, f"{member.pod}.{_service_name(plan, member.region)}"): member for member in dns.members}
+    pods = {(member.region, f"{member.pod}.{_headless_fqdn(plan, member.region)}"): member for member in dns.members}
     deviations: list[Deviation] = []
     examined = 0
-    for response in _answered(dns, Purpose.DATABASE_POD):
+    for response in _record_responses(dns, QueryPurpose.DATABASE_POD):
         member = pods.get((response.region, response.name))
         examined += 1
         if member is None or member.address is None:
             if response.addresses:
                 expected = "no A record (the pod is missing or has no IP)"
                 deviations.append(
-                    (response.source.region, response.region, f"{_first(response.name)}: {expected}", told(response))
+                    (
+                        response.source.region,
+                        response.region,
+                        f"{_first_label(response.name)}: {expected}",
+                        describe_dns_response(response),
+                    )
                 )
         elif set(response.addresses) != {member.address}:
             deviations.append(
-                (response.source.region, response.region, f"{member.pod}: {member.address}", told(response))
+                (
+                    response.source.region,
+                    response.region,
+                    f"{member.pod}: {member.address}",
+                    describe_dns_response(response),
+                )
             )
     return conclude(
         expected="every database pod's name resolves to its current IP in every cluster",
         examined=examined,
         what="responses for database pod names",
-        violations=_grouped(deviations, "database pod names"),
+        violations=_group_deviations(deviations, "database pod names"),
         gaps=[
             *gap_findings(dns.gaps, "responses", "members"),
-            *_unasked(plan, dns, Purpose.DATABASE_POD),
-            *_failed_queries(dns, Purpose.DATABASE_POD),
+            *_missing_queries(plan, dns, QueryPurpose.DATABASE_POD),
+            *_failed_queries(dns, QueryPurpose.DATABASE_POD),
         ],
-        warnings=_truncated(dns),
-        reference_gaps=_unlisted(dns),
+        warnings=_truncation_warnings(dns),
+        reference_gaps=_listing_gaps(dns),
     )
 
 
-def judge_lists(plan: Plan, dns: Dns) -> Verdict:
+def judge_service_records(plan: Plan, dns: Dns) -> Verdict:
     """Verify the A and SRV records of the database Services in every cluster (NET-DNS-008)."""
     pod_ips: defaultdict[str, set[IPv4Address]] = defaultdict(set)
     hosts: defaultdict[str, set[str]] = defaultdict(set)
     for member in dns.members:
         if member.address:
             pod_ips[member.region].add(member.address)
-            hosts[member.region].add(_full_name(plan, member))
+            hosts[member.region].add(_pod_fqdn(plan, member))
     replicas = database_of(plan).replicas
     services = {(service.region, service.name): service for service in dns.services}
     deviations: list[Deviation] = []
     examined = 0
-    for response in _answered(dns, Purpose.DATABASE_MEMBERS):
+    for response in _record_responses(dns, QueryPurpose.DATABASE_MEMBERS):
         examined += 1
         if set(response.addresses) != pod_ips[response.region] or len(set(response.addresses)) != replicas:
-            expected = f"the addresses of {count(replicas, 'pod')}: {listed(sorted(pod_ips[response.region]))}"
+            expected = f"the addresses of {pluralize(replicas, 'pod')}: {format_list(sorted(pod_ips[response.region]))}"
             deviations.append(
-                (response.source.region, response.region, f"{_first(response.name)}: {expected}", told(response))
+                (
+                    response.source.region,
+                    response.region,
+                    f"{_first_label(response.name)}: {expected}",
+                    describe_dns_response(response),
+                )
             )
-    for response in _answered(dns, Purpose.DATABASE_PORTS):
+    for response in _record_responses(dns, QueryPurpose.DATABASE_PORTS):
         examined += 1
         service = services.get((response.region, database_of(plan).service))
         ports = {port for _, port in service.ports} if service else set()
         targets, stale = {host for host, _ in response.targets}, set(response.addresses) - pod_ips[response.region]
         if targets != hosts[response.region] or stale or not {port for _, port in response.targets} <= ports:
-            observed = listed(f"{host}:{port}" for host, port in response.targets) or told(response)
-            suffix = f" at {listed(sorted(stale))}" if stale else ""
+            observed = format_list(f"{host}:{port}" for host, port in response.targets) or describe_dns_response(
+                response
+            )
+            suffix = f" at {format_list(sorted(stale))}" if stale else ""
             deviations.append(
                 (response.source.region, response.region, f"{response.name}: a target per pod", observed + suffix)
             )
     absent: set[str] = set()
-    for response in _answered(dns, Purpose.DATABASE_PUBLIC):
+    for response in _record_responses(dns, QueryPurpose.DATABASE_PUBLIC):
         service = services.get((response.region, database_of(plan).public_service))
         if service is None:
             absent.add(response.region)
@@ -99,14 +116,14 @@ def judge_lists(plan: Plan, dns: Dns) -> Verdict:
         examined += 1
         expected_ips = {service.address} if service.address else pod_ips[response.region]
         if set(response.addresses) != expected_ips:
-            expected = f"{service.name}: {listed(sorted(filter(None, expected_ips)))}"
-            deviations.append((response.source.region, response.region, expected, told(response)))
+            expected = f"{service.name}: {format_list(sorted(filter(None, expected_ips)))}"
+            deviations.append((response.source.region, response.region, expected, describe_dns_response(response)))
     return conclude(
         expected="the headless Service of every region lists all its database pods, and the public one resolves",
         examined=examined,
         what="responses for database Service names",
         violations=[
-            *_grouped(deviations, "database Services"),
+            *_group_deviations(deviations, "database Services"),
             *(
                 Finding(
                     f"cluster {region}",
@@ -118,10 +135,12 @@ def judge_lists(plan: Plan, dns: Dns) -> Verdict:
         ],
         gaps=[
             *gap_findings(dns.gaps, "responses", "members"),
-            *_unasked(plan, dns, Purpose.DATABASE_MEMBERS),
-            *_failed_queries(dns, Purpose.DATABASE_MEMBERS, Purpose.DATABASE_PORTS, Purpose.DATABASE_PUBLIC),
+            *_missing_queries(plan, dns, QueryPurpose.DATABASE_MEMBERS),
+            *_failed_queries(
+                dns, QueryPurpose.DATABASE_MEMBERS, QueryPurpose.DATABASE_PORTS, QueryPurpose.DATABASE_PUBLIC
+            ),
         ],
-        reference_gaps=_unlisted(dns),
+        reference_gaps=_listing_gaps(dns),
     )
 
 
@@ -145,7 +164,7 @@ def judge_short_names(plan: Plan, dns: Dns) -> Verdict:
         if mismatches:
             cause = None if SERVICE_DOMAIN in member.search else f"its search list lacks {SERVICE_DOMAIN}"
             expected = "the short names of the join list to resolve to their pod IPs"
-            violations.append(Finding(subject, expected, listed(mismatches), cause if member.search else None))
+            violations.append(Finding(subject, expected, format_list(mismatches), cause if member.search else None))
         dots = min((name.count(".") for name, _ in member.short_names), default=0)
         if member.ndots is not None and member.short_names and member.ndots <= dots:
             warnings.append(
@@ -168,11 +187,11 @@ def judge_short_names(plan: Plan, dns: Dns) -> Verdict:
         violations=violations,
         gaps=[*gap_findings(dns.gaps, "members"), *unread],
         warnings=warnings,
-        reference_gaps=_unlisted(dns),
+        reference_gaps=_listing_gaps(dns),
     )
 
 
-def judge_before_ready(plan: Plan, dns: Dns) -> Verdict:
+def judge_not_ready_addresses(plan: Plan, dns: Dns) -> Verdict:
     """Verify that the headless Service publishes pods that are not Ready (NET-DNS-009)."""
     service = database_of(plan).service
     services = [each for each in dns.services if each.name == service]
@@ -187,15 +206,17 @@ def judge_before_ready(plan: Plan, dns: Dns) -> Verdict:
         if not (each.headless and each.publish_not_ready)
     ]
     not_ready = {
-        f"{member.pod}.{_service_name(plan, member.region)}": member
+        f"{member.pod}.{_headless_fqdn(plan, member.region)}": member
         for member in dns.members
         if not member.ready and member.address
     }
-    for response in _asked(dns, Purpose.DATABASE_POD, ProbeProtocol.UDP):
+    for response in _local_responses(dns, QueryPurpose.DATABASE_POD, ProbeProtocol.UDP):
         member = not_ready.get(response.name)
         if member and response.code == "NXDOMAIN":
             subject = f"{response.name}, queried from {response.source.region}"
-            violations.append(Finding(subject, f"{member.address}, although the pod is not Ready", told(response)))
+            violations.append(
+                Finding(subject, f"{member.address}, although the pod is not Ready", describe_dns_response(response))
+            )
     missing = {region.name for region in plan.regions} - {each.region for each in services}
     unobserved = {gap.region for gap in dns.gaps if gap.concerns("services")}
     violations += [
@@ -211,16 +232,16 @@ def judge_before_ready(plan: Plan, dns: Dns) -> Verdict:
     )
 
 
-def judge_absent(plan: Plan, dns: Dns) -> Verdict:
+def judge_nxdomain(plan: Plan, dns: Dns) -> Verdict:
     """Verify that nonexistent remote names return NXDOMAIN within the DNS latency budget (NET-DNS-010)."""
     limit = plan.budgets.dns_answer
     deviations: list[Deviation] = []
-    responses = list(_asked(dns, Purpose.ABSENT, ProbeProtocol.UDP))
+    responses = list(_local_responses(dns, QueryPurpose.ABSENT, ProbeProtocol.UDP))
     slowest = max((response.seconds for response in responses), default=0)
     for response in responses:
         expected = f"NXDOMAIN within {limit.total_seconds():g} s"
         if response.code != "NXDOMAIN":
-            deviations.append((response.source.region, response.region, expected, told(response)))
+            deviations.append((response.source.region, response.region, expected, describe_dns_response(response)))
         elif timedelta(seconds=response.seconds) > limit:
             observed = f"NXDOMAIN after {response.seconds:.1f} s"
             deviations.append((response.source.region, response.region, expected, observed))
@@ -229,43 +250,49 @@ def judge_absent(plan: Plan, dns: Dns) -> Verdict:
         examined=len(responses),
         what="responses for nonexistent remote names",
         measured=f"highest latency {slowest:.3f} s, budget {limit.total_seconds():g} s",
-        violations=_grouped(deviations, "nonexistent names"),
-        gaps=[*gap_findings(dns.gaps, "responses"), *_unasked(plan, dns, Purpose.ABSENT)],
+        violations=_group_deviations(deviations, "nonexistent names"),
+        gaps=[*gap_findings(dns.gaps, "responses"), *_missing_queries(plan, dns, QueryPurpose.ABSENT)],
     )
 
 
-def judge_usual_names(plan: Plan, dns: Dns) -> Verdict:
+def judge_local_and_external_names(plan: Plan, dns: Dns) -> Verdict:
     """Verify that local and external names resolve in every cluster (NET-DNS-012)."""
     services = {region.name: region.service_cidr for region in plan.regions}
     violations: list[Finding] = []
     examined = 0
-    for response in _asked(dns, Purpose.LOCAL, ProbeProtocol.UDP):
+    for response in _local_responses(dns, QueryPurpose.LOCAL, ProbeProtocol.UDP):
         examined += 1
         service_cidr = services[response.source.region]
         if not response.addresses or any(address not in service_cidr for address in response.addresses):
             expected = f"an address in the local service CIDR {service_cidr}"
             violations.append(
-                Finding(f"{response.name}, queried from {response.source.region}", expected, told(response))
+                Finding(
+                    f"{response.name}, queried from {response.source.region}", expected, describe_dns_response(response)
+                )
             )
-    for response in _asked(dns, Purpose.EXTERNAL, ProbeProtocol.UDP):
+    for response in _local_responses(dns, QueryPurpose.EXTERNAL, ProbeProtocol.UDP):
         examined += 1
         if not response.addresses:
             subject = f"{response.name}, queried from {response.source.region}"
             cause = "the root server block has no working upstream resolver"
-            violations.append(Finding(subject, "an address", told(response), cause))
-    external_gaps = _unasked(plan, dns, Purpose.EXTERNAL, remote=False) if plan.external_name else []
+            violations.append(Finding(subject, "an address", describe_dns_response(response), cause))
+    external_gaps = _missing_queries(plan, dns, QueryPurpose.EXTERNAL, remote=False) if plan.external_name else []
     remark = "no external name was queried: dns.external_name is not set in the environment file"
     return conclude(
         expected=f"local names{' and ' + plan.external_name if plan.external_name else ''} resolve in every cluster",
         examined=examined,
         what=f"responses for local{' and external' if plan.external_name else ''} names",
         violations=violations,
-        gaps=[*gap_findings(dns.gaps, "responses"), *_unasked(plan, dns, Purpose.LOCAL, remote=False), *external_gaps],
+        gaps=[
+            *gap_findings(dns.gaps, "responses"),
+            *_missing_queries(plan, dns, QueryPurpose.LOCAL, remote=False),
+            *external_gaps,
+        ],
         warnings=() if plan.external_name else (remark,),
     )
 
 
-def judge_tcp(plan: Plan, dns: Dns) -> Verdict:
+def judge_dns_over_tcp(plan: Plan, dns: Dns) -> Verdict:
     """Verify that remote zones can be queried over TCP (NET-DNS-013)."""
     udp_only = {
         (frontend.region, frontend.service)
@@ -284,29 +311,32 @@ def judge_tcp(plan: Plan, dns: Dns) -> Verdict:
     ]
     forwarded = [
         response
-        for purpose in (Purpose.ABSENT, *DATABASE_NAMES)
-        for response in _asked(dns, purpose, ProbeProtocol.TCP)
+        for purpose in (QueryPurpose.ABSENT, *DATABASE_NAMES)
+        for response in _local_responses(dns, purpose, ProbeProtocol.TCP)
         if response.region != response.source.region
     ]
     for response in (*forwarded, *direct):
         examined += 1
-        if response.code not in ANSWERED:
+        if response.code not in DEFINITIVE_RCODES:
             expected = f"a response over TCP{f' from {response.server}:{response.port}' if response.direct else ''}"
-            deviations.append((response.source.region, response.region, expected, told(response)))
-    services = listed(f"{service} of {region}" for region, service in sorted(udp_only))
+            deviations.append((response.source.region, response.region, expected, describe_dns_response(response)))
+    services = format_list(f"{service} of {region}" for region, service in sorted(udp_only))
     return conclude(
         expected="remote zones can be queried over TCP",
         examined=examined,
         what="TCP queries for remote zones",
-        violations=_grouped(deviations, "zone (TCP)"),
-        gaps=[*gap_findings(dns.gaps, "responses"), *_unasked(plan, dns, Purpose.ABSENT, protocol=ProbeProtocol.TCP)],
+        violations=_group_deviations(deviations, "zone (TCP)"),
+        gaps=[
+            *gap_findings(dns.gaps, "responses"),
+            *_missing_queries(plan, dns, QueryPurpose.ABSENT, protocol=ProbeProtocol.TCP),
+        ],
         cause=f"{services} publishes UDP only" if services else None,
     )
 
 
-def judge_closed(dns: Dns, underlay: Underlay) -> Verdict:
+def judge_dns_exposure(dns: Dns, underlay: Underlay) -> Verdict:
     """Verify that cluster DNS does not respond to queries from the internet (NET-DNS-017)."""
-    reached = known_to_the_internet(underlay)
+    reached = confirmed_public_addresses(underlay)
     exposed: defaultdict[tuple[str, int], list[IPv4Address]] = defaultdict(list)
     for region, address, port, outcome in dns.outside:
         if outcome is ProbeOutcome.OPEN:
@@ -323,7 +353,7 @@ def judge_closed(dns: Dns, underlay: Underlay) -> Verdict:
         what="DNS queries from the internet",
         violations=[
             Finding(
-                f"{region}: port {port} of {listed(dict.fromkeys(addresses))}",
+                f"{region}: port {port} of {format_list(dict.fromkeys(addresses))}",
                 "no DNS response",
                 "responds to DNS queries from the internet",
                 "a security group allows any source, or a load balancer is public",
@@ -344,36 +374,41 @@ def judge_closed(dns: Dns, underlay: Underlay) -> Verdict:
     )
 
 
-def judge_private(plan: Plan, dns: Dns) -> Verdict:
+def judge_private_names(plan: Plan, dns: Dns) -> Verdict:
     """Verify that names in a remote cluster's kube-system namespace do not resolve (NET-DNS-018)."""
     violations: list[Finding] = []
     gaps: list[Finding] = []
     examined = 0
-    for response in _asked(dns, Purpose.PRIVATE, ProbeProtocol.UDP):
+    for response in _local_responses(dns, QueryPurpose.PRIVATE, ProbeProtocol.UDP):
         subject = f"{response.name} of {response.region}, queried from {response.source.region}"
         if response.addresses:
             violations.append(
-                Finding(subject, "NXDOMAIN: kube-system is not shared", told(response), "a forwarded zone is too broad")
+                Finding(
+                    subject,
+                    "NXDOMAIN: kube-system is not shared",
+                    describe_dns_response(response),
+                    "a forwarded zone is too broad",
+                )
             )
         elif response.code in ("NXDOMAIN", "NOERROR"):
             examined += 1
         else:
-            gaps.append(Finding(subject, "NXDOMAIN: kube-system is not shared", told(response)))
+            gaps.append(Finding(subject, "NXDOMAIN: kube-system is not shared", describe_dns_response(response)))
     return conclude(
         expected="names in kube-system of a remote cluster do not resolve",
         examined=examined,
         what="responses for remote kube-system names",
         violations=violations,
-        gaps=[*gap_findings(dns.gaps, "responses"), *gaps, *_unasked(plan, dns, Purpose.PRIVATE)],
+        gaps=[*gap_findings(dns.gaps, "responses"), *gaps, *_missing_queries(plan, dns, QueryPurpose.PRIVATE)],
     )
 
 
-def judge_full_names(plan: Plan, dns: Dns) -> Verdict:
+def judge_pod_fqdns(plan: Plan, dns: Dns) -> Verdict:
     """Verify that every database pod has its planned FQDN (NET-DNS-019)."""
     violations: list[Finding] = []
     gaps = gap_findings(dns.gaps, "members")
     for member in dns.members:
-        subject, planned = f"pod {member.namespace}/{member.pod} of {member.region}", _full_name(plan, member)
+        subject, planned = f"pod {member.namespace}/{member.pod} of {member.region}", _pod_fqdn(plan, member)
         if not member.full_name:
             gaps.append(Finding(subject, f"`hostname -f` to print {planned}", "no output from `hostname -f`"))
         elif member.full_name != planned:
@@ -388,25 +423,25 @@ def judge_full_names(plan: Plan, dns: Dns) -> Verdict:
     )
 
 
-def _unlisted(dns: Dns) -> list[Finding]:
+def _listing_gaps(dns: Dns) -> list[Finding]:
     """Return gaps for clusters whose pods and Services, and hence the expected records, are unknown."""
     observed = {each.region for each in dns.configurations}
     return gap_findings((gap for gap in dns.gaps if gap.region not in observed), "services")
 
 
-def _service_name(plan: Plan, region: str) -> str:
+def _headless_fqdn(plan: Plan, region: str) -> str:
     return f"{database_of(plan).service}.{zone_of(plan, region)}"
 
 
-def _full_name(plan: Plan, member: DatabaseMember) -> str:
-    return f"{member.pod}.{_service_name(plan, member.region)}"
+def _pod_fqdn(plan: Plan, member: DatabasePodDns) -> str:
+    return f"{member.pod}.{_headless_fqdn(plan, member.region)}"
 
 
-def _first(name: str) -> str:
+def _first_label(name: str) -> str:
     return name.partition(".")[0]
 
 
-def _asked(dns: Dns, purpose: Purpose, protocol: ProbeProtocol) -> Iterator[DnsAnswer]:
+def _local_responses(dns: Dns, purpose: QueryPurpose, protocol: ProbeProtocol) -> Iterator[DnsResponse]:
     """Yield the conclusive results of queries to the client's own cluster DNS."""
     for response in dns.responses:
         matches = response.purpose is purpose and response.protocol is protocol and not response.direct
@@ -414,33 +449,33 @@ def _asked(dns: Dns, purpose: Purpose, protocol: ProbeProtocol) -> Iterator[DnsA
             yield response
 
 
-def _answered(dns: Dns, purpose: Purpose) -> Iterator[DnsAnswer]:
+def _record_responses(dns: Dns, purpose: QueryPurpose) -> Iterator[DnsResponse]:
     """Yield the UDP and TCP results whose records are judged.
 
     A TCP response replaces a truncated UDP response (RFC 7766). TCP failures are left to NET-DNS-013.
     """
     over_tcp = {
         (response.source.region, response.name): response
-        for response in _asked(dns, purpose, ProbeProtocol.TCP)
-        if response.code in ANSWERED
+        for response in _local_responses(dns, purpose, ProbeProtocol.TCP)
+        if response.code in DEFINITIVE_RCODES
     }
-    for response in _asked(dns, purpose, ProbeProtocol.UDP):
+    for response in _local_responses(dns, purpose, ProbeProtocol.UDP):
         if not (response.truncated and (response.source.region, response.name) in over_tcp):
             yield response
     yield from over_tcp.values()
 
 
-def _unasked(
+def _missing_queries(
     plan: Plan,
     dns: Dns,
-    purpose: Purpose,
+    purpose: QueryPurpose,
     *,
     remote: bool = True,
     protocol: ProbeProtocol = ProbeProtocol.UDP,
 ) -> list[Finding]:
     """Return a gap for each region pair (or region, unless `remote`) that has neither a query nor a recorded gap."""
     reported = {gap.region for gap in dns.gaps if gap.concerns("responses")}
-    pairs = {(response.source.region, response.region) for response in _asked(dns, purpose, protocol)}
+    pairs = {(response.source.region, response.region) for response in _local_responses(dns, purpose, protocol)}
     if remote:
         expected = [(a.name, b.name) for a, b in plan.ordered_pairs()]
     else:
@@ -453,17 +488,21 @@ def _unasked(
     ]
 
 
-def _failed_queries(dns: Dns, *purposes: Purpose) -> list[Finding]:
+def _failed_queries(dns: Dns, *purposes: QueryPurpose) -> list[Finding]:
     """Return a gap for each UDP query that ended in a probe error."""
     return [
-        Finding(f"{response.name}, queried from {response.source.region}", "a conclusive query", told(response))
+        Finding(
+            f"{response.name}, queried from {response.source.region}",
+            "a conclusive query",
+            describe_dns_response(response),
+        )
         for response in dns.responses
         if response.purpose in purposes
         and (response.protocol, response.outcome) == (ProbeProtocol.UDP, ProbeOutcome.INCONCLUSIVE)
     ]
 
 
-def _grouped(deviations: Iterable[Deviation], what: str) -> list[Finding]:
+def _group_deviations(deviations: Iterable[Deviation], what: str) -> list[Finding]:
     """Merge deviations by client region and zone, because the names of a zone usually fail together."""
     groups: defaultdict[tuple[str, str], list[tuple[str, str]]] = defaultdict(list)
     for client, owner, expected, observed in deviations:
@@ -471,15 +510,15 @@ def _grouped(deviations: Iterable[Deviation], what: str) -> list[Finding]:
     return [
         Finding(
             f"{what} of {owner}, queried from {client}",
-            listed(dict.fromkeys(expected for expected, _ in items)),
-            listed(dict.fromkeys(observed for _, observed in items)),
+            format_list(dict.fromkeys(expected for expected, _ in items)),
+            format_list(dict.fromkeys(observed for _, observed in items)),
         )
         for (client, owner), items in sorted(groups.items(), key=lambda group: -len(group[1]))
     ]
 
 
-def _truncated(dns: Dns) -> list[str]:
+def _truncation_warnings(dns: Dns) -> list[str]:
     names = sorted(
         {response.name for response in dns.responses if response.truncated and response.protocol is ProbeProtocol.UDP}
     )
-    return [f"UDP responses for {listed(names)} are truncated: clients need DNS over TCP"] if names else []
+    return [f"UDP responses for {format_list(names)} are truncated: clients need DNS over TCP"] if names else []

@@ -9,7 +9,7 @@ from analysis.facts.gap import Gap
 
 
 @dataclass(frozen=True)
-class Pool:
+class AddressPool:
     """An IP pool of a cluster's CNI, with defaults applied.
 
     Attributes:
@@ -30,7 +30,7 @@ class Pool:
 
 
 @dataclass(frozen=True)
-class Block:
+class IpamBlock:
     """An IPAM block or per-node pod CIDR. `node` is None without an affinity; `addresses` are the allocated IPs."""
 
     region: str
@@ -44,6 +44,6 @@ class Block:
 class Addressing:
     """The IP pools and IPAM blocks of all clusters."""
 
-    pools: tuple[Pool, ...]
-    blocks: tuple[Block, ...]
+    pools: tuple[AddressPool, ...]
+    blocks: tuple[IpamBlock, ...]
     gaps: tuple[Gap, ...] = ()

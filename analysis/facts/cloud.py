@@ -13,7 +13,7 @@ from analysis.facts.gap import Gap
 
 
 @dataclass(frozen=True)
-class Network:
+class CloudVpc:
     """A VPC and its subnets."""
 
     region: str
@@ -31,7 +31,7 @@ class RouteTarget(str, Enum):
     GATEWAY = "gateway"
     """A NAT, VPN or transit gateway."""
 
-    NOWHERE = "blackhole"
+    BLACKHOLE = "blackhole"
     """AWS route state `blackhole`, or Azure next hop type `None`."""
 
     @classmethod
@@ -146,10 +146,10 @@ class Instance:
 
 
 @dataclass(frozen=True)
-class Networks:
+class CloudNetworks:
     """The VPCs of all regions and the cloud resources that route or filter their traffic."""
 
-    networks: tuple[Network, ...]
+    networks: tuple[CloudVpc, ...]
     route_tables: tuple[RouteTable, ...] = ()
     peerings: tuple[PeeringEnd, ...] = ()
     gateways: tuple[InternetGateway, ...] = ()

@@ -15,7 +15,7 @@ class Component:
     Attributes:
         name: such as "calico-node" or "tigerastatus/calico"; "cilium-agent on NODE" for a single agent.
         healthy: the self-reported health; None if the component reports none.
-        wanted: desired replicas; None if it is not a workload.
+        desired: desired replicas; None if it is not a workload.
         ready: ready replicas.
         version: "v3.24.5" or "1.16.5"; empty if unknown.
     """
@@ -23,7 +23,7 @@ class Component:
     region: str
     name: str
     healthy: bool | None
-    wanted: int | None = None
+    desired: int | None = None
     ready: int | None = None
     version: str = ""
     message: str = ""

@@ -40,7 +40,7 @@ class NodeOverride:
 
 
 @dataclass(frozen=True)
-class Peering:
+class BgpPeering:
     """A Calico BGPPeer.
 
     `peer_ip` or `peer_selector` selects the remote end, and `node` or `node_selector` the local end (all nodes if both
@@ -73,6 +73,6 @@ class MeshConfiguration:
 
     identities: tuple[ClusterIdentity, ...]
     node_overrides: tuple[NodeOverride, ...] = ()
-    peerings: tuple[Peering, ...] = ()
+    peerings: tuple[BgpPeering, ...] = ()
     dns_forwards: tuple[DnsForward, ...] = ()
     gaps: tuple[Gap, ...] = ()

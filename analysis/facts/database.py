@@ -56,7 +56,7 @@ class DatabaseNode:
     timeline: int | None = None
 
     @property
-    def described(self) -> bool:
+    def has_descriptor(self) -> bool:
         """False if only its liveness record is known: address, locality and version come by gossip, and expire."""
         return bool(self.advertised or self.locality or self.version)
 
@@ -75,7 +75,7 @@ class Gateway:
     """
 
     region: str
-    entrance: str
+    endpoint: str
     node: str
     node_region: str
     cluster: str
@@ -163,7 +163,7 @@ class ReplicationCount:
 
 
 @dataclass(frozen=True)
-class Crossing:
+class CrossRegionRead:
     """A read in one region of a row that was just committed in another.
 
     Attributes:
@@ -175,13 +175,13 @@ class Crossing:
     written_in: str
     read_in: str
     seen: bool | None
-    after: float | None = None
+    latency: float | None = None
     detail: str = ""
     size: int = 0
 
 
 @dataclass(frozen=True)
-class HealthAnswer:
+class HealthResponse:
     """The response of a pod's health endpoint, requested from its own region over verified TLS.
 
     Attributes:
@@ -197,7 +197,7 @@ class HealthAnswer:
 
 
 @dataclass(frozen=True)
-class InitTrial:
+class InitAttempt:
     """The result of repeating `cockroach init`. `refused` is None if it failed for an unrelated reason."""
 
     region: str
@@ -239,12 +239,12 @@ class Database:
     placement: tuple[Placement, ...] = ()
     goals: tuple[SurvivalGoal, ...] = ()
     counts: tuple[ReplicationCount, ...] = ()
-    cross_region_reads: tuple[Crossing, ...] = ()
-    large_rows: tuple[Crossing, ...] = ()
-    health: tuple[HealthAnswer, ...] = ()
-    init: tuple[InitTrial, ...] = ()
+    cross_region_reads: tuple[CrossRegionRead, ...] = ()
+    large_rows: tuple[CrossRegionRead, ...] = ()
+    health: tuple[HealthResponse, ...] = ()
+    init: tuple[InitAttempt, ...] = ()
     zones: tuple[ZoneConfiguration, ...] = ()
     maximum_offset: float | None = None
     synchronous: bool | None = None
-    accepts_region: bool | None = None
+    accepts_region_goal: bool | None = None
     gaps: tuple[Gap, ...] = ()

@@ -7,7 +7,7 @@ from enum import Enum
 from ipaddress import IPv4Address
 
 from analysis.facts.gap import Gap
-from analysis.facts.reachability import Endpoint, ProbeOutcome, ProbeProtocol
+from analysis.facts.reachability import ProbeEndpoint, ProbeOutcome, ProbeProtocol
 
 
 @dataclass(frozen=True)
@@ -46,7 +46,7 @@ class DnsServer:
 
 
 @dataclass(frozen=True)
-class DnsEntrance:
+class DnsFrontend:
     """An address and port of a Service that selects a cluster's DNS pods.
 
     Attributes:
@@ -82,7 +82,7 @@ class DatabaseService:
     ports: tuple[tuple[str, int], ...] = ()
 
 
-class Purpose(str, Enum):
+class QueryPurpose(str, Enum):
     """The kind of name that a DNS query tests."""
 
     DATABASE_POD = "database-pod"
@@ -111,7 +111,7 @@ class Purpose(str, Enum):
 
 
 @dataclass(frozen=True)
-class DnsAnswer:
+class DnsResponse:
     """A DNS query from a probe pod and its result.
 
     Attributes:
@@ -128,11 +128,11 @@ class DnsAnswer:
         seconds: the time until the response or the timeout.
     """
 
-    source: Endpoint
+    source: ProbeEndpoint
     server: IPv4Address
     server_region: str
     direct: bool
-    purpose: Purpose
+    purpose: QueryPurpose
     name: str
     kind: str
     protocol: ProbeProtocol
@@ -149,7 +149,7 @@ class DnsAnswer:
 
 
 @dataclass(frozen=True)
-class DatabaseMember:
+class DatabasePodDns:
     """A database pod and the results of name resolution inside it.
 
     Attributes:
@@ -178,10 +178,10 @@ class Dns:
 
     configurations: tuple[DnsConfiguration, ...] = ()
     servers: tuple[DnsServer, ...] = ()
-    responses: tuple[DnsAnswer, ...] = ()
-    members: tuple[DatabaseMember, ...] = ()
+    responses: tuple[DnsResponse, ...] = ()
+    members: tuple[DatabasePodDns, ...] = ()
     services: tuple[DatabaseService, ...] = ()
-    frontends: tuple[DnsEntrance, ...] = ()
+    frontends: tuple[DnsFrontend, ...] = ()
     namespaces: tuple[tuple[str, tuple[str, ...]], ...] = ()
     """(region, names): the planned or forwarded namespaces that exist in each cluster."""
 

@@ -7,11 +7,11 @@ from enum import Enum
 from ipaddress import IPv4Address
 
 from analysis.facts.gap import Gap
-from analysis.facts.reachability import Endpoint
+from analysis.facts.reachability import ProbeEndpoint
 
 
 @dataclass(frozen=True)
-class TunnelEnd:
+class TunnelInterface:
     """A tunnel device on a node.
 
     Attributes:
@@ -73,28 +73,28 @@ class Capture:
     """
 
     region: str
-    place: str
+    host: str
     interface: str
-    source: Endpoint
-    target: Endpoint
+    source: ProbeEndpoint
+    target: ProbeEndpoint
     answered: bool
     control_seen: bool
     packets: tuple[CapturedPacket, ...] = ()
     pcap: str = ""
 
 
-class Sender(str, Enum):
+class PacketOrigin(str, Enum):
     """The origin of a crafted tunnel packet."""
 
     MESH_NODE = "mesh-node"
     """A node, whose packets must be delivered. Also the positive control for external packets."""
 
-    STRANGER = "external"
+    EXTERNAL = "external"
     """A host outside all clusters."""
 
 
 @dataclass(frozen=True)
-class HandMadePacket:
+class CraftedTunnelPacket:
     """The result of sending a crafted tunnel packet to a node, with an inner datagram for a pod on that node.
 
     Attributes:
@@ -109,9 +109,9 @@ class HandMadePacket:
         reached: whether it was captured on the receiving node's underlay interface; None without a capture.
     """
 
-    sender: Sender
+    sender: PacketOrigin
     from_region: str
-    from_place: str
+    from_host: str
     from_address: str
     region: str
     node: str
@@ -122,7 +122,7 @@ class HandMadePacket:
 
 
 @dataclass(frozen=True)
-class OnTheWire:
+class EncapsulationFacts:
     """Tunnel devices, captures and crafted packets of all nodes.
 
     Attributes:
@@ -130,9 +130,9 @@ class OnTheWire:
         skip_reason: the reason that packets cannot be crafted in this environment; empty if they can.
     """
 
-    tunnels: tuple[TunnelEnd, ...] = ()
+    tunnels: tuple[TunnelInterface, ...] = ()
     captures: tuple[Capture, ...] = ()
-    crafted: tuple[HandMadePacket, ...] = ()
+    crafted: tuple[CraftedTunnelPacket, ...] = ()
     external_hosts: tuple[str, ...] = ()
     skip_reason: str = ""
     gaps: tuple[Gap, ...] = ()

@@ -44,7 +44,7 @@ class RemoteCluster:
 
 
 @dataclass(frozen=True)
-class RemoteSetting:
+class RemoteClusterConfig:
     """The endpoint and credentials that `region` has configured for a remote datastore.
 
     Attributes:
@@ -65,7 +65,7 @@ class RemoteSetting:
 
 
 @dataclass(frozen=True)
-class StoreCertificate:
+class DatastoreCertificate:
     """The server certificate that the datastore of `region` presented to a client in `seen_from`.
 
     Attributes:
@@ -87,7 +87,7 @@ class StoreCertificate:
     not_after: str = ""
 
 
-class Credential(str, Enum):
+class CredentialKind(str, Enum):
     """The credential used in an attempt to access a datastore."""
 
     REMOTE = "remote"
@@ -96,14 +96,14 @@ class Credential(str, Enum):
     NONE = "none"
     """TLS without a client certificate."""
 
-    FOREIGN = "foreign"
+    UNTRUSTED = "foreign"
     """A client certificate or token from an untrusted issuer."""
 
-    PLAIN = "plain"
+    PLAINTEXT = "plain"
     """Without TLS."""
 
 
-class Access(str, Enum):
+class AccessKind(str, Enum):
     """The operation attempted on a datastore."""
 
     READ = "read"
@@ -124,14 +124,14 @@ class AccessTrial:
 
     region: str
     tried_from: str
-    credential: Credential
-    access: Access
+    credential: CredentialKind
+    access: AccessKind
     allowed: bool | None
     detail: str = ""
 
 
 @dataclass(frozen=True)
-class StoreKnock:
+class DatastoreProbe:
     """A TCP connect probe from a node to a configured address of a remote datastore."""
 
     region: str
@@ -144,7 +144,7 @@ class StoreKnock:
 
 
 @dataclass(frozen=True)
-class StoreContent:
+class DatastoreContent:
     """The number of entries of one kind and owning cluster in a datastore. `cached` marks KVStoreMesh copies."""
 
     region: str
@@ -167,11 +167,11 @@ class KnownNode:
 
 
 @dataclass(frozen=True)
-class KnownIdentity:
+class IdentityCount:
     """The number of a cluster's security identities that the agent on `region`/`node` lists.
 
     Attributes:
-        foreign_numbers: how many are outside the numeric range of the cluster's id.
+        out_of_range: how many are outside the numeric range of the cluster's id.
         missing: identities that the agent lacked throughout the convergence budget; None if the lists could not be
             compared.
     """
@@ -180,7 +180,7 @@ class KnownIdentity:
     node: str
     cluster: str
     identities: int
-    foreign_numbers: int = 0
+    out_of_range: int = 0
     missing: tuple[int, ...] | None = None
 
 
@@ -203,7 +203,7 @@ class GlobalService:
     Attributes:
         backends: (cluster name, backend count); the name is empty for backends that belong to no cluster.
         shared: local backends are exported to remote clusters.
-        keeps_lost: backends of a disconnected cluster never expire and keep receiving connections.
+        keeps_stale_backends: backends of a disconnected cluster never expire and keep receiving connections.
     """
 
     region: str
@@ -211,18 +211,18 @@ class GlobalService:
     name: str
     backends: tuple[tuple[str, int], ...]
     shared: bool = True
-    keeps_lost: bool = False
+    keeps_stale_backends: bool = False
 
 
 @dataclass(frozen=True)
-class BalanceTrial:
+class LoadBalancingTrial:
     """The results of connections from a pod on `region`/`node` to the global test Service.
 
     Attributes:
         known: the clusters for which the node has backends.
         direct: the regions in which a backend was reachable at its pod IP (the control).
-        answers: (region, number of connections that it served).
-        unanswered: the number of failed connections.
+        served_by: (region, number of connections that it served).
+        failed: the number of failed connections.
         detail: the error of the first failed connection.
     """
 
@@ -230,8 +230,8 @@ class BalanceTrial:
     node: str
     known: tuple[str, ...]
     direct: tuple[str, ...]
-    answers: tuple[tuple[str, int], ...]
-    unanswered: int = 0
+    served_by: tuple[tuple[str, int], ...]
+    failed: int = 0
     detail: str = ""
 
 
@@ -240,14 +240,14 @@ class Federation:
     """The state of Cluster Mesh or Calico federation in all clusters."""
 
     remotes: tuple[RemoteCluster, ...] = ()
-    settings: tuple[RemoteSetting, ...] = ()
-    certificates: tuple[StoreCertificate, ...] = ()
+    settings: tuple[RemoteClusterConfig, ...] = ()
+    certificates: tuple[DatastoreCertificate, ...] = ()
     trials: tuple[AccessTrial, ...] = ()
-    connects: tuple[StoreKnock, ...] = ()
-    contents: tuple[StoreContent, ...] = ()
+    connects: tuple[DatastoreProbe, ...] = ()
+    contents: tuple[DatastoreContent, ...] = ()
     nodes: tuple[KnownNode, ...] = ()
-    identities: tuple[KnownIdentity, ...] = ()
+    identities: tuple[IdentityCount, ...] = ()
     health: tuple[NodeHealth, ...] = ()
     services: tuple[GlobalService, ...] = ()
-    balance: tuple[BalanceTrial, ...] = ()
+    balance: tuple[LoadBalancingTrial, ...] = ()
     gaps: tuple[Gap, ...] = ()

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 
-from analysis.core.formatting import NodeKey, name_members, qualified
+from analysis.core.formatting import NodeKey, describe_members, qualify_name
 from analysis.core.verdict import Finding
-from analysis.facts import Endpoint, Gap, Inventory, Node, ProbeOutcome
+from analysis.facts import Gap, Inventory, Node, ProbeEndpoint, ProbeOutcome
 
-OUTCOME_WORDS = {
+OUTCOME_TEXT = {
     ProbeOutcome.DROPPED: "no answer",
     ProbeOutcome.REFUSED: "refused",
     ProbeOutcome.PROHIBITED: "prohibited",
@@ -16,9 +16,9 @@ OUTCOME_WORDS = {
 """The report text for each failed probe outcome."""
 
 
-def name_nodes(nodes: Collection[NodeKey], inventory: Inventory) -> str:
+def describe_nodes(nodes: Collection[NodeKey], inventory: Inventory) -> str:
     """Summarize nodes as "all 4 nodes of us-east-1", or list their names."""
-    return name_members(nodes, ((node.region, node.name) for node in inventory.nodes), "nodes")
+    return describe_members(nodes, ((node.region, node.name) for node in inventory.nodes), "nodes")
 
 
 def gap_findings(gaps: Iterable[Gap], *parts: str) -> list[Finding]:
@@ -41,10 +41,10 @@ def node_gap(node: Node, what: str, gaps: Iterable[Gap]) -> Finding:
         False: [gap.error for gap in gaps if gap.region == node.region and node.name not in gap.subject],
     }
     reason = next(iter(reasons[True] or reasons[False]), "nothing was observed")
-    return Finding(qualified((node.region, node.name)), f"{what} to be observed", reason)
+    return Finding(qualify_name((node.region, node.name)), f"{what} to be observed", reason)
 
 
-def place(endpoint: Endpoint) -> str:
+def describe_endpoint(endpoint: ProbeEndpoint) -> str:
     """Describe a probe endpoint: "pod on us-east-1-node-2 (192.168.0.130)"."""
-    node = qualified((endpoint.region, endpoint.node))
+    node = qualify_name((endpoint.region, endpoint.node))
     return f"{'node' if endpoint.on_host else 'pod'} on {node} ({endpoint.address})"

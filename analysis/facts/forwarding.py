@@ -35,7 +35,7 @@ class FibRoute:
 
 
 @dataclass(frozen=True)
-class Link:
+class NetworkDevice:
     """A node's network device. `kind` is the netlink link kind ("vxlan", "ipip", "veth"; "" if physical)."""
 
     region: str
@@ -64,6 +64,6 @@ class Forwarding:
     """The FIBs, network devices and IP sets of all nodes."""
 
     routes: tuple[FibRoute, ...]
-    links: tuple[Link, ...]
+    links: tuple[NetworkDevice, ...]
     filter_sets: tuple[FilterSet, ...] = ()
     gaps: tuple[Gap, ...] = ()

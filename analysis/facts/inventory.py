@@ -31,7 +31,7 @@ class Node:
     cpu: int | None = None
     memory: int | None = None
     external_ip: IPv4Address | None = None
-    takes_pods: bool = True
+    schedulable: bool = True
 
     def label(self, key: str) -> str | None:
         """Return the value of a label, or None."""

@@ -7,10 +7,10 @@ from enum import Enum
 from ipaddress import IPv4Address
 
 from analysis.facts.gap import Gap
-from analysis.facts.reachability import Endpoint
+from analysis.facts.reachability import ProbeEndpoint
 
 
-class Refusal(str, Enum):
+class OversizeFailure(str, Enum):
     """The failure mode of a packet that exceeds the PMTU."""
 
     LOCAL = "local"
@@ -19,7 +19,7 @@ class Refusal(str, Enum):
     FRAGMENTATION_NEEDED = "fragmentation-needed"
     """A hop returns ICMP type 3 code 4 (RFC 1191)."""
 
-    SILENCE = "silence"
+    SILENT_DROP = "silence"
     """The packet is dropped without an error: a PMTU black hole (RFC 2923)."""
 
 
@@ -39,20 +39,20 @@ class PathMtu:
         detail: the reason for any missing value.
     """
 
-    source: Endpoint
-    target: Endpoint
+    source: ProbeEndpoint
+    target: ProbeEndpoint
     interface_mtu: int | None
     route_mtu: int | None
     largest: int | None
     refused: int | None
-    refusal: Refusal | None
+    refusal: OversizeFailure | None
     refused_by: IPv4Address | None = None
     reported: int | None = None
-    segment: int | None = None
+    mss: int | None = None
     detail: str = ""
 
     @property
-    def usable(self) -> int | None:
+    def effective_mtu(self) -> int | None:
         """The MTU that the sender's kernel applies. A route MTU overrides the interface MTU."""
         return self.route_mtu or self.interface_mtu
 
@@ -69,9 +69,9 @@ class BulkTransfer:
         retransmits: retransmitted segments; None if unknown.
     """
 
-    source: Endpoint
-    target: Endpoint
-    wanted: int
+    source: ProbeEndpoint
+    target: ProbeEndpoint
+    requested: int
     sent: int
     seconds: float
     longest_stall: float

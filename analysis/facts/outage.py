@@ -11,13 +11,13 @@ from analysis.facts.workloads import DatabasePod
 from analysis.history.operation import Operation
 
 
-class Moment(str, Enum):
+class Milestone(str, Enum):
     """The milestones of an outage, in chronological order."""
 
     STEADY = "steady"
     """The baseline starts: the database is fully replicated and serves clients."""
 
-    BEGUN = "injecting"
+    INJECTING = "injecting"
     """Fault injection starts."""
 
     EFFECTIVE = "effective"
@@ -26,13 +26,13 @@ class Moment(str, Enum):
     HEALING = "healing"
     """Removal of the fault starts."""
 
-    REST = "healing-remainder"
+    HEALING_REMAINDER = "healing-remainder"
     """One failed region is restored and the others follow. Absent if all are restored at once."""
 
     HEALED = "healed"
     """The fault is removed."""
 
-    WHOLE = "recovered"
+    RECOVERED = "recovered"
     """All nodes are live and all data is fully replicated. Absent if recovery timed out."""
 
     ENDED = "ended"
@@ -40,10 +40,10 @@ class Moment(str, Enum):
 
 
 @dataclass(frozen=True)
-class Event:
+class OutageEvent:
     """The time at which a milestone was reached."""
 
-    milestone: Moment
+    milestone: Milestone
     at: float
     detail: str = ""
 
@@ -69,7 +69,7 @@ class RouteSample:
 
 
 @dataclass(frozen=True)
-class NameSample:
+class DnsSample:
     """The response of cluster DNS in `region` to a query for the database's Service in `remote`.
 
     Attributes:
@@ -85,7 +85,7 @@ class NameSample:
 
 
 @dataclass(frozen=True)
-class NodeSight:
+class ReadinessSample:
     """The readiness that a database pod reports on its HTTP port, probed from its own region.
 
     Attributes:
@@ -101,7 +101,7 @@ class NodeSight:
 
 
 @dataclass(frozen=True)
-class PodEnd:
+class PodTermination:
     """The termination of a database pod.
 
     Attributes:
@@ -144,21 +144,21 @@ class Outage:
     primary: str
     origin: float
     wall: float
-    events: tuple[Event, ...]
+    events: tuple[OutageEvent, ...]
     operations: tuple[Operation, ...]
     finals: tuple[Operation, ...]
     rereads: tuple[Operation, ...] = ()
     paths: tuple[PathSample, ...] = ()
     routes: tuple[RouteSample, ...] = ()
-    names: tuple[NameSample, ...] = ()
-    readiness: tuple[NodeSight, ...] = ()
+    names: tuple[DnsSample, ...] = ()
+    readiness: tuple[ReadinessSample, ...] = ()
     before: tuple[DatabasePod, ...] = ()
     after: tuple[DatabasePod, ...] = ()
-    ends: tuple[PodEnd, ...] = ()
+    ends: tuple[PodTermination, ...] = ()
     seconds: float = 0.0
     remarks: tuple[str, ...] = ()
     gaps: tuple[Gap, ...] = ()
 
-    def at(self, milestone: Moment) -> float | None:
+    def at(self, milestone: Milestone) -> float | None:
         """Return the time of a milestone, or None if it was not reached."""
         return next((event.at for event in self.events if event.milestone is milestone), None)

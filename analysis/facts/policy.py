@@ -71,7 +71,7 @@ class LabelledAccount:
 
 
 @dataclass(frozen=True)
-class NamedService:
+class PolicyService:
     """A Service that a policy rule can reference.
 
     Attributes:
@@ -108,7 +108,7 @@ class Admission:
 
 
 @dataclass(frozen=True)
-class RemoteKnowledge:
+class RemoteEndpoints:
     """A policy engine's view of the pods of a remote cluster.
 
     Attributes:
@@ -142,14 +142,14 @@ class Policies:
     namespaces: tuple[LabelledNamespace, ...] = ()
     accounts: tuple[LabelledAccount, ...] = ()
     admissions: tuple[Admission, ...] = ()
-    remotes: tuple[RemoteKnowledge, ...] = ()
+    remotes: tuple[RemoteEndpoints, ...] = ()
     settings: tuple[tuple[str, str, str], ...] = ()
-    services: tuple[NamedService, ...] = ()
+    services: tuple[PolicyService, ...] = ()
     gaps: tuple[Gap, ...] = ()
     transient: tuple[IPv4Address, ...] = ()
 
 
-class Way(str, Enum):
+class ProbeMode(str, Enum):
     """How a flow was probed."""
 
     DIRECT = "direct"
@@ -177,13 +177,13 @@ class Way(str, Enum):
     """To a recreated pod."""
 
 
-class Party(str, Enum):
+class PeerKind(str, Enum):
     """The kind of a probe's source or target."""
 
     ROLE = "role"
     """A test pod with the labels of a role."""
 
-    STRANGER = "no-role"
+    NO_ROLE = "no-role"
     """A test pod without role labels."""
 
     MEMBER = "member"
@@ -213,7 +213,7 @@ class Participant:
     """
 
     region: str
-    party: Party
+    kind: PeerKind
     name: str
     address: IPv4Address
     role: str = ""
@@ -240,14 +240,14 @@ class FlowTrial:
     protocol: str
     port: int
     outcome: ProbeOutcome
-    mode: Way = Way.DIRECT
+    mode: ProbeMode = ProbeMode.DIRECT
     received: bool | None = None
     control: bool | None = None
     detail: str = ""
 
 
 @dataclass(frozen=True)
-class Sweep:
+class PortSweep:
     """A port scan of one target from one source.
 
     Attributes:
@@ -300,7 +300,7 @@ class Enforcement:
 
     participants: tuple[Participant, ...]
     trials: tuple[FlowTrial, ...]
-    sweeps: tuple[Sweep, ...] = ()
+    sweeps: tuple[PortSweep, ...] = ()
     gaps: tuple[Gap, ...] = ()
     ipv6: tuple[str, ...] | None = None
     witnesses: tuple[WitnessProbe, ...] = ()

@@ -41,7 +41,7 @@ class ProbeProtocol(str, Enum):
     UDP = "udp"
 
 
-class Scope(str, Enum):
+class ProbeScope(str, Enum):
     """The location of a probe's target relative to its source."""
 
     BETWEEN_CLUSTERS = "pods of different clusters"
@@ -51,7 +51,7 @@ class Scope(str, Enum):
 
 
 @dataclass(frozen=True)
-class Endpoint:
+class ProbeEndpoint:
     """The source or target of a probe: a probe pod or, with `on_host`, a node's host network."""
 
     region: str
@@ -159,7 +159,7 @@ class ProbeSelection:
         return frozenset(zip(self.source, self.target, strict=True))
 
     @cached_property
-    def opened(self) -> frozenset[tuple[int, int]]:
+    def open_pairs(self) -> frozenset[tuple[int, int]]:
         """The (source, target) pairs of the successful probes."""
         if not self.lost:
             return self.pairs
@@ -209,16 +209,16 @@ class ReachabilityMatrix:
     were probed, but they cover every ordered pair of nodes.
     """
 
-    endpoints: tuple[Endpoint, ...]
+    endpoints: tuple[ProbeEndpoint, ...]
     probes: tuple[Probe, ...]
     agents: tuple[AgentHealth, ...]
     probes_per_second: float | None = None
     gaps: tuple[Gap, ...] = ()
     sampling: Sampling | None = None
 
-    def among(self, scope: Scope, protocol: ProbeProtocol) -> ProbeSelection:
+    def select(self, scope: ProbeScope, protocol: ProbeProtocol) -> ProbeSelection:
         """Return the probes of a scope and protocol."""
-        return self._sorted[scope, protocol]
+        return self._selections[scope, protocol]
 
     @cached_property
     def columns(self) -> ProbeColumns:
@@ -226,12 +226,12 @@ class ReachabilityMatrix:
         return ProbeColumns.of(self.probes)
 
     @cached_property
-    def senders_seen(self) -> Mapping[tuple[int, str, IPv4Address], int]:
+    def observed_sources(self) -> Mapping[tuple[int, str, IPv4Address], int]:
         """Counts of successful cross-cluster probes by (source index, target region, observed source address)."""
         regions = [endpoint.region for endpoint in self.endpoints]
         counts: Counter[tuple[int, str, IPv4Address]] = Counter()
         for protocol in ProbeProtocol:
-            probes = self.among(Scope.BETWEEN_CLUSTERS, protocol)
+            probes = self.select(ProbeScope.BETWEEN_CLUSTERS, protocol)
             rows = zip(probes.source, probes.target, probes.seen_source, probes.outcome, strict=True)
             counts.update(
                 (source, regions[target], address)
@@ -241,7 +241,7 @@ class ReachabilityMatrix:
         return counts
 
     @cached_property
-    def _sorted(self) -> Mapping[tuple[Scope | None, ProbeProtocol], ProbeSelection]:
+    def _selections(self) -> Mapping[tuple[ProbeScope | None, ProbeProtocol], ProbeSelection]:
         # Pods on one node share their scopes, so compute a row per node instead of per pod.
         locations = [(endpoint.region, endpoint.node, endpoint.on_host) for endpoint in self.endpoints]
         examples = dict(zip(locations, self.endpoints, strict=True))
@@ -249,8 +249,8 @@ class ReachabilityMatrix:
             location: [scope_of(source, target) for target in self.endpoints] for location, source in examples.items()
         }
         scopes = [by_location[location] for location in locations]
-        indexes: dict[tuple[Scope | None, ProbeProtocol], list[int]] = {
-            (scope, protocol): [] for scope in (*Scope, None) for protocol in ProbeProtocol
+        indexes: dict[tuple[ProbeScope | None, ProbeProtocol], list[int]] = {
+            (scope, protocol): [] for scope in (*ProbeScope, None) for protocol in ProbeProtocol
         }
         rows = zip(self.columns.source, self.columns.target, self.columns.protocol, strict=True)
         for index, (source, target, protocol) in enumerate(rows):
@@ -258,20 +258,20 @@ class ReachabilityMatrix:
         return {key: ProbeSelection(self.probes, self.columns, selected) for key, selected in indexes.items()}
 
 
-def scope_of(source: Endpoint, target: Endpoint) -> Scope | None:
+def scope_of(source: ProbeEndpoint, target: ProbeEndpoint) -> ProbeScope | None:
     """Return the scope of two endpoints, or None for a pod and a node."""
     if source.on_host or target.on_host:
-        return Scope.BETWEEN_HOSTS if source.on_host and target.on_host else None
+        return ProbeScope.BETWEEN_HOSTS if source.on_host and target.on_host else None
     if source.region != target.region:
-        return Scope.BETWEEN_CLUSTERS
-    return Scope.INSIDE_CLUSTER if source.node != target.node else Scope.ON_ONE_NODE
+        return ProbeScope.BETWEEN_CLUSTERS
+    return ProbeScope.INSIDE_CLUSTER if source.node != target.node else ProbeScope.ON_ONE_NODE
 
 
 @dataclass(frozen=True)
 class ServiceProbe:
     """A DNS query from a pod to a kube-dns ClusterIP; `answered_by` is the responding region, "" if unknown."""
 
-    source: Endpoint
+    source: ProbeEndpoint
     target_region: str
     address: IPv4Address
     protocol: ProbeProtocol
@@ -284,7 +284,7 @@ class ServiceProbe:
 class EgressProbe:
     """A TCP connection from a pod to the egress target; `seen_source` is the address that the target reports."""
 
-    source: Endpoint
+    source: ProbeEndpoint
     address: IPv4Address
     port: int
     outcome: ProbeOutcome
@@ -302,7 +302,7 @@ class Paths:
 
 
 @dataclass(frozen=True)
-class RegionPairQuality:
+class RegionPairPerformance:
     """Pod-to-pod and node-to-node latency and throughput from one region to another.
 
     RTTs are medians of `samples` probes, in seconds. Throughput is in bytes per second. None means not measured.
@@ -319,8 +319,8 @@ class RegionPairQuality:
 
 
 @dataclass(frozen=True)
-class PathQuality:
+class PathPerformance:
     """Latency and throughput for every ordered pair of regions."""
 
-    pairs: tuple[RegionPairQuality, ...]
+    pairs: tuple[RegionPairPerformance, ...]
     gaps: tuple[Gap, ...] = ()

@@ -9,7 +9,7 @@ from analysis.facts.gap import Gap
 
 
 @dataclass(frozen=True)
-class Session:
+class BgpSession:
     """One end of a BGP session.
 
     Attributes:
@@ -71,6 +71,6 @@ class RibRoute:
 class Routing:
     """The BGP sessions and RIBs of all nodes."""
 
-    sessions: tuple[Session, ...]
+    sessions: tuple[BgpSession, ...]
     routes: tuple[RibRoute, ...]
     gaps: tuple[Gap, ...] = ()

@@ -40,7 +40,7 @@ class Certificate:
     not_after: datetime
     names: tuple[str, ...]
     addresses: tuple[IPv4Address, ...]
-    authority: bool
+    is_ca: bool
     server: bool
     client: bool
 
@@ -81,11 +81,11 @@ class MountedFile:
     mode: int
     owner: int
     private_key: bool
-    authority_key: bool = False
+    is_ca_key: bool = False
     key: str = ""
 
 
-class DatabaseDoor(str, Enum):
+class DatabasePort(str, Enum):
     """A listening port of the database."""
 
     SQL = "sql"
@@ -93,7 +93,7 @@ class DatabaseDoor(str, Enum):
 
 
 @dataclass(frozen=True)
-class Presented:
+class PresentedChain:
     """The result of a TLS handshake with a database pod from another region.
 
     Attributes:
@@ -109,7 +109,7 @@ class Presented:
     source: str
     region: str
     pod: str
-    door: DatabaseDoor
+    port: DatabasePort
     name: str
     chain: tuple[Certificate, ...]
     verified: bool | None
@@ -117,7 +117,7 @@ class Presented:
     detail: str = ""
 
 
-class Attempt(str, Enum):
+class LoginKind(str, Enum):
     """The credentials of a login attempt. All but AUTHORIZED must be rejected."""
 
     AUTHORIZED = "authorized"
@@ -151,8 +151,8 @@ class Login:
     source: str
     region: str
     pod: str
-    door: DatabaseDoor
-    attempt: Attempt
+    port: DatabasePort
+    attempt: LoginKind
     user: str
     accepted: bool | None
     detail: str = ""
@@ -168,9 +168,9 @@ class Tls:
     """
 
     at: datetime
-    authorities: tuple[Certificate, ...] = ()
+    trusted_cas: tuple[Certificate, ...] = ()
     secrets: tuple[SecretEntry, ...] = ()
     files: tuple[MountedFile, ...] = ()
-    presented: tuple[Presented, ...] = ()
+    presented: tuple[PresentedChain, ...] = ()
     logins: tuple[Login, ...] = ()
     gaps: tuple[Gap, ...] = ()

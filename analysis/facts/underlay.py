@@ -6,13 +6,13 @@ from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address
 
-from analysis.core.fleet import Stand
+from analysis.core.fleet import VantageKind
 from analysis.facts.gap import Gap
-from analysis.facts.reachability import Endpoint, ProbeOutcome, ProbeProtocol
+from analysis.facts.reachability import ProbeEndpoint, ProbeOutcome, ProbeProtocol
 
 
 @dataclass(frozen=True)
-class Trace:
+class Traceroute:
     """An ICMP traceroute between two nodes.
 
     Attributes:
@@ -20,14 +20,14 @@ class Trace:
         reached: whether the target replied.
     """
 
-    source: Endpoint
-    target: Endpoint
+    source: ProbeEndpoint
+    target: ProbeEndpoint
     hops: tuple[IPv4Address | None, ...]
     reached: bool
     detail: str = ""
 
 
-class Door(str, Enum):
+class PortRole(str, Enum):
     """The service on a TCP port, which determines the requirement that covers it."""
 
     SSH = "ssh"
@@ -37,27 +37,27 @@ class Door(str, Enum):
     BGP = "bgp"
     TYPHA = "typha"
     HEALTH = "health"
-    MESH_STORE = "mesh-control-plane"
+    MESH_CONTROL_PLANE = "mesh-control-plane"
     DATABASE = "database"
 
 
 @dataclass(frozen=True)
-class Knock:
+class UnderlayPortProbe:
     """A TCP connect probe from a node to the private address of another node or a load balancer.
 
     REFUSED means that the port is unfiltered but has no listener. DROPPED means that it is filtered.
     """
 
-    source: Endpoint
-    target: Endpoint
-    role: Door
+    source: ProbeEndpoint
+    target: ProbeEndpoint
+    role: PortRole
     port: int
     outcome: ProbeOutcome
     detail: str = ""
 
 
 @dataclass(frozen=True)
-class OutsideKnock:
+class ExternalPortProbe:
     """A probe of a node or an API server from outside the regions.
 
     Attributes:
@@ -66,11 +66,11 @@ class OutsideKnock:
         address: the target IP address or host name.
     """
 
-    vantage: Stand
+    vantage: VantageKind
     region: str
     node: str
     address: str
-    role: Door
+    role: PortRole
     protocol: ProbeProtocol
     port: int
     outcome: ProbeOutcome
@@ -110,10 +110,10 @@ class ClockOffset:
 class Underlay:
     """Underlay observations of all nodes. `vantages` lists the external vantage points whose probes ran."""
 
-    traces: tuple[Trace, ...] = ()
-    port_probes: tuple[Knock, ...] = ()
-    outside: tuple[OutsideKnock, ...] = ()
-    vantages: tuple[Stand, ...] = ()
+    traces: tuple[Traceroute, ...] = ()
+    port_probes: tuple[UnderlayPortProbe, ...] = ()
+    outside: tuple[ExternalPortProbe, ...] = ()
+    vantages: tuple[VantageKind, ...] = ()
     settings: tuple[KernelSetting, ...] = ()
     clocks: tuple[ClockOffset, ...] = ()
     gaps: tuple[Gap, ...] = ()

@@ -26,7 +26,7 @@ class StatefulSet:
     region: str
     namespace: str
     name: str
-    wanted: int
+    replicas: int
     ready: int
     image: str
     command: tuple[str, ...]
@@ -71,7 +71,7 @@ class VolumeClaim:
     namespace: str
     name: str
     phase: str
-    wanted: int | None
+    requested: int | None
     size: int | None
     storage_class: str
 
@@ -104,7 +104,7 @@ class DisruptionBudget:
 
 
 @dataclass(frozen=True)
-class Subject:
+class BindingSubject:
     """A subject of a role binding. `namespace` is "" for users and groups."""
 
     kind: str
@@ -113,26 +113,26 @@ class Subject:
 
 
 @dataclass(frozen=True)
-class Binding:
+class RoleBinding:
     """A RoleBinding in the database's namespace, or a ClusterRoleBinding of its service account (`namespace` "")."""
 
     region: str
     namespace: str
     name: str
     role: str
-    subjects: tuple[Subject, ...]
+    subjects: tuple[BindingSubject, ...]
 
 
 @dataclass(frozen=True)
-class NodeRoom:
+class NodeCapacity:
     """A node's allocatable CPU (millicores) and memory (bytes), and the total requests of its non-database pods."""
 
     region: str
     node: str
     cpu: int
     memory: int
-    cpu_taken: int = 0
-    memory_taken: int = 0
+    cpu_requested: int = 0
+    memory_requested: int = 0
 
 
 @dataclass(frozen=True)
@@ -149,8 +149,8 @@ class Workloads:
     claims: tuple[VolumeClaim, ...] = ()
     storage_classes: tuple[StorageClass, ...] = ()
     budgets: tuple[DisruptionBudget, ...] = ()
-    bindings: tuple[Binding, ...] = ()
-    capacities: tuple[NodeRoom, ...] = ()
+    bindings: tuple[RoleBinding, ...] = ()
+    capacities: tuple[NodeCapacity, ...] = ()
     namespaces: tuple[tuple[str, str], ...] = ()
     service_accounts: tuple[tuple[str, str], ...] = ()
     gaps: tuple[Gap, ...] = ()

@@ -4,21 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from analysis.core.formatting import megabytes
+from analysis.core.formatting import format_megabytes
 from analysis.core.layer import Layer
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Database, Gateway
 from analysis.facts.findings import gap_findings
-from analysis.formation.members import database_of, host_of, planned_members, untold
+from analysis.formation.members import database_of, database_region_gaps, host_of, planned_members
 
 OK = 200
 
 
-def judge_entrances(plan: Plan, database: Database) -> Verdict:
+def judge_sql_endpoints(plan: Plan, database: Database) -> Verdict:
     """DB-FORM-018: verify that every region's SQL endpoint accepts connections."""
     public = database_of(plan).public_service
-    gateways = [gateway for gateway in database.gateways if host_of(gateway.entrance).partition(".")[0] == public]
+    gateways = [gateway for gateway in database.gateways if host_of(gateway.endpoint).partition(".")[0] == public]
     gateways = gateways or list(database.gateways)  # database.access.addresses may replace the Services
     return conclude(
         expected=f"{public}:{database_of(plan).sql_port} accepts SQL connections in every region",
@@ -26,7 +26,7 @@ def judge_entrances(plan: Plan, database: Database) -> Verdict:
         what="SQL endpoints",
         violations=[
             Finding(
-                f"{gateway.region}: {gateway.entrance}",
+                f"{gateway.region}: {gateway.endpoint}",
                 "an SQL connection",
                 gateway.detail or "no response",
                 "the Service has no Ready endpoint, or traffic to it is blocked",
@@ -35,7 +35,7 @@ def judge_entrances(plan: Plan, database: Database) -> Verdict:
             if not gateway.node
         ],
         gaps=gap_findings(database.gaps, "gateways")
-        or untold(plan, (gateway.region for gateway in gateways), "a connection to its SQL endpoint"),
+        or database_region_gaps(plan, (gateway.region for gateway in gateways), "a connection to its SQL endpoint"),
         warnings=[
             f"a client in {gateway.region} was served by {gateway.node} in {gateway.node_region}"
             for gateway in gateways
@@ -73,7 +73,7 @@ def judge_reads_and_writes(plan: Plan, database: Database) -> Verdict:
     )
 
 
-def judge_crossings(plan: Plan, database: Database) -> Verdict:
+def judge_read_after_write(plan: Plan, database: Database) -> Verdict:
     """DB-FORM-011: verify read-after-write consistency between all regions."""
     reads = {(read.written_in, read.read_in): read for read in database.cross_region_reads}
     violations: list[Finding] = []
@@ -82,7 +82,7 @@ def judge_crossings(plan: Plan, database: Database) -> Verdict:
         read = reads.get((source.name, target.name))
         subject = f"written in {source.name}, read in {target.name}"
         if read and read.seen is False:
-            delay = f" {read.after * 1000:.0f} ms after the commit" if read.after is not None else ""
+            delay = f" {read.latency * 1000:.0f} ms after the commit" if read.latency is not None else ""
             cause = "the read is stale, or went to a different database cluster"
             violations.append(Finding(subject, "the committed row", f"row not found{delay}", cause))
         elif (read is None and not gaps) or (read and read.seen is None):
@@ -117,7 +117,7 @@ def judge_large_rows(plan: Plan, database: Database) -> Verdict:
             violations.append(
                 Finding(
                     subject,
-                    f"an intact row of {megabytes(read.size)}",
+                    f"an intact row of {format_megabytes(read.size)}",
                     f"{error}; the small control row passed",
                     "full-size packets are dropped (PMTU black hole), or throughput is too low",
                     Layer.MTU,

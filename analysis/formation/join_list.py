@@ -8,14 +8,21 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import PurePosixPath
 
-from analysis.core.formatting import count, file_first, listed
+from analysis.core.formatting import check_file_first, format_list, pluralize
 from analysis.core.plan import Plan
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import Database, StatefulSet, Workloads
 from analysis.facts.findings import gap_findings
-from analysis.formation.members import Member, database_of, is_stand_in, lacking, planned_members, untold
-from analysis.parsers.shell import commands
+from analysis.formation.members import (
+    PlannedMember,
+    database_of,
+    database_region_gaps,
+    is_stand_in,
+    planned_members,
+    stand_in_lacks,
+)
+from analysis.parsers.shell import split_commands
 
 PROGRAM = "cockroach"
 STARTS = ("start", "start-single-node")
@@ -34,7 +41,7 @@ SUFFIXES = (".svc.cluster.local", ".svc")
 
 
 @dataclass(frozen=True)
-class Start:
+class StartCommand:
     """A parsed `cockroach start` command.
 
     Attributes:
@@ -50,27 +57,27 @@ class Start:
         return [value for name, value in self.flags if name == flag]
 
     @property
-    def joined(self) -> list[str]:
+    def join_addresses(self) -> list[str]:
         """The entries of the join list."""
         return [entry.strip() for value in self.values(JOIN) for entry in value.split(",") if entry.strip()]
 
 
-def read_start(words: Sequence[str]) -> Start | None:
+def parse_start_command(words: Sequence[str]) -> StartCommand | None:
     """Find and parse the start command in a container's command line; return None if there is none.
 
     Raises:
         ValueError: the shell script is malformed.
     """
-    for command in commands(words):
+    for command in split_commands(words):
         for index, word in enumerate(command[:-1]):
             if word.rpartition("/")[2].removesuffix(".sh") == PROGRAM and command[index + 1] in STARTS:
-                return Start(command[index + 1], tuple(_flags(command[index + 2 :])))
+                return StartCommand(command[index + 1], tuple(_parse_flags(command[index + 2 :])))
         if command and command[0] in STARTS:  # the image's entrypoint runs cockroach
-            return Start(command[0], tuple(_flags(command[1:])))
+            return StartCommand(command[0], tuple(_parse_flags(command[1:])))
     return None
 
 
-def expand(text: str, variables: Mapping[str, str], *, shell: bool) -> str:
+def expand_variables(text: str, variables: Mapping[str, str], *, shell: bool) -> str:
     """Substitute $(NAME), and with a shell $NAME and ${NAME} too. Unknown variables stay as they are written."""
     return _REFERENCE.sub(
         lambda reference: (
@@ -82,15 +89,15 @@ def expand(text: str, variables: Mapping[str, str], *, shell: bool) -> str:
 
 def join_variables(command: Sequence[str], environment: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
     """Return the environment variables that the join list refers to, except those that the script reassigns."""
-    start = _readable_start(command)
-    used = {"".join(reference) for reference in _REFERENCE.findall(",".join(start.joined))} if start else set()
+    start = _try_parse_start(command)
+    used = {"".join(reference) for reference in _REFERENCE.findall(",".join(start.join_addresses))} if start else set()
     assigned = set(re.findall(r"(\w+)\+?=", " ".join(command)))
     return tuple((name, value) for name, value in environment.items() if name in used - assigned)
 
 
 def store_volumes(stateful_set: StatefulSet) -> set[str]:
     """Return the names of the volumes that hold the node's stores (--store); empty unless all are known."""
-    start = _readable_start(stateful_set.command)
+    start = _try_parse_start(stateful_set.command)
     volumes = set()
     for store in start.values(STORE) or [DEFAULT_STORE] if start else ():
         fields = (field.removeprefix("path=") for field in store.split(","))
@@ -102,22 +109,27 @@ def store_volumes(stateful_set: StatefulSet) -> set[str]:
     return volumes
 
 
-def _readable_start(command: Sequence[str]) -> Start | None:
+def _try_parse_start(command: Sequence[str]) -> StartCommand | None:
     try:
-        return read_start(command)
+        return parse_start_command(command)
     except ValueError:
         return None
 
 
-def _expanded_start(stateful_set: StatefulSet) -> Start | None:
-    start = read_start(stateful_set.command)
+def _expanded_start(stateful_set: StatefulSet) -> StartCommand | None:
+    start = parse_start_command(stateful_set.command)
     if start is None:
         return None
-    variables, shell = dict(stateful_set.variables), commands(stateful_set.command) != [list(stateful_set.command)]
-    return replace(start, flags=tuple((name, expand(value, variables, shell=shell)) for name, value in start.flags))
+    variables, shell = (
+        dict(stateful_set.variables),
+        split_commands(stateful_set.command) != [list(stateful_set.command)],
+    )
+    return replace(
+        start, flags=tuple((name, expand_variables(value, variables, shell=shell)) for name, value in start.flags)
+    )
 
 
-def _flags(words: Sequence[str]) -> list[tuple[str, str]]:
+def _parse_flags(words: Sequence[str]) -> list[tuple[str, str]]:
     flags: list[tuple[str, str]] = []
     for word in words:
         name, equals, value = word.partition("=")
@@ -133,7 +145,7 @@ def judge_join_lists(plan: Plan, workloads: Workloads, database: Database) -> Ve
     names = {member.name.removesuffix(SUFFIXES[0]): member for member in planned_members(plan)}
     expected = f"every join list names planned nodes only, and at least {_joins_needed(plan)} of each region"
     if is_stand_in(database):
-        return not_applicable(expected, lacking("join list: its members use etcd for discovery"))
+        return not_applicable(expected, stand_in_lacks("join list: its members use etcd for discovery"))
     violations: list[Finding] = []
     gaps = gap_findings(workloads.gaps, "stateful_sets")
     for stateful_set in workloads.stateful_sets:
@@ -144,35 +156,40 @@ def judge_join_lists(plan: Plan, workloads: Workloads, database: Database) -> Ve
             gaps.append(Finding(subject, "a valid shell command", str(error)))
             continue
         if start is None:
-            gaps.append(Finding(subject, f"a command with `{PROGRAM} start`", _shortened(stateful_set)))
-        elif unresolved := [entry for entry in start.joined if "$" in entry]:
+            gaps.append(Finding(subject, f"a command with `{PROGRAM} start`", _abbreviate_command(stateful_set)))
+        elif unresolved := [entry for entry in start.join_addresses if "$" in entry]:
             gaps.append(Finding(subject, "a static join list", f"{unresolved[0]} is expanded when the pod starts"))
         else:
-            violations += _findings(plan, stateful_set, start, names)
+            violations += _check_join_list(plan, stateful_set, start, names)
     return conclude(
         expected=expected,
         examined=len(workloads.stateful_sets),
         what="join lists",
         violations=violations,
-        gaps=gaps or untold(plan, (stateful_set.region for stateful_set in workloads.stateful_sets), "its StatefulSet"),
-        remedy=file_first(
+        gaps=gaps
+        or database_region_gaps(
+            plan, (stateful_set.region for stateful_set in workloads.stateful_sets), "its StatefulSet"
+        ),
+        remedy=check_file_first(
             "database.replicas, database.namespaces and database.service",
             f"set --join {','.join(names)} in every region",
         ),
     )
 
 
-def _findings(plan: Plan, stateful_set: StatefulSet, start: Start, names: Mapping[str, Member]) -> list[Finding]:
+def _check_join_list(
+    plan: Plan, stateful_set: StatefulSet, start: StartCommand, names: Mapping[str, PlannedMember]
+) -> list[Finding]:
     subject = f"{stateful_set.region}: StatefulSet {stateful_set.name}"
     if start.verb != "start":
         observed = f"`{PROGRAM} {start.verb}`, which joins no cluster"
         return [Finding(subject, f"`{PROGRAM} start --join ...`", observed)]
-    if not start.joined:
+    if not start.join_addresses:
         return [Finding(subject, "a join list", "no --join flag", "each pod waits to be initialised separately")]
     port = str(database_of(plan).sql_port)
     hosts: set[str] = set()
     errors: list[str] = []
-    for entry in start.joined:
+    for entry in start.join_addresses:
         host, _, entry_port = entry.partition(":")
         name = next((host.removesuffix(suffix) for suffix in SUFFIXES if host.endswith(suffix)), host)
         if f"{host}.{stateful_set.namespace}" in names:  # the DNS search list appends the pod's namespace
@@ -190,7 +207,12 @@ def _findings(plan: Plan, stateful_set: StatefulSet, start: Start, names: Mappin
     if missing:
         cause = "those names are misspelt" if errors else "the list was not updated when regions were added"
         findings.append(
-            Finding(subject, f"{count(needed, 'node')} of each region in --join", f"{listed(missing)} missing", cause)
+            Finding(
+                subject,
+                f"{pluralize(needed, 'node')} of each region in --join",
+                f"{format_list(missing)} missing",
+                cause,
+            )
         )
     return findings
 
@@ -199,6 +221,6 @@ def _joins_needed(plan: Plan) -> int:
     return min(JOINS_PER_REGION, database_of(plan).replicas)
 
 
-def _shortened(stateful_set: StatefulSet) -> str:
+def _abbreviate_command(stateful_set: StatefulSet) -> str:
     text = " ".join(stateful_set.command) or f"none (image {stateful_set.image})"
     return text if len(text) < 80 else f"{text[:77]}..."

@@ -17,7 +17,7 @@ STAND_IN = "PostgreSQL with Patroni and etcd"
 
 
 @dataclass(frozen=True)
-class Member:
+class PlannedMember:
     """A planned database pod. `name` is its FQDN, such as "cockroachdb-0.cockroachdb.eastus.svc.cluster.local"."""
 
     region: str
@@ -34,28 +34,28 @@ def database_of(plan: Plan) -> DatabasePlan:
     return plan.database or DatabasePlan()
 
 
-def planned_members(plan: Plan) -> tuple[Member, ...]:
+def planned_members(plan: Plan) -> tuple[PlannedMember, ...]:
     """Return all planned pods, ordered by region and ordinal."""
     database = database_of(plan)
     pods = [f"{database.service}-{ordinal}" for ordinal in range(database.replicas)]
     return tuple(
-        Member(region.name, pod, database.pod_name(region.name, pod)) for region in plan.regions for pod in pods
+        PlannedMember(region.name, pod, database.pod_fqdn(region.name, pod)) for region in plan.regions for pod in pods
     )
 
 
-def member_of(plan: Plan, node: DatabaseNode) -> Member | None:
+def member_of(plan: Plan, node: DatabaseNode) -> PlannedMember | None:
     """Return the planned pod whose FQDN the node advertises, if any."""
     host = host_of(node.advertised)
     return next((member for member in planned_members(plan) if member.name == host), None)
 
 
-def home_of(plan: Plan, node: DatabaseNode) -> str:
+def region_of_node(plan: Plan, node: DatabaseNode) -> str:
     """Return a node's region by its advertised name, or else by its locality, which may be misconfigured."""
     member = member_of(plan, node)
     return member.region if member else node.region
 
 
-def called(plan: Plan, node: DatabaseNode) -> str:
+def describe_database_node(plan: Plan, node: DatabaseNode) -> str:
     """Return REGION/POD for a planned node, and the ID and address of any other."""
     member = member_of(plan, node)
     return str(member) if member else f"node {node.name} at {node.advertised or 'an unknown address'}"
@@ -66,12 +66,12 @@ def current_nodes(plan: Plan, database: Database) -> tuple[DatabaseNode, ...]:
 
     A dead node counts as replaced if its region (every region, if unknown) has the planned number of live nodes.
     """
-    live = Counter(home_of(plan, node) for node in database.nodes if node.live)
+    live = Counter(region_of_node(plan, node) for node in database.nodes if node.live)
     complete = {region.name: live[region.name] >= database_of(plan).replicas for region in plan.regions}
     return tuple(
         node
         for node in database.nodes
-        if node.live is not False or not complete.get(home_of(plan, node), all(complete.values()))
+        if node.live is not False or not complete.get(region_of_node(plan, node), all(complete.values()))
     )
 
 
@@ -90,12 +90,12 @@ def is_stand_in(database: Database) -> bool:
     return database.engine == POSTGRESQL
 
 
-def lacking(feature: str) -> str:
+def stand_in_lacks(feature: str) -> str:
     """Return the not-applicable reason for a feature that the stand-in lacks."""
     return f"stand-in database: {STAND_IN} has no {feature}"
 
 
-def untold(plan: Plan, observed: Iterable[str], what: str) -> list[Finding]:
+def database_region_gaps(plan: Plan, observed: Iterable[str], what: str) -> list[Finding]:
     """Return a gap for each planned region that was not observed. `what` names the missing fact."""
     known = set(observed)
     return [

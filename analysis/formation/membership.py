@@ -6,24 +6,24 @@ from collections import Counter, defaultdict
 from dataclasses import replace
 from itertools import permutations
 
-from analysis.core.formatting import count, listed
+from analysis.core.formatting import format_list, pluralize
 from analysis.core.plan import Plan
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable, not_tested
 from analysis.facts import Database, DatabaseNode, NodeRole, Workloads
 from analysis.facts.findings import gap_findings
 from analysis.formation.members import (
-    called,
     current_nodes,
     database_of,
+    database_region_gaps,
+    describe_database_node,
     has_primary,
-    home_of,
     host_of,
     is_stand_in,
-    lacking,
     member_of,
     planned_members,
-    untold,
+    region_of_node,
+    stand_in_lacks,
 )
 
 NOT_READY = 503
@@ -31,22 +31,24 @@ READINESS = "/health?ready=1"
 WAITING = "waiting for cluster initialization"
 """Part of CockroachDB's readiness response before `cockroach init`."""
 
-OFFSET_SHARE = 0.8
+SHUTDOWN_OFFSET_FRACTION = 0.8
 """A CockroachDB node shuts down if its offset from half of its peers exceeds this fraction of --max-offset."""
 
 
 def judge_live_nodes(plan: Plan, database: Database) -> Verdict:
     """DB-FORM-001: verify that every region has the planned number of live nodes."""
     replicas = database_of(plan).replicas
-    expected = f"{count(replicas, 'live node')} in each of {len(plan.regions)} regions"
+    expected = f"{pluralize(replicas, 'live node')} in each of {len(plan.regions)} regions"
     current = current_nodes(plan, database)
-    node_regions = {node.name: home_of(plan, node) for node in database.nodes}
+    node_regions = {node.name: region_of_node(plan, node) for node in database.nodes}
     live = Counter(node_regions[node.name] for node in database.nodes if node.live)
     unknown = [node for node in database.nodes if node.live is None]
     gaps = gap_findings(database.gaps, "nodes")
-    gaps += [Finding(called(plan, node), "a liveness status", "liveness not reported") for node in unknown]
-    unlocated = sum(not node.described for node in database.nodes if node.live)
-    gaps += _undescribed(plan, database)
+    gaps += [
+        Finding(describe_database_node(plan, node), "a liveness status", "liveness not reported") for node in unknown
+    ]
+    unlocated = sum(not node.has_descriptor for node in database.nodes if node.live)
+    gaps += _gossip_gaps(plan, database)
     violations = []
     for region in plan.regions if database.nodes else ():
         dead = [node for node in database.nodes if node.live is False and node_regions[node.name] == region.name]
@@ -54,19 +56,21 @@ def judge_live_nodes(plan: Plan, database: Database) -> Verdict:
             node_regions[node.name] for node in unknown
         }
         if too_few or live[region.name] > replicas:
-            names = f"; {listed(called(plan, node) for node in dead)} not live" if dead else ""
+            names = f"; {format_list(describe_database_node(plan, node) for node in dead)} not live" if dead else ""
             violations.append(
                 Finding(
                     f"database in {region.name}",
-                    f"{count(replicas, 'live node')}",
-                    f"{count(live[region.name], 'live node')}{names}",
+                    f"{pluralize(replicas, 'live node')}",
+                    f"{pluralize(live[region.name], 'live node')}{names}",
                     "a pod is down or cannot reach its peers" if live[region.name] < replicas else None,
                 )
             )
     violations += [
-        Finding(called(plan, node), f"to be in one of {_regions(plan)}", f"its region is {node.region!r}")
+        Finding(
+            describe_database_node(plan, node), f"to be in one of {_regions(plan)}", f"its region is {node.region!r}"
+        )
         for node in database.nodes
-        if node.live and node.described and node_regions[node.name] not in {region.name for region in plan.regions}
+        if node.live and node.has_descriptor and node_regions[node.name] not in {region.name for region in plan.regions}
     ]
     return conclude(
         expected=expected,
@@ -76,7 +80,7 @@ def judge_live_nodes(plan: Plan, database: Database) -> Verdict:
         violations=violations,
         gaps=gaps,
         warnings=[
-            f"{called(plan, node)} is dead but still a member: decommission it"
+            f"{describe_database_node(plan, node)} is dead but still a member: decommission it"
             for node in database.nodes
             if node not in current
         ],
@@ -97,15 +101,15 @@ def judge_one_cluster(plan: Plan, database: Database) -> Verdict:
         what="regions",
         violations=[
             Finding(
-                f"database in {listed(regions)}",
-                f"cluster {majority}, as in {listed(ids[majority])}",
+                f"database in {format_list(regions)}",
+                f"cluster {majority}, as in {format_list(ids[majority])}",
                 f"cluster {cluster}",
                 "these nodes were initialised separately before they joined the others",
             )
             for cluster, regions in ids.items()
             if cluster != majority
         ],
-        gaps=gap_findings(database.gaps, "gateways") or untold(plan, observed, "its cluster id"),
+        gaps=gap_findings(database.gaps, "gateways") or database_region_gaps(plan, observed, "its cluster id"),
     )
 
 
@@ -113,32 +117,32 @@ def judge_localities(plan: Plan, database: Database) -> Verdict:
     """DB-FORM-003: verify the region tier of every node's locality and the cluster's list of regions."""
     names = [region.name for region in plan.regions]
     violations = []
-    nodes = [node for node in current_nodes(plan, database) if node.described]
+    nodes = [node for node in current_nodes(plan, database) if node.has_descriptor]
     for node in nodes:
         member = member_of(plan, node)
         if node.region != member.region if member else node.region not in names:
             observed = f"region {node.region!r}{did_you_mean(node.region, names)}" if node.region else "no region"
             violations.append(
                 Finding(
-                    called(plan, node),
-                    f"region {member.region}" if member else f"one of {listed(names)}",
+                    describe_database_node(plan, node),
+                    f"region {member.region}" if member else f"one of {format_list(names)}",
                     f"{observed} (locality {node.locality!r})",
                     "the StatefulSet has a wrong --locality" if node.region else "the region tier is missing",
                 )
             )
     known = set(database.regions)
-    gaps = gap_findings(database.gaps, "nodes", "regions") + _undescribed(plan, database)
+    gaps = gap_findings(database.gaps, "nodes", "regions") + _gossip_gaps(plan, database)
     if not known and not gaps:
         gaps.append(Finding("the database", "a list of regions", "no regions reported"))
     unplanned = sorted(known - set(names))
     if known and known != set(names):
         missing = [name for name in names if name not in known]
-        parts = [f"{listed(missing)} missing"] if missing else []
+        parts = [f"{format_list(missing)} missing"] if missing else []
         parts += [f"{name} is not planned{did_you_mean(name, names)}" for name in unplanned]
-        subject = f"the database's regions ({listed([*missing, *unplanned])})"
-        violations.append(Finding(subject, f"exactly {listed(names)}", "; ".join(parts)))
+        subject = f"the database's regions ({format_list([*missing, *unplanned])})"
+        violations.append(Finding(subject, f"exactly {format_list(names)}", "; ".join(parts)))
     return conclude(
-        expected=f"every node's locality names its region, and the database's regions are exactly {listed(names)}",
+        expected=f"every node's locality names its region, and the database's regions are exactly {format_list(names)}",
         examined=len(nodes),
         what="node localities",
         violations=violations,
@@ -150,7 +154,9 @@ def judge_initialised_once(database: Database) -> Verdict:
     """DB-FORM-005: verify that a second `cockroach init` is rejected."""
     expected = "the database rejects a second init"
     if is_stand_in(database):
-        return not_applicable(expected, lacking("init command: the first member bootstraps under a lock in etcd"))
+        return not_applicable(
+            expected, stand_in_lacks("init command: the first member bootstraps under a lock in etcd")
+        )
     return conclude(
         expected=expected,
         examined=sum(attempt.refused is not None for attempt in database.init),
@@ -177,7 +183,7 @@ def judge_before_init(database: Database, workloads: Workloads) -> Verdict:
     """DB-FORM-006: verify that uninitialised pods are Running but not Ready."""
     expected = f"before initialisation, pods are Running but not Ready, and {READINESS} returns {NOT_READY}"
     if is_stand_in(database):
-        return not_applicable(expected, lacking("uninitialised state"))
+        return not_applicable(expected, stand_in_lacks("uninitialised state"))
     responses = [response for response in database.health if response.path == READINESS]
     uninitialised = any(WAITING in response.detail for response in responses)
     if not uninitialised and any(response.status is not None for response in responses):
@@ -212,7 +218,7 @@ def judge_advertised_names(plan: Plan, database: Database) -> Verdict:
     port = database_of(plan).sql_port
     violations = []
     advertised: defaultdict[str, list[DatabaseNode]] = defaultdict(list)
-    nodes = [node for node in current_nodes(plan, database) if node.described]
+    nodes = [node for node in current_nodes(plan, database) if node.has_descriptor]
     for node in nodes:
         host, advertised_port = host_of(node.advertised), node.advertised.rpartition(":")[2]
         if node.live is not False:
@@ -223,9 +229,11 @@ def judge_advertised_names(plan: Plan, database: Database) -> Verdict:
             cause = "--advertise-host is not $(hostname -f), or the pod has no FQDN"
             violations.append(Finding(subject, "its pod's FQDN", observed, cause))
         elif advertised_port != str(port):
-            violations.append(Finding(called(plan, node), f"port {port}", f"advertises {node.advertised}"))
+            violations.append(
+                Finding(describe_database_node(plan, node), f"port {port}", f"advertises {node.advertised}")
+            )
     violations += [
-        Finding(f"nodes {listed(node.name for node in nodes)}", "unique addresses", f"all advertise {name}")
+        Finding(f"nodes {format_list(node.name for node in nodes)}", "unique addresses", f"all advertise {name}")
         for name, nodes in advertised.items()
         if name and len(nodes) > 1
     ]
@@ -234,7 +242,7 @@ def judge_advertised_names(plan: Plan, database: Database) -> Verdict:
         examined=len(nodes),
         what="advertised addresses",
         violations=violations,
-        gaps=gap_findings(database.gaps, "nodes") + _undescribed(plan, database),
+        gaps=gap_findings(database.gaps, "nodes") + _gossip_gaps(plan, database),
     )
 
 
@@ -244,7 +252,7 @@ def judge_links(plan: Plan, database: Database) -> Verdict:
     known = {(link.source, link.target): link for link in database.links}
     pairs: defaultdict[tuple[str, str], list[tuple[str, str]]] = defaultdict(list)
     for source, target in expected_links(replace(database, nodes=current_nodes(plan, database))):
-        pairs[home_of(plan, nodes[source]), home_of(plan, nodes[target])].append((source, target))
+        pairs[region_of_node(plan, nodes[source]), region_of_node(plan, nodes[target])].append((source, target))
     violations, missing = [], []
     for (source_region, target_region), links in pairs.items():
         subject = f"nodes of {source_region} -> nodes of {target_region}"
@@ -252,7 +260,7 @@ def judge_links(plan: Plan, database: Database) -> Verdict:
         broken = [link for link in reported if link and link.healthy is False]
         unreported = sum(link is None or link.healthy is None for link in reported)
         if broken:
-            observed = f"{len(broken)} of {count(len(links), 'connection')} not healthy"
+            observed = f"{len(broken)} of {pluralize(len(links), 'connection')} not healthy"
             detail = f": {broken[0].detail}" if broken[0].detail else ""
             cause = "traffic in this direction is blocked, or a node is down"
             violations.append(Finding(subject, "healthy connections", observed + detail, cause))
@@ -291,14 +299,17 @@ def judge_clock_offsets(plan: Plan, database: Database) -> Verdict:
     gaps = gap_findings(database.gaps, "nodes", "maximum_offset")
     limit, basis = plan.budgets.clock_offset.total_seconds(), "the clock offset budget"
     if database.maximum_offset is not None:
-        limit, basis = database.maximum_offset * OFFSET_SHARE, f"{OFFSET_SHARE:.0%} of --max-offset"
+        limit, basis = (
+            database.maximum_offset * SHUTDOWN_OFFSET_FRACTION,
+            f"{SHUTDOWN_OFFSET_FRACTION:.0%} of --max-offset",
+        )
     elif not is_stand_in(database):
         gaps.append(Finding("the database", "a maximum clock offset", "--max-offset not reported"))
     measured = [
         (node, abs(node.clock_offset)) for node in current_nodes(plan, database) if node.clock_offset is not None
     ]
     gaps += [
-        Finding(called(plan, node), "a clock offset", "clock offset not reported")
+        Finding(describe_database_node(plan, node), "a clock offset", "clock offset not reported")
         for node in database.nodes
         if node.clock_offset is None and node.live is not False
     ]
@@ -310,7 +321,7 @@ def judge_clock_offsets(plan: Plan, database: Database) -> Verdict:
         what="node clocks",
         violations=[
             Finding(
-                called(plan, node),
+                describe_database_node(plan, node),
                 f"an offset below {limit * 1000:.0f} ms",
                 f"{offset * 1000:.0f} ms",
                 "its host's clock is not synchronised",
@@ -322,13 +333,13 @@ def judge_clock_offsets(plan: Plan, database: Database) -> Verdict:
     )
 
 
-def _undescribed(plan: Plan, database: Database) -> list[Finding]:
+def _gossip_gaps(plan: Plan, database: Database) -> list[Finding]:
     return [
         Finding(f"node {node.name}", "its address and locality", "it has a liveness record but is not in gossip")
         for node in current_nodes(plan, database)
-        if not node.described
+        if not node.has_descriptor
     ]
 
 
 def _regions(plan: Plan) -> str:
-    return listed(region.name for region in plan.regions)
+    return format_list(region.name for region in plan.regions)

@@ -10,25 +10,25 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from analysis.core.formatting import count, file_first, listed
+from analysis.core.formatting import check_file_first, format_list, pluralize
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import Database, Placement, SurvivalGoal, ZoneConfiguration
 from analysis.facts.findings import gap_findings
-from analysis.formation.members import WORKLOADS_DATABASE, database_of, has_primary, is_stand_in, lacking
-from analysis.formation.zone_config import narrowed_by
+from analysis.formation.members import WORKLOADS_DATABASE, database_of, has_primary, is_stand_in, stand_in_lacks
+from analysis.formation.zone_config import find_restricting_zone
 
-SPREAD = 3
+MIN_REGIONS = 3
 """Each unit needs replicas in this many regions, or in all if there are fewer."""
 
-MULTI_REGION = "run ALTER DATABASE ... SURVIVE REGION FAILURE, which requires three regions"
-SYNCHRONOUS = "enable synchronous_mode and synchronous_mode_strict in Patroni, with a standby in another region"
+COCKROACHDB_REMEDY = "run ALTER DATABASE ... SURVIVE REGION FAILURE, which requires three regions"
+PATRONI_REMEDY = "enable synchronous_mode and synchronous_mode_strict in Patroni, with a standby in another region"
 ZONE = "zone"
 """The survival goal that does not cover a region failure."""
 
 
 @dataclass(frozen=True)
-class Shape:
+class ReplicaLayout:
     """The distribution of a unit's replicas over regions. Units with the same layout share one finding.
 
     Attributes:
@@ -37,30 +37,30 @@ class Shape:
     """
 
     voters: tuple[tuple[str, int], ...]
-    others: tuple[str, ...]
+    non_voting: tuple[str, ...]
 
     @property
     def regions(self) -> frozenset[str]:
         """The known regions that have a replica."""
-        return frozenset({*dict(self.voters), *self.others} - {""})
+        return frozenset({*dict(self.voters), *self.non_voting} - {""})
 
     def __str__(self) -> str:
         """Format as "voters: 2 in us-east-1, 1 in us-east-2; non-voters in us-west-1"."""
         voters = ", ".join(f"{number} in {region or 'no region'}" for region, number in self.voters) or "none"
-        return f"voters: {voters}" + (f"; non-voters in {listed(self.others)}" if self.others else "")
+        return f"voters: {voters}" + (f"; non-voters in {format_list(self.non_voting)}" if self.non_voting else "")
 
 
-def shape_of(placement: Placement) -> Shape:
+def replica_layout(placement: Placement) -> ReplicaLayout:
     """Return the replica layout of a unit."""
     voters: defaultdict[str, int] = defaultdict(int)
     for replica in placement.replicas:
         if replica.voter:
             voters[replica.region] += 1
     non_voting = {replica.region for replica in placement.replicas} - voters.keys()
-    return Shape(tuple(sorted(voters.items())), tuple(sorted(non_voting)))
+    return ReplicaLayout(tuple(sorted(voters.items())), tuple(sorted(non_voting)))
 
 
-def fatal_regions(layout: Shape, *, primary: bool) -> tuple[str, ...]:
+def critical_regions(layout: ReplicaLayout, *, primary: bool) -> tuple[str, ...]:
     """Return the regions whose loss makes a unit with this layout unavailable.
 
     A voter of unknown region counts as lost with every region. With `primary`, one voter suffices instead of a
@@ -69,15 +69,15 @@ def fatal_regions(layout: Shape, *, primary: bool) -> tuple[str, ...]:
     voters = dict(layout.voters)
     needed = 1 if primary else sum(voters.values()) // 2 + 1
     known = sum(voters.values()) - voters.get("", 0)
-    regions = sorted({*voters, *layout.others} - {""}) or [""]
+    regions = sorted({*voters, *layout.non_voting} - {""}) or [""]
     return tuple(region for region in regions if known - voters.get(region, 0) < needed)
 
 
-def judge_counts(database: Database) -> Verdict:
+def judge_range_health(database: Database) -> Verdict:
     """DB-FORM-013: verify that no range is under-replicated or unavailable."""
     expected = "no range is under-replicated or unavailable"
     if is_stand_in(database):
-        return not_applicable(expected, lacking("ranges"))
+        return not_applicable(expected, stand_in_lacks("ranges"))
     moving = any(placement.moving for placement in database.placement)
     violations: list[Finding] = []
     gaps = gap_findings(database.gaps, "counts")
@@ -86,11 +86,11 @@ def judge_counts(database: Database) -> Verdict:
         subject = f"{regions.get(metrics.node) or 'database'}: node {metrics.node}"
         if metrics.unavailable:
             cause = "a majority of their voters is on dead nodes"
-            violations.append(Finding(subject, "no range unavailable", count(metrics.unavailable, "range"), cause))
+            violations.append(Finding(subject, "no range unavailable", pluralize(metrics.unavailable, "range"), cause))
         elif metrics.underreplicated and moving:
             gaps.append(Finding(subject, "stable replica placement", "rebalancing in progress"))
         elif metrics.underreplicated:
-            observed = f"{count(metrics.underreplicated, 'range')} under-replicated"
+            observed = f"{pluralize(metrics.underreplicated, 'range')} under-replicated"
             violations.append(Finding(subject, "no range under-replicated", observed, "a node is dead or out of disk"))
         elif None in (metrics.unavailable, metrics.underreplicated):
             gaps.append(Finding(subject, "range metrics", "range metrics not reported"))
@@ -107,21 +107,21 @@ def judge_counts(database: Database) -> Verdict:
     )
 
 
-def judge_spread(plan: Plan, database: Database) -> Verdict:
+def judge_replica_placement(plan: Plan, database: Database) -> Verdict:
     """DB-FORM-014: verify that replicas span the regions and tolerate the loss of any one."""
-    min_regions = min(SPREAD, len(plan.regions))
+    min_regions = min(MIN_REGIONS, len(plan.regions))
     zonal = {goal.database for goal in database.goals if goal.goal == ZONE}
     stable = [placement for placement in database.placement if not placement.moving]
     violations: list[Finding] = []
-    gaps = [*gap_findings(database.gaps, "placement"), *_moving_gaps(database.placement)]
+    gaps = [*gap_findings(database.gaps, "placement"), *_rebalancing_gaps(database.placement)]
     goals_unknown = gap_findings(database.gaps, "goals")
-    for layout, units in _by_shape(stable):
+    for layout, units in _group_by_layout(stable):
         must_survive = [unit for unit in units if unit.system or not (goals_unknown or unit.databases <= zonal)]
-        critical = fatal_regions(layout, primary=has_primary(database))
+        critical = critical_regions(layout, primary=has_primary(database))
         if len(layout.regions) < min_regions:
-            violations.append(_narrow_finding(layout, units, min_regions, database.zones))
+            violations.append(_too_few_regions_finding(layout, units, min_regions, database.zones))
         elif must_survive and critical:
-            violations.append(_fatal_finding(layout, must_survive, critical))
+            violations.append(_quorum_loss_finding(layout, must_survive, critical))
         elif critical and goals_unknown:
             gaps += goals_unknown  # the survival goal may be "zone"
     if database.synchronous is False:
@@ -156,8 +156,8 @@ def judge_zone_goals(plan: Plan, database: Database) -> Verdict:
     violations: list[Finding] = []
     warnings: list[str] = []
     for goal in examined:
-        critical = _ends_with(goal, database)
-        subject, impact = f"database {goal.database}", f"its availability depends on {listed(critical)}"
+        critical = _database_critical_regions(goal, database)
+        subject, impact = f"database {goal.database}", f"its availability depends on {format_list(critical)}"
         if goal.database in needed and (goal.goal == ZONE or (goal.goal is None and critical)):
             observed = f'its goal is "{goal.goal}": {impact}' if goal.goal else f"it has no goal, and {impact}"
             cause = "zone is the default survival goal" if goal.goal else None
@@ -177,14 +177,18 @@ def judge_zone_goals(plan: Plan, database: Database) -> Verdict:
         violations=violations,
         gaps=gaps,
         warnings=warnings,
-        remedy=file_first("database.must_survive", SYNCHRONOUS if has_primary(database) else MULTI_REGION),
+        remedy=check_file_first(
+            "database.must_survive", PATRONI_REMEDY if has_primary(database) else COCKROACHDB_REMEDY
+        ),
     )
 
 
-def _ends_with(goal: SurvivalGoal, database: Database) -> list[str]:
+def _database_critical_regions(goal: SurvivalGoal, database: Database) -> list[str]:
     """Return the regions that a database cannot lose, by its placement or else by its goal."""
-    layouts = [shape_of(unit) for unit in _units_of(goal.database, database)]
-    regions = sorted({region for layout in layouts for region in fatal_regions(layout, primary=has_primary(database))})
+    layouts = [replica_layout(unit) for unit in _units_of(goal.database, database)]
+    regions = sorted(
+        {region for layout in layouts for region in critical_regions(layout, primary=has_primary(database))}
+    )
     return regions or ([goal.primary or "its primary region"] if goal.goal == ZONE else [])
 
 
@@ -192,21 +196,21 @@ def _units_of(name: str, database: Database) -> list[Placement]:
     return [unit for unit in database.placement if has_primary(database) or name in unit.databases]
 
 
-def _by_shape(placements: Iterable[Placement]) -> list[tuple[Shape, list[Placement]]]:
+def _group_by_layout(placements: Iterable[Placement]) -> list[tuple[ReplicaLayout, list[Placement]]]:
     """Group units by layout: groups with system ranges first, then by descending size."""
-    groups: defaultdict[Shape, list[Placement]] = defaultdict(list)
+    groups: defaultdict[ReplicaLayout, list[Placement]] = defaultdict(list)
     for placement in placements:
-        groups[shape_of(placement)].append(placement)
+        groups[replica_layout(placement)].append(placement)
     return sorted(groups.items(), key=lambda group: (not any(p.system for p in group[1]), -len(group[1])))
 
 
-def _narrow_finding(
-    layout: Shape, units: Sequence[Placement], min_regions: int, zones: Sequence[ZoneConfiguration]
+def _too_few_regions_finding(
+    layout: ReplicaLayout, units: Sequence[Placement], min_regions: int, zones: Sequence[ZoneConfiguration]
 ) -> Finding:
-    if "" in {*dict(layout.voters), *layout.others}:
+    if "" in {*dict(layout.voters), *layout.non_voting}:
         cause = "a node's locality has no region tier"
     elif target := next(
-        filter(None, (narrowed_by(owner, min_regions, zones) for unit in units for owner in unit.owners)), ""
+        filter(None, (find_restricting_zone(owner, min_regions, zones) for unit in units for owner in unit.owners)), ""
     ):
         cause = f"the zone configuration of {target} allows fewer regions"
     else:
@@ -214,17 +218,19 @@ def _narrow_finding(
     return Finding(_subject(units, layout.regions), f"replicas in {min_regions} regions", str(layout), cause)
 
 
-def _fatal_finding(layout: Shape, units: Sequence[Placement], regions: Sequence[str]) -> Finding:
+def _quorum_loss_finding(layout: ReplicaLayout, units: Sequence[Placement], regions: Sequence[str]) -> Finding:
     cause = "the entire cluster depends on this system data" if any(unit.system for unit in units) else None
-    return Finding(_subject(units, regions), f"to survive the loss of {listed(regions)}", str(layout), cause)
+    return Finding(_subject(units, regions), f"to survive the loss of {format_list(regions)}", str(layout), cause)
 
 
 def _subject(units: Sequence[Placement], regions: Iterable[str]) -> str:
-    owners = listed(dict.fromkeys(owner for unit in units for owner in unit.owners if owner)) or "all data"
-    return f"{owners} ({listed(unit.unit for unit in units)}) in {listed(sorted(regions)) or 'no known region'}"
+    owners = format_list(dict.fromkeys(owner for unit in units for owner in unit.owners if owner)) or "all data"
+    return (
+        f"{owners} ({format_list(unit.unit for unit in units)}) in {format_list(sorted(regions)) or 'no known region'}"
+    )
 
 
-def _moving_gaps(placements: Iterable[Placement]) -> list[Finding]:
+def _rebalancing_gaps(placements: Iterable[Placement]) -> list[Finding]:
     moving = [placement for placement in placements if placement.moving]
     if not moving:
         return []

@@ -8,13 +8,13 @@ from dataclasses import replace
 from math import ceil
 from typing import Protocol, TypeVar
 
-from analysis.core.formatting import count, listed
+from analysis.core.formatting import format_list, pluralize
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.facts import DisruptionBudget, NodeRoom, VolumeClaim, Workloads
+from analysis.facts import DisruptionBudget, NodeCapacity, VolumeClaim, Workloads
 from analysis.facts.findings import gap_findings
 from analysis.formation.join_list import store_volumes
-from analysis.formation.members import database_of, planned_members, untold
+from analysis.formation.members import database_of, database_region_gaps, planned_members
 
 BOUND = "Bound"
 GIB = 1 << 30
@@ -34,15 +34,15 @@ def judge_pods_ready(plan: Plan, workloads: Workloads) -> Verdict:
             if region.name not in unobserved:
                 name = f"{database_of(plan).namespace(region.name)}/{database_of(plan).service}"
                 violations.append(Finding(f"{region.name}: StatefulSet {name}", f"{replicas} pods", "not found"))
-        elif (stateful_set.ready, stateful_set.wanted) != (replicas, replicas):
+        elif (stateful_set.ready, stateful_set.replicas) != (replicas, replicas):
             waiting = [f"{pod.name} is {pod.phase}" for pod in pods[region.name] if not pod.ready]
-            observed = f"{stateful_set.ready} of {stateful_set.wanted} Ready"
+            observed = f"{stateful_set.ready} of {stateful_set.replicas} Ready"
             violations.append(
                 Finding(
                     f"{region.name}: StatefulSet {stateful_set.name}",
                     f"{replicas} of {replicas} pods Ready",
-                    f"{observed}; {listed(waiting)}" if waiting else observed,
-                    "the StatefulSet was scaled" if stateful_set.wanted != replicas else None,
+                    f"{observed}; {format_list(waiting)}" if waiting else observed,
+                    "the StatefulSet was scaled" if stateful_set.replicas != replicas else None,
                 )
             )
     return conclude(
@@ -55,7 +55,7 @@ def judge_pods_ready(plan: Plan, workloads: Workloads) -> Verdict:
     )
 
 
-def judge_pods_apart(plan: Plan, workloads: Workloads) -> Verdict:
+def judge_anti_affinity(plan: Plan, workloads: Workloads) -> Verdict:
     """DB-FORM-015: verify that no two database pods share a node."""
     pods_by_node: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
     for pod in workloads.pods:
@@ -70,13 +70,14 @@ def judge_pods_apart(plan: Plan, workloads: Workloads) -> Verdict:
             Finding(
                 f"{region}: node {node}",
                 "one database pod at most",
-                listed(names),
+                format_list(names),
                 "there are fewer nodes than pods" if 0 < nodes[region] < database_of(plan).replicas else None,
             )
             for (region, node), names in pods_by_node.items()
             if len(names) > 1
         ],
-        gaps=gap_findings(workloads.gaps, "pods") or untold(plan, (pod.region for pod in workloads.pods), "its pods"),
+        gaps=gap_findings(workloads.gaps, "pods")
+        or database_region_gaps(plan, (pod.region for pod in workloads.pods), "its pods"),
     )
 
 
@@ -91,10 +92,12 @@ def judge_volumes(plan: Plan, workloads: Workloads) -> Verdict:
         defaults = [sc.name for sc in workloads.storage_classes if sc.region == region.name and sc.default]
         if not defaults and (region.name, "storage_classes") not in unobserved:
             names = [sc.name for sc in workloads.storage_classes if sc.region == region.name]
-            observed = f"no default among StorageClasses {listed(names)}" if names else "there is no StorageClass"
+            observed = f"no default among StorageClasses {format_list(names)}" if names else "there is no StorageClass"
             violations.append(Finding(f"cluster {region.name}", "a default StorageClass", observed))
         if len(defaults) > 1:
-            warnings.append(f"cluster {region.name} has {len(defaults)} default StorageClasses: {listed(defaults)}")
+            warnings.append(
+                f"cluster {region.name} has {len(defaults)} default StorageClasses: {format_list(defaults)}"
+            )
     claims: defaultdict[tuple[str, str], list[VolumeClaim]] = defaultdict(list)
     for claim in workloads.claims:
         for member in planned_members(plan):
@@ -131,13 +134,13 @@ def _claim_findings(claims: Iterable[VolumeClaim], planned: int | None) -> list[
         if claim.phase != BOUND:
             cause = "there is no default StorageClass" if not claim.storage_class else "no volume was provisioned"
             findings.append(Finding(subject, "to be Bound", claim.phase, cause))
-        elif planned and (claim.wanted != planned or (claim.size is not None and claim.size < planned)):
-            size = _gib(claim.size if claim.wanted == planned else claim.wanted)
+        elif planned and (claim.requested != planned or (claim.size is not None and claim.size < planned)):
+            size = _gib(claim.size if claim.requested == planned else claim.requested)
             findings.append(Finding(subject, _gib(planned), size))
     return findings
 
 
-def judge_room(plan: Plan, workloads: Workloads) -> Verdict:
+def judge_node_capacity(plan: Plan, workloads: Workloads) -> Verdict:
     """DB-FORM-017: verify that every region has allocatable capacity for its database pods."""
     database, replicas = database_of(plan), database_of(plan).replicas
     pods, capacities = _by_region(workloads.pods), _by_region(workloads.capacities)
@@ -151,20 +154,23 @@ def judge_room(plan: Plan, workloads: Workloads) -> Verdict:
             warnings.append(f"the database pods of {region.name} have no resource requests, so they fit on any node")
         if not capacities[region.name]:
             continue
-        fitting = _places(capacities[region.name], cpu or 0, memory or 0, limit=replicas)
+        fitting = _count_fitting_pods(capacities[region.name], cpu or 0, memory or 0, limit=replicas)
         if fitting < replicas:
-            empty = [replace(capacity, cpu_taken=0, memory_taken=0) for capacity in capacities[region.name]]
-            undersized = _places(empty, cpu or 0, memory or 0, limit=replicas) < replicas
+            empty = [replace(capacity, cpu_requested=0, memory_requested=0) for capacity in capacities[region.name]]
+            undersized = _count_fitting_pods(empty, cpu or 0, memory or 0, limit=replicas) < replicas
             best = max(
                 capacities[region.name],
-                key=lambda capacity: (capacity.cpu - capacity.cpu_taken, capacity.memory - capacity.memory_taken),
+                key=lambda capacity: (
+                    capacity.cpu - capacity.cpu_requested,
+                    capacity.memory - capacity.memory_requested,
+                ),
             )
-            free = _amounts(best.cpu - best.cpu_taken, best.memory - best.memory_taken)
+            free = _format_resources(best.cpu - best.cpu_requested, best.memory - best.memory_requested)
             violations.append(
                 Finding(
                     f"nodes of {region.name}",
-                    f"capacity for {count(replicas, 'pod')} of {_amounts(cpu, memory)}",
-                    f"capacity for {count(fitting, 'pod')}; {best.node} has {free} left",
+                    f"capacity for {pluralize(replicas, 'pod')} of {_format_resources(cpu, memory)}",
+                    f"capacity for {pluralize(fitting, 'pod')}; {best.node} has {free} left",
                     "the nodes are too small for the requests"
                     if undersized
                     else "other pods have reserved the capacity",
@@ -176,16 +182,20 @@ def judge_room(plan: Plan, workloads: Workloads) -> Verdict:
         examined=len(workloads.capacities),
         what="eligible nodes",
         violations=violations,
-        gaps=gaps or untold(plan, (capacity.region for capacity in workloads.capacities), "node capacity"),
+        gaps=gaps
+        or database_region_gaps(plan, (capacity.region for capacity in workloads.capacities), "node capacity"),
         warnings=warnings,
     )
 
 
-def _places(capacities: Iterable[NodeRoom], cpu: int, memory: int, *, limit: int) -> int:
+def _count_fitting_pods(capacities: Iterable[NodeCapacity], cpu: int, memory: int, *, limit: int) -> int:
     """Count the pods of this size that fit in the unreserved capacity, at most `limit` per node."""
     total = 0
     for capacity in capacities:
-        resources = ((capacity.cpu - capacity.cpu_taken, cpu), (capacity.memory - capacity.memory_taken, memory))
+        resources = (
+            (capacity.cpu - capacity.cpu_requested, cpu),
+            (capacity.memory - capacity.memory_requested, memory),
+        )
         total += max(0, min([limit, *(free // request for free, request in resources if request)]))
     return total
 
@@ -206,22 +216,26 @@ def judge_disruption_budget(plan: Plan, workloads: Workloads) -> Verdict:
                 violations.append(Finding(subject, "a disruption budget with maxUnavailable 1", observed))
             elif len(budgets) > 1:
                 cause = "the Eviction API rejects pods that have more than one budget"
-                violations.append(Finding(subject, "one disruption budget", listed(pdb.name for pdb in budgets), cause))
+                violations.append(
+                    Finding(subject, "one disruption budget", format_list(pdb.name for pdb in budgets), cause)
+                )
     for budget in workloads.budgets:
         allowed = allowed_disruptions(budget)
         subject = f"{budget.region}: budget {budget.name}"
         if budget.covers and allowed > 1:
             violations.append(
-                Finding(subject, "at most 1 disruption allowed", f"allows {allowed} disruptions ({_limits(budget)})")
+                Finding(
+                    subject, "at most 1 disruption allowed", f"allows {allowed} disruptions ({_format_limits(budget)})"
+                )
             )
         elif budget.covers and allowed < 1:
-            warnings.append(f"{subject} allows no disruption ({_limits(budget)}): nodes cannot be drained")
+            warnings.append(f"{subject} allows no disruption ({_format_limits(budget)}): nodes cannot be drained")
     return conclude(
         expected="a PodDisruptionBudget allows at most one database pod per region to be evicted at a time",
         examined=len(workloads.pods),
         what="database pods",
         violations=violations,
-        gaps=gaps or untold(plan, (pod.region for pod in workloads.pods), "its pods"),
+        gaps=gaps or database_region_gaps(plan, (pod.region for pod in workloads.pods), "its pods"),
         warnings=warnings,
     )
 
@@ -230,15 +244,15 @@ def allowed_disruptions(budget: DisruptionBudget) -> int:
     """Return how many selected pods may be evicted at once if all are healthy. Percentages round up."""
     covered = len(budget.covers)
     if budget.max_unavailable:
-        return _amount(budget.max_unavailable, covered)  # not capped at the current number of pods
-    return max(0, covered - _amount(budget.min_available, covered)) if budget.min_available else covered
+        return _resolve_int_or_percent(budget.max_unavailable, covered)  # not capped at the current number of pods
+    return max(0, covered - _resolve_int_or_percent(budget.min_available, covered)) if budget.min_available else covered
 
 
-def _amount(text: str, total: int) -> int:
+def _resolve_int_or_percent(text: str, total: int) -> int:
     return ceil(total * int(text[:-1]) / 100) if text.endswith("%") else int(text)
 
 
-def _limits(budget: DisruptionBudget) -> str:
+def _format_limits(budget: DisruptionBudget) -> str:
     limits = (("maxUnavailable", budget.max_unavailable), ("minAvailable", budget.min_available))
     return " ".join(f"{name}: {value}" for name, value in limits if value) or "no limit"
 
@@ -258,7 +272,7 @@ def _by_region(items: Iterable[R]) -> defaultdict[str, list[R]]:
     return grouped
 
 
-def _amounts(cpu: int | None, memory: int | None) -> str:
+def _format_resources(cpu: int | None, memory: int | None) -> str:
     parts = [f"{cpu / 1000:g} CPU"] if cpu is not None else []
     return " and ".join([*parts, *([_gib(memory)] if memory is not None else [])])
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 
-from analysis.core.formatting import listed
+from analysis.core.formatting import format_list
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Database, DatabaseNode, Workloads
 from analysis.facts.findings import gap_findings
-from analysis.formation.members import called, current_nodes
+from analysis.formation.members import current_nodes, describe_database_node
 from analysis.parsers.images import image_digest, image_tag
 
 OFFICIAL_IMAGE = "cockroachdb/cockroach"
@@ -25,14 +25,18 @@ def judge_versions(plan: Plan, database: Database, workloads: Workloads) -> Verd
             versions[node.version].append(node)
     majority = max(versions, key=lambda version: len(versions[version]), default="")
     violations = [
-        Finding(listed(called(plan, node) for node in nodes), f"{majority}, as on the other nodes", version)
+        Finding(
+            format_list(describe_database_node(plan, node) for node in nodes),
+            f"{majority}, as on the other nodes",
+            version,
+        )
         for version, nodes in versions.items()
         if version != majority
     ]
     violations += _image_findings(workloads)
     unreported = [node for node in database.nodes if not node.version and node.live is not False]
     gaps = gap_findings(database.gaps, "nodes") + gap_findings(workloads.gaps, "stateful_sets", "pods")
-    gaps += [Finding(called(plan, node), "a version", "version not reported") for node in unreported]
+    gaps += [Finding(describe_database_node(plan, node), "a version", "version not reported") for node in unreported]
     return conclude(
         expected="all nodes run the same version, from the same pinned image",
         examined=sum(map(len, versions.values())) and len(workloads.stateful_sets),
@@ -48,10 +52,10 @@ def _image_findings(workloads: Workloads) -> Iterator[Finding]:
     images |= {f"{pod.region}/{pod.name}": pod.image for pod in workloads.pods}
     uses: Counter[str] = Counter(images.values())
     # An invalid tag is never the reference, even if it is the most common.
-    reference = max(uses, key=lambda image: (_is_spelt_well(image), uses[image]), default="")
+    reference = max(uses, key=lambda image: (_has_valid_tag(image), uses[image]), default="")
     for image, users in _by_image(images).items():
-        subject = listed(users)
-        if not _is_spelt_well(image):
+        subject = format_list(users)
+        if not _has_valid_tag(image):
             tag = image_tag(image)
             cause = f"{OFFICIAL_IMAGE} has no tag {tag}: release tags start with v"
             yield Finding(subject, f"image tag v{tag}", image, cause)
@@ -68,6 +72,6 @@ def _by_image(images: dict[str, str]) -> dict[str, list[str]]:
     return grouped
 
 
-def _is_spelt_well(image: str) -> bool:
+def _has_valid_tag(image: str) -> bool:
     official = image.partition("@")[0].partition(":")[0].endswith(OFFICIAL_IMAGE)
     return not (official and image_tag(image)[:1].isdigit())

@@ -10,13 +10,13 @@ from collections.abc import Iterable
 
 from analysis.facts import ZoneConfiguration
 
-_COPIES = re.compile(r"\bnum_replicas = (\d+)")
-_PLACES = re.compile(r"\bconstraints = '([^']*)'")
-_COUNTED = re.compile(r'"?\+region=[^:,"}]+"?: ?(\d+)')
-DEFAULT_COPIES = "3"
+_NUM_REPLICAS = re.compile(r"\bnum_replicas = (\d+)")
+_CONSTRAINTS = re.compile(r"\bconstraints = '([^']*)'")
+_PER_REPLICA_CONSTRAINT = re.compile(r'"?\+region=[^:,"}]+"?: ?(\d+)')
+DEFAULT_NUM_REPLICAS = "3"
 
 
-def narrowed_by(owner: str, min_regions: int, zones: Iterable[ZoneConfiguration]) -> str:
+def find_restricting_zone(owner: str, min_regions: int, zones: Iterable[ZoneConfiguration]) -> str:
     """Return the target ("DATABASE shop") whose configuration allows fewer than `min_regions` regions, or "".
 
     `owner` is a `Placement.owner`, such as "shop.orders". A table inherits each unset variable from its database, then
@@ -32,11 +32,11 @@ def narrowed_by(owner: str, min_regions: int, zones: Iterable[ZoneConfiguration]
                 return match[1], target
         return default, ""
 
-    replicas, replicas_target = resolve(_COPIES, DEFAULT_COPIES)
+    replicas, replicas_target = resolve(_NUM_REPLICAS, DEFAULT_NUM_REPLICAS)
     if int(replicas) < min_regions:
         return replicas_target
-    constraints, constraints_target = resolve(_PLACES, "")
+    constraints, constraints_target = resolve(_CONSTRAINTS, "")
     if constraints.startswith("["):  # list constraints apply to all replicas
         return constraints_target if "+region=" in constraints else ""
-    counts = [int(number) for number in _COUNTED.findall(constraints)]
+    counts = [int(number) for number in _PER_REPLICA_CONSTRAINT.findall(constraints)]
     return constraints_target if len(counts) + int(replicas) - sum(counts) < min_regions else ""

@@ -6,23 +6,23 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum
 
-from analysis.core.formatting import listed
+from analysis.core.formatting import format_list
 from analysis.history.operation import Operation
 
 
-class Kind(str, Enum):
+class AnomalyKind(str, Enum):
     """Anomaly types. Each holds whether or not indeterminate operations took effect."""
 
-    LOST = "lost write"
+    LOST_WRITE = "lost write"
     """An acknowledged write is missing from a final read."""
 
-    VANISHED = "dirty read"
+    DIRTY_READ = "dirty read"
     """An unacknowledged write was read, but is missing from a final read."""
 
-    REVIVED = "aborted read"
+    ABORTED_READ = "aborted read"
     """A read observed a failed write (Adya's G1a)."""
 
-    PHANTOM = "unexpected value"
+    UNEXPECTED_VALUE = "unexpected value"
     """A read returned a value that no client had written yet."""
 
     DUPLICATE = "duplicate"
@@ -40,22 +40,22 @@ class Kind(str, Enum):
     LOST_UPDATE = "lost update"
     """Two acknowledged updates are based on the same version."""
 
-    TORN = "wrong total"
+    WRONG_TOTAL = "wrong total"
     """A transfer is partially visible (read skew) or partially durable."""
 
-    NEGATIVE = "negative balance"
+    NEGATIVE_BALANCE = "negative balance"
     """A transfer overdrew an account."""
 
-    UNREACHABLE = "unexplained balances"
+    UNEXPLAINED_BALANCES = "unexplained balances"
     """No subset of the concurrent and indeterminate transfers yields the balances."""
 
-    BACKWARDS = "non-monotonic read"
+    NON_MONOTONIC = "non-monotonic read"
     """An increment-only counter decreased."""
 
     NOT_LINEARIZABLE = "not linearizable"
     """No total order that respects real time is consistent with all results."""
 
-    NOT_DECIDED = "undecided"
+    UNDECIDED = "undecided"
     """Not an anomaly: final reads are missing or ambiguous, or a search limit was reached (`:valid? :unknown`)."""
 
 
@@ -68,13 +68,13 @@ class Anomaly:
         times: their first invocation and last completion (s, monotonic).
     """
 
-    kind: Kind
+    kind: AnomalyKind
     operations: tuple[int, ...]
     explanation: str
     times: tuple[float, float]
 
 
-def anomaly(kind: Kind, operations: Sequence[Operation], explanation: str) -> Anomaly:
+def build_anomaly(kind: AnomalyKind, operations: Sequence[Operation], explanation: str) -> Anomaly:
     """Return an anomaly with `operations` as its counterexample."""
     span = (
         min((operation.invoked for operation in operations), default=0.0),
@@ -83,8 +83,8 @@ def anomaly(kind: Kind, operations: Sequence[Operation], explanation: str) -> An
     return Anomaly(kind, tuple(operation.number for operation in operations), explanation, span)
 
 
-def numbers(operations: Sequence[Operation]) -> str:
+def format_operations(operations: Sequence[Operation]) -> str:
     """Format operation numbers: "operation 7", "operations 7, 8, 9 and 12 more"."""
     if len(operations) == 1:
         return f"operation {operations[0].number}"
-    return f"operations {listed(operation.number for operation in operations)}"
+    return f"operations {format_list(operation.number for operation in operations)}"

@@ -15,25 +15,25 @@ from analysis.history.anomaly import Anomaly
 from analysis.history.bank import check_bank
 from analysis.history.counter import check_counter
 from analysis.history.ledger import check_ledger
-from analysis.history.operation import Act, Operation
+from analysis.history.operation import Operation, OperationType
 from analysis.history.register import check_register
 
 Checker: TypeAlias = Callable[[str, Sequence[Operation], Sequence[Operation]], list[Anomaly]]
 
-_CHECKERS: dict[Act, Checker] = {
-    Act.APPEND: check_ledger,
-    Act.READ_LEDGER: check_ledger,
-    Act.TRANSFER: check_bank,
-    Act.READ_BANK: check_bank,
-    Act.READ: check_register,
-    Act.WRITE: check_register,
-    Act.COMPARE_AND_SET: check_register,
-    Act.INCREMENT: check_counter,
-    Act.READ_COUNTER: check_counter,
+_CHECKERS: dict[OperationType, Checker] = {
+    OperationType.APPEND: check_ledger,
+    OperationType.READ_LEDGER: check_ledger,
+    OperationType.TRANSFER: check_bank,
+    OperationType.READ_BANK: check_bank,
+    OperationType.READ: check_register,
+    OperationType.WRITE: check_register,
+    OperationType.COMPARE_AND_SET: check_register,
+    OperationType.INCREMENT: check_counter,
+    OperationType.READ_COUNTER: check_counter,
 }
 
 
-def check(operations: Sequence[Operation], finals: Sequence[Operation]) -> tuple[Anomaly, ...]:
+def check_history(operations: Sequence[Operation], finals: Sequence[Operation]) -> tuple[Anomaly, ...]:
     """Return all anomalies and undecided checks, sorted by time.
 
     Args:

@@ -8,7 +8,7 @@ from operator import attrgetter
 from analysis.history.operation import Operation
 
 
-def agree_at_last(finals: Iterable[Operation]) -> bool:
+def have_converged(finals: Iterable[Operation]) -> bool:
     """Return whether the last read of every region returned the same value.
 
     Earlier reads may differ because an indeterminate write can commit between them.

@@ -10,50 +10,53 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from operator import attrgetter
 
-from analysis.core.formatting import count
-from analysis.history.anomaly import Anomaly, Kind, anomaly, numbers
-from analysis.history.final_reads import agree_at_last
-from analysis.history.operation import Act, Operation, Result
+from analysis.core.formatting import pluralize
+from analysis.history.anomaly import Anomaly, AnomalyKind, build_anomaly, format_operations
+from analysis.history.final_reads import have_converged
+from analysis.history.operation import Operation, OperationResult, OperationType
 
 
 def check_ledger(key: str, operations: Sequence[Operation], finals: Sequence[Operation]) -> list[Anomaly]:
     """Return the anomalies in the APPEND and READ_LEDGER operations and the final reads of one ledger."""
-    return list(_Ledger(key, operations, finals).anomalies())
+    return list(_LedgerChecker(key, operations, finals).anomalies())
 
 
-class _Ledger:
+class _LedgerChecker:
     def __init__(self, key: str, operations: Sequence[Operation], finals: Sequence[Operation]) -> None:
         self.key = key
-        self.appends = [operation for operation in operations if operation.op_type is Act.APPEND]
-        self.finals = [read for read in finals if _is_read(read) and not read.stale]
-        interim_reads = [operation for operation in operations if _is_read(operation)]
+        self.appends = [operation for operation in operations if operation.op_type is OperationType.APPEND]
+        self.finals = [read for read in finals if _is_ok_read(read) and not read.stale]
+        interim_reads = [operation for operation in operations if _is_ok_read(operation)]
         self.stale = [read for read in interim_reads if read.stale]
         self.reads = sorted(
             [*(read for read in interim_reads if not read.stale), *self.finals], key=attrgetter("invoked")
         )
-        self.acknowledged = {operation.value[0] for operation in self.appends if operation.result is Result.OK}
-        self.attempted = {operation.value[0] for operation in self.appends if operation.result is not Result.FAILED}
+        self.acknowledged = {operation.value[0] for operation in self.appends if operation.result is OperationResult.OK}
+        self.attempted = {
+            operation.value[0] for operation in self.appends if operation.result is not OperationResult.FAILED
+        }
         self.failed = {operation.value[0] for operation in self.appends} - self.attempted
-        self.at_last = set(self.finals[-1].output) if self.finals else set()
+        self.final_elements = set(self.finals[-1].output) if self.finals else set()
 
     def anomalies(self) -> Iterator[Anomaly]:
         if not self.finals:
             if self.acknowledged:
-                yield anomaly(
-                    Kind.NOT_DECIDED,
+                yield build_anomaly(
+                    AnomalyKind.UNDECIDED,
                     [],
                     f"{self.key}: no final read confirms the {len(self.acknowledged)} acknowledged elements",
                 )
         elif any(read.output != self.finals[0].output for read in self.finals):
-            yield from self._differing({frozenset(read.output) for read in self.finals})
+            yield from self._divergence({frozenset(read.output) for read in self.finals})
         yield from self._missing()
         yield from self._unexpected()
-        yield from self._repeated()
+        yield from self._duplicates()
 
     def _missing(self) -> Iterator[Anomaly]:
         """Report required elements that a read omits."""
         acknowledgements = sorted(
-            (operation for operation in self.appends if operation.result is Result.OK), key=attrgetter("completed")
+            (operation for operation in self.appends if operation.result is OperationResult.OK),
+            key=attrgetter("completed"),
         )
         completed_reads = sorted(self.reads, key=attrgetter("completed"))
         required: set[int] = set()
@@ -70,32 +73,33 @@ class _Ledger:
             missing = required.difference(read.output)
             if read.number not in final_numbers:
                 # Permanently lost elements are reported at the final read.
-                missing = {element for element in missing if not self.finals or element in self.at_last}
+                missing = {element for element in missing if not self.finals or element in self.final_elements}
             missing -= reported
             reported |= missing
-            yield from self._lacking(read, missing, last=read.number in final_numbers)
+            yield from self._classify_missing(read, missing, is_final=read.number in final_numbers)
 
-    def _lacking(self, read: Operation, missing: set[int], last: bool) -> Iterator[Anomaly]:
-        lost = missing & self.acknowledged if last else set()
-        dirty = missing - self.acknowledged if last else set()
+    def _classify_missing(self, read: Operation, missing: set[int], is_final: bool) -> Iterator[Anomaly]:
+        lost = missing & self.acknowledged if is_final else set()
+        dirty = missing - self.acknowledged if is_final else set()
         for kind, elements, noun in (
-            (Kind.LOST, lost, "acknowledged element"),
-            (Kind.VANISHED, dirty, "previously read element"),
-            (Kind.STALE_READ, missing - lost - dirty, "previously acknowledged or read element"),
+            (AnomalyKind.LOST_WRITE, lost, "acknowledged element"),
+            (AnomalyKind.DIRTY_READ, dirty, "previously read element"),
+            (AnomalyKind.STALE_READ, missing - lost - dirty, "previously acknowledged or read element"),
         ):
             if elements:
-                label = "final read" if last else f"read {read.number}"
+                label = "final read" if is_final else f"read {read.number}"
                 appends = self._appends_of(elements)
-                yield anomaly(
+                yield build_anomaly(
                     kind,
                     [*appends, read],
-                    f"{self.key}: {label} in {read.region} omits {count(len(elements), noun)} ({numbers(appends)})",
+                    f"{self.key}: {label} in {read.region} omits "
+                    f"{pluralize(len(elements), noun)} ({format_operations(appends)})",
                 )
 
     def _unexpected(self) -> Iterator[Anomaly]:
         """Report elements whose append failed or had not been invoked."""
         by_invocation = sorted(
-            (operation for operation in self.appends if operation.result is not Result.FAILED),
+            (operation for operation in self.appends if operation.result is not OperationResult.FAILED),
             key=attrgetter("invoked"),
         )
         started: set[int] = set()
@@ -109,26 +113,30 @@ class _Ledger:
             reported |= extra
             if aborted := extra & self.failed:
                 appends = self._appends_of(aborted)
-                yield anomaly(
-                    Kind.REVIVED,
+                yield build_anomaly(
+                    AnomalyKind.ABORTED_READ,
                     [*appends, read],
-                    f"{self.key}: a read in {read.region} returned {count(len(aborted), 'element')} whose append "
-                    f"failed ({numbers(appends)}); the error was indefinite, or the database applied an aborted write",
+                    f"{self.key}: a read in {read.region} returned {pluralize(len(aborted), 'element')} whose append "
+                    f"failed ({format_operations(appends)}); the error was "
+                    "indefinite, or the database applied an aborted write",
                 )
             if early := extra & self.attempted:
                 appends = self._appends_of(early)
-                yield anomaly(
-                    Kind.PHANTOM, [read, *appends], f"{self.key}: {numbers(appends)} was read before it was invoked"
+                yield build_anomaly(
+                    AnomalyKind.UNEXPECTED_VALUE,
+                    [read, *appends],
+                    f"{self.key}: {format_operations(appends)} was read before it was invoked",
                 )
             if unwritten := extra - self.failed - self.attempted:
-                yield anomaly(
-                    Kind.PHANTOM,
+                yield build_anomaly(
+                    AnomalyKind.UNEXPECTED_VALUE,
                     [read],
-                    f"{self.key}: a read in {read.region} returned {count(len(unwritten), 'element')} that no client "
+                    f"{self.key}: a read in {read.region} returned "
+                    f"{pluralize(len(unwritten), 'element')} that no client "
                     f"appended ({', '.join(map(str, sorted(unwritten)[:3]))})",
                 )
 
-    def _repeated(self) -> Iterator[Anomaly]:
+    def _duplicates(self) -> Iterator[Anomaly]:
         """Report each duplicated element at the first read that returns it."""
         reported: set[int] = set()
         for read in [*self.reads, *self.stale]:
@@ -138,40 +146,41 @@ class _Ledger:
             reported |= duplicated
             attempts: defaultdict[int, list[Operation]] = defaultdict(list)
             for operation in self._appends_of(duplicated):
-                if operation.result is not Result.FAILED:
+                if operation.result is not OperationResult.FAILED:
                     attempts[operation.value[0]].append(operation)
             retried = [operation for appends in attempts.values() if len(appends) > 1 for operation in appends]
             if retried:
-                yield anomaly(
-                    Kind.APPLIED_TWICE,
+                yield build_anomaly(
+                    AnomalyKind.APPLIED_TWICE,
                     [*retried, read],
-                    f"{self.key}: an indeterminate append and its retry both took effect ({numbers(retried)})",
+                    f"{self.key}: an indeterminate append and its retry "
+                    f"both took effect ({format_operations(retried)})",
                 )
             if unretried := [operation for appends in attempts.values() if len(appends) == 1 for operation in appends]:
-                yield anomaly(
-                    Kind.DUPLICATE,
+                yield build_anomaly(
+                    AnomalyKind.DUPLICATE,
                     [*unretried, read],
-                    f"{self.key}: {numbers(unretried)} was written once but appears twice",
+                    f"{self.key}: {format_operations(unretried)} was written once but appears twice",
                 )
 
-    def _differing(self, contents: set[frozenset[int]]) -> Iterator[Anomaly]:
+    def _divergence(self, contents: set[frozenset[int]]) -> Iterator[Anomaly]:
         """Report final reads that differ between regions."""
-        if len(contents) == 1 or agree_at_last(self.finals):
+        if len(contents) == 1 or have_converged(self.finals):
             return
         difference = frozenset.union(*contents) - frozenset.intersection(*contents)
         if difference <= self.attempted - self.acknowledged and not self._has_vanished(difference):
-            yield anomaly(
-                Kind.NOT_DECIDED,
+            yield build_anomaly(
+                AnomalyKind.UNDECIDED,
                 [*self._appends_of(difference), *self.finals],
-                f"{self.key}: the final reads differ by {count(len(difference), 'indeterminate append')}, "
+                f"{self.key}: the final reads differ by {pluralize(len(difference), 'indeterminate append')}, "
                 "which may have committed between them",
             )
         else:
             sizes = ", ".join(f"{read.region} {len(set(read.output))}" for read in self.finals)
-            yield anomaly(
-                Kind.DIVERGENT,
+            yield build_anomaly(
+                AnomalyKind.DIVERGENT,
                 self.finals,
-                f"{self.key}: the final reads differ by {count(len(difference), 'element')} (sizes: {sizes})",
+                f"{self.key}: the final reads differ by {pluralize(len(difference), 'element')} (sizes: {sizes})",
             )
 
     def _has_vanished(self, difference: Iterable[int]) -> bool:
@@ -188,5 +197,5 @@ class _Ledger:
         return [operation for operation in self.appends if operation.value[0] in wanted] if wanted else []
 
 
-def _is_read(operation: Operation) -> bool:
-    return operation.op_type is Act.READ_LEDGER and operation.result is Result.OK
+def _is_ok_read(operation: Operation) -> bool:
+    return operation.op_type is OperationType.READ_LEDGER and operation.result is OperationResult.OK

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from enum import Enum
 
 
-class Result(str, Enum):
+class OperationResult(str, Enum):
     """Jepsen's completion types: `:ok`, `:fail` (definitely no effect) and `:info` (indeterminate).
 
     An indeterminate operation may take effect at any time after its invocation, or never.
@@ -17,7 +17,7 @@ class Result(str, Enum):
     UNKNOWN = "unknown"
 
 
-class Act(str, Enum):
+class OperationType(str, Enum):
     """The function that an operation invokes (Jepsen's `:f`)."""
 
     APPEND = "append"
@@ -48,14 +48,14 @@ class Act(str, Enum):
     """Counter: read the value."""
 
 
-READS = frozenset({Act.READ_LEDGER, Act.READ_BANK, Act.READ, Act.READ_COUNTER})
+READS = frozenset({OperationType.READ_LEDGER, OperationType.READ_BANK, OperationType.READ, OperationType.READ_COUNTER})
 
 BANK_ACCOUNTS = 8
 BANK_BALANCE = 100
 """The initial balance of each account."""
 
 INSUFFICIENT, MISMATCH = "insufficient", "mismatch"
-IN_VAIN = frozenset({INSUFFICIENT, MISMATCH})
+PRECONDITION_FAILURES = frozenset({INSUFFICIENT, MISMATCH})
 """The messages of operations whose precondition was false. They failed, but are not errors."""
 
 
@@ -85,13 +85,13 @@ class Operation:
     number: int
     client: int
     region: str
-    op_type: Act
+    op_type: OperationType
     key: str
     value: tuple[int, ...]
     output: tuple[int, ...]
     invoked: float
     completed: float
-    result: Result
+    result: OperationResult
     code: str = ""
     message: str = ""
     node: str = ""
@@ -102,4 +102,4 @@ class Operation:
     @property
     def declined(self) -> bool:
         """Whether the operation failed only on its precondition: insufficient funds or a compare-and-set mismatch."""
-        return self.result is Result.FAILED and self.message in IN_VAIN
+        return self.result is OperationResult.FAILED and self.message in PRECONDITION_FAILURES

@@ -10,10 +10,10 @@ import re
 from dataclasses import dataclass
 from enum import Enum
 
-from analysis.history.operation import Result
+from analysis.history.operation import OperationResult
 
 
-class Phase(str, Enum):
+class TransactionPhase(str, Enum):
     """The phase in which an operation ended."""
 
     CONNECTING = "connecting"
@@ -27,7 +27,7 @@ class Phase(str, Enum):
 
 
 @dataclass(frozen=True)
-class Problem:
+class SqlFailure:
     """The error that ended an operation.
 
     Attributes:
@@ -39,7 +39,7 @@ class Problem:
     message: str
 
 
-REFUSED = {
+DEFINITE_FAILURES = {
     "40001": "serialization_failure",
     "25006": "read_only_sql_transaction",
     "25P02": "in_failed_sql_transaction",
@@ -49,7 +49,7 @@ REFUSED = {
 }
 """Errors after which the transaction definitely did not commit."""
 
-APPLIED = {"XXA00": "transaction_committed_with_schema_change_failure"}
+DEFINITE_COMMITS = {"XXA00": "transaction_committed_with_schema_change_failure"}
 """Errors after which the transaction definitely committed."""
 
 AMBIGUOUS = re.compile(r"result is ambiguous", re.I)
@@ -57,13 +57,13 @@ UNREPLICATED = re.compile(r"cancell?ing (the )?wait for synchronous replication|
 """PostgreSQL's warning for a commit that no synchronous standby has confirmed."""
 
 
-def result_of(
-    phase: Phase,
-    error: Problem | None = None,
+def classify_result(
+    phase: TransactionPhase,
+    error: SqlFailure | None = None,
     *,
     read: bool = False,
     notices: tuple[str, ...] = (),
-) -> Result:
+) -> OperationResult:
     """Return the result of a completed operation.
 
     Args:
@@ -75,16 +75,16 @@ def result_of(
     Raises:
         ValueError: it ended before the commit without an error.
     """
-    if error is None and phase is not Phase.COMMIT:
+    if error is None and phase is not TransactionPhase.COMMIT:
         raise ValueError(f"operation ended in phase {phase.value!r} without an error")
-    if read or phase is Phase.CONNECTING:
-        return Result.FAILED if error else Result.OK
+    if read or phase is TransactionPhase.CONNECTING:
+        return OperationResult.FAILED if error else OperationResult.OK
     if any(map(UNREPLICATED.search, notices)):
-        return Result.UNKNOWN
+        return OperationResult.UNKNOWN
     if error is None:
-        return Result.OK
+        return OperationResult.OK
     if error.code == "40003" or AMBIGUOUS.search(error.message):
-        return Result.UNKNOWN
-    if phase is Phase.BEFORE_COMMIT or error.code in REFUSED:
-        return Result.FAILED
-    return Result.OK if error.code in APPLIED else Result.UNKNOWN
+        return OperationResult.UNKNOWN
+    if phase is TransactionPhase.BEFORE_COMMIT or error.code in DEFINITE_FAILURES:
+        return OperationResult.FAILED
+    return OperationResult.OK if error.code in DEFINITE_COMMITS else OperationResult.UNKNOWN

@@ -6,11 +6,11 @@ from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from analysis.history.operation import Operation, Result
+from analysis.history.operation import Operation, OperationResult
 
 
 @dataclass(frozen=True, slots=True)
-class Chain:
+class RetryChain:
     """All attempts of one write, in order of invocation.
 
     Attributes:
@@ -20,14 +20,14 @@ class Chain:
     """
 
     attempts: tuple[Operation, ...]
-    result: Result
+    result: OperationResult
     invoked: float
     completed: float
 
     @property
     def effective(self) -> tuple[Operation, ...]:
         """The attempts that may have taken effect. More than one indicates an unsafe retry."""
-        return tuple(attempt for attempt in self.attempts if attempt.result is not Result.FAILED)
+        return tuple(attempt for attempt in self.attempts if attempt.result is not OperationResult.FAILED)
 
     @property
     def value(self) -> tuple[int, ...]:
@@ -35,7 +35,7 @@ class Chain:
         return self.attempts[0].value
 
 
-def chains(operations: Iterable[Operation]) -> list[Chain]:
+def group_retries(operations: Iterable[Operation]) -> list[RetryChain]:
     """Group writes of one type by their first attempt."""
     attempts: defaultdict[int, list[Operation]] = defaultdict(list)
     for operation in operations:
@@ -43,11 +43,11 @@ def chains(operations: Iterable[Operation]) -> list[Chain]:
     return [_chain(group) for group in attempts.values()]
 
 
-def _chain(attempts: list[Operation]) -> Chain:
+def _chain(attempts: list[Operation]) -> RetryChain:
     if len(attempts) > 1:
         attempts.sort(key=lambda attempt: attempt.invoked)
-    effective = [attempt for attempt in attempts if attempt.result is not Result.FAILED]
-    acknowledged = [attempt.completed for attempt in effective if attempt.result is Result.OK]
-    result = Result.OK if acknowledged else Result.UNKNOWN if effective else Result.FAILED
+    effective = [attempt for attempt in attempts if attempt.result is not OperationResult.FAILED]
+    acknowledged = [attempt.completed for attempt in effective if attempt.result is OperationResult.OK]
+    result = OperationResult.OK if acknowledged else OperationResult.UNKNOWN if effective else OperationResult.FAILED
     first = (effective or attempts)[0].invoked
-    return Chain(tuple(attempts), result, first, min(acknowledged, default=float("inf")))
+    return RetryChain(tuple(attempts), result, first, min(acknowledged, default=float("inf")))

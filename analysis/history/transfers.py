@@ -13,14 +13,14 @@ from typing import TypeAlias
 Transfer: TypeAlias = tuple[int, int, int]
 """(source account, target account, amount)."""
 
-SEARCHED = 20_000
+MAX_STATES = 20_000
 """The limit on simultaneous states: about 20 MB, and a few seconds for 100 transfers."""
 
-FIRST_TRIED = 100
+FIRST_PASS_STATES = 100
 """The limit for a fast first pass, which usually succeeds if there are many solutions."""
 
 
-def apply(balances: Sequence[int], transfers: Sequence[Transfer]) -> tuple[int, ...]:
+def apply_transfers(balances: Sequence[int], transfers: Sequence[Transfer]) -> tuple[int, ...]:
     """Return the balances after the transfers."""
     changed = list(balances)
     for source, target, amount in transfers:
@@ -29,8 +29,8 @@ def apply(balances: Sequence[int], transfers: Sequence[Transfer]) -> tuple[int, 
     return tuple(changed)
 
 
-def reachable(
-    start: Sequence[int], end: Sequence[int], optional: Sequence[Transfer], limit: int = SEARCHED
+def is_reachable(
+    start: Sequence[int], end: Sequence[int], optional: Sequence[Transfer], limit: int = MAX_STATES
 ) -> bool | None:
     """Return whether a subset of `optional` turns the balances `start` into `end`.
 
@@ -42,10 +42,10 @@ def reachable(
     if sum(deltas):
         return False
     order = _by_account(len(deltas), [transfer for transfer in optional if transfer[0] != transfer[1]])
-    lower, upper = _reach(len(deltas), order)
+    lower, upper = _bounds(len(deltas), order)
     if not all(low <= delta <= high for low, delta, high in zip(lower, deltas, upper, strict=True)):
         return False
-    found = _search(deltas, order, lower[:], upper[:], min(FIRST_TRIED, limit))
+    found = _search(deltas, order, lower[:], upper[:], min(FIRST_PASS_STATES, limit))
     return _search(deltas, order, lower, upper, limit) if found is None else found
 
 
@@ -85,7 +85,7 @@ def _by_account(accounts: int, transfers: Sequence[Transfer]) -> list[Transfer]:
     return order
 
 
-def _reach(accounts: int, transfers: Sequence[Transfer]) -> tuple[list[int], list[int]]:
+def _bounds(accounts: int, transfers: Sequence[Transfer]) -> tuple[list[int], list[int]]:
     """Return the lower and upper bounds of each account's change."""
     lower, upper = [0] * accounts, [0] * accounts
     for source, target, amount in transfers:

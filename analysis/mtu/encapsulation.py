@@ -11,41 +11,41 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import IPv4Address
 
-from analysis.core.formatting import NodeKey, listed, qualified, together
+from analysis.core.formatting import NodeKey, format_list, group_by_location, qualify_name
 from analysis.core.plan import Encapsulation, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable, not_tested
 from analysis.facts import (
     Addressing,
     Capture,
     CapturedPacket,
-    Endpoint,
-    HandMadePacket,
+    CraftedTunnelPacket,
+    EncapsulationFacts,
     Inventory,
-    OnTheWire,
-    Sender,
-    TunnelEnd,
+    PacketOrigin,
+    ProbeEndpoint,
+    TunnelInterface,
     Underlay,
 )
-from analysis.facts.findings import gap_findings, name_nodes
-from analysis.underlay.nodes import known_to_the_internet
+from analysis.facts.findings import describe_nodes, gap_findings
+from analysis.underlay.nodes import confirmed_public_addresses
 
 PROTOCOLS = {Encapsulation.IPIP: 4, Encapsulation.VXLAN: 17, Encapsulation.GENEVE: 17}
-PROTOCOL_WORDS = {1: "ICMP", 4: "IP-in-IP", 6: "TCP", 17: "UDP"}
-WORDS = {Encapsulation.IPIP: "IP-in-IP", Encapsulation.VXLAN: "VXLAN", Encapsulation.GENEVE: "Geneve"}
+PROTOCOL_NAMES = {1: "ICMP", 4: "IP-in-IP", 6: "TCP", 17: "UDP"}
+ENCAPSULATION_NAMES = {Encapsulation.IPIP: "IP-in-IP", Encapsulation.VXLAN: "VXLAN", Encapsulation.GENEVE: "Geneve"}
 FRAGMENTABLE = (Encapsulation.VXLAN, Encapsulation.GENEVE)
 """Linux clears the outer DF bit for these by default. IP-in-IP copies the inner DF bit."""
 
 PCAP_HEADER_BYTES = 24
-NOTHING_ENCAPSULATED = "cni.encapsulation is none"
+NO_ENCAPSULATION = "cni.encapsulation is none"
 
 
-def judge_encapsulated(plan: Plan, inventory: Inventory, facts: OnTheWire) -> Verdict:
+def judge_encapsulated(plan: Plan, inventory: Inventory, facts: EncapsulationFacts) -> Verdict:
     """Verify that cross-cluster packets use the planned encapsulation and outer node addresses (NET-MTU-004)."""
     encapsulation = plan.encapsulation
     if encapsulation is Encapsulation.NONE:
-        return not_applicable("packets between clusters are encapsulated", NOTHING_ENCAPSULATED)
+        return not_applicable("packets between clusters are encapsulated", NO_ENCAPSULATION)
     nodes = {(node.region, node.name): node.internal_ip for node in inventory.nodes}
-    devices: defaultdict[NodeKey, list[TunnelEnd]] = defaultdict(list)
+    devices: defaultdict[NodeKey, list[TunnelInterface]] = defaultdict(list)
     for device in facts.tunnels:
         devices[device.region, device.node].append(device)
     deviations: defaultdict[str, set[tuple[NodeKey, NodeKey]]] = defaultdict(set)
@@ -62,13 +62,15 @@ def judge_encapsulated(plan: Plan, inventory: Inventory, facts: OnTheWire) -> Ve
             for deviation in _deviations(encapsulation, packet, nodes.get(source), nodes.get(target), devices[target]):
                 deviations[deviation].add((source, target))
     return conclude(
-        expected=f"packets between clusters use {WORDS[encapsulation]}, with node addresses in the outer header",
+        expected=f"packets between clusters use {ENCAPSULATION_NAMES[encapsulation]}, "
+        "with node addresses in the outer header",
         examined=examined,
         what="captured cross-cluster packets",
         violations=[
             Finding(
-                f"{name_nodes({a for a, _ in pairs}, inventory)} -> {name_nodes({b for _, b in pairs}, inventory)}",
-                f"{WORDS[encapsulation]} from node to node",
+                f"{describe_nodes({a for a, _ in pairs}, inventory)} "
+                f"-> {describe_nodes({b for _, b in pairs}, inventory)}",
+                f"{ENCAPSULATION_NAMES[encapsulation]} from node to node",
                 deviation,
                 "a route on the sending node bypasses the tunnel" if deviation.startswith("not encapsulated") else None,
             )
@@ -77,11 +79,12 @@ def judge_encapsulated(plan: Plan, inventory: Inventory, facts: OnTheWire) -> Ve
         gaps=[
             *gap_findings(inventory.gaps),
             *gap_findings(facts.gaps, "captures", "tunnels"),
-            *_blind(facts),
-            *_undirected(plan, facts),
+            *_failed_controls(facts),
+            *_uncaptured_directions(plan, facts),
         ],
         warnings=[
-            f"{name_nodes({a for a, _ in df_set}, inventory)} -> {name_nodes({b for _, b in df_set}, inventory)}: "
+            f"{describe_nodes({a for a, _ in df_set}, inventory)} -> "
+            f"{describe_nodes({b for _, b in df_set}, inventory)}: "
             "outer packets have DF set; if the underlay PMTU is lower than planned, pods see a black hole"
         ]
         if df_set
@@ -89,12 +92,12 @@ def judge_encapsulated(plan: Plan, inventory: Inventory, facts: OnTheWire) -> Ve
     )
 
 
-def judge_no_bare_pods(plan: Plan, addressing: Addressing, facts: OnTheWire) -> Verdict:
+def judge_no_pod_address_leak(plan: Plan, addressing: Addressing, facts: EncapsulationFacts) -> Verdict:
     """Verify that no captured packet has a pod address in its outer header (NET-MTU-005)."""
     scope = "between subnets" if plan.cross_subnet else "on the underlay"
     expected = f"no packet {scope} has a pod address in its outer header"
     if plan.encapsulation is Encapsulation.NONE:
-        return not_applicable(expected, NOTHING_ENCAPSULATED)
+        return not_applicable(expected, NO_ENCAPSULATION)
     pod_cidrs = [region.pod_cidr for region in plan.regions]
     leaked: defaultdict[NodeKey, dict[str, None]] = defaultdict(dict)
     for capture in facts.captures:
@@ -106,8 +109,8 @@ def judge_no_bare_pods(plan: Plan, addressing: Addressing, facts: OnTheWire) -> 
             ):
                 continue
             if any(address in cidr for address in outer for cidr in pod_cidrs):
-                protocol = PROTOCOL_WORDS.get(packet.protocol, f"protocol {packet.protocol}")
-                leaked[capture.region, capture.place][f"{outer[0]} -> {outer[1]} ({protocol})"] = None
+                protocol = PROTOCOL_NAMES.get(packet.protocol, f"protocol {packet.protocol}")
+                leaked[capture.region, capture.host][f"{outer[0]} -> {outer[1]} ({protocol})"] = None
     # Judged from configuration, so that the verdict does not depend on the traffic during the capture.
     undeclared = [
         Finding(
@@ -126,9 +129,9 @@ def judge_no_bare_pods(plan: Plan, addressing: Addressing, facts: OnTheWire) -> 
         violations=undeclared
         + [
             Finding(
-                qualified(host),
+                qualify_name(host),
                 "node addresses in the outer header",
-                f"not encapsulated: {listed(packets)}",
+                f"not encapsulated: {format_list(packets)}",
                 "a route bypasses the tunnel, or a node forwards pod traffic without SNAT",
             )
             for host, packets in leaked.items()
@@ -136,40 +139,40 @@ def judge_no_bare_pods(plan: Plan, addressing: Addressing, facts: OnTheWire) -> 
         gaps=[
             *gap_findings(facts.gaps, "captures"),
             *gap_findings(addressing.gaps, "pools"),
-            *_blind(facts),
-            *_undirected(plan, facts),
+            *_failed_controls(facts),
+            *_uncaptured_directions(plan, facts),
         ],
     )
 
 
-def judge_strangers_refused(plan: Plan, facts: OnTheWire, underlay: Underlay) -> Verdict:
+def judge_external_tunnel_packets(plan: Plan, facts: EncapsulationFacts, underlay: Underlay) -> Verdict:
     """Verify that tunnel packets from an external host reach no pod (NET-MTU-009)."""
     expected = "tunnel packets from hosts that are not nodes of the mesh are dropped"
     if plan.encapsulation is Encapsulation.NONE:
-        return not_applicable(expected, NOTHING_ENCAPSULATED)
+        return not_applicable(expected, NO_ENCAPSULATION)
     if facts.skip_reason:
         return not_tested(expected, facts.skip_reason, opt_in=True)
-    controls = _by_target(packet for packet in facts.crafted if packet.sender is Sender.MESH_NODE)
-    external = [packet for packet in facts.crafted if packet.sender is Sender.STRANGER]
-    violations: defaultdict[str, list[HandMadePacket]] = defaultdict(list)
+    controls = _by_target(packet for packet in facts.crafted if packet.sender is PacketOrigin.MESH_NODE)
+    external = [packet for packet in facts.crafted if packet.sender is PacketOrigin.EXTERNAL]
+    violations: defaultdict[str, list[CraftedTunnelPacket]] = defaultdict(list)
     gaps = []
     probed: defaultdict[NodeKey, set[str]] = defaultdict(set)
-    public = set(known_to_the_internet(underlay))
+    public = set(confirmed_public_addresses(underlay))
     for packet in external:
-        node = qualified((packet.region, packet.node))
+        node = qualify_name((packet.region, packet.node))
         probed[packet.region, packet.node].add(str(packet.address))
         if packet.arrived:
             public.add(str(packet.address))
-            violations[packet.from_place].append(packet)
+            violations[packet.from_host].append(packet)
         elif packet.arrived is None:
-            gaps.append(Finding(f"{packet.from_place} -> {node}", "a delivery result", packet.detail or "unknown"))
+            gaps.append(Finding(f"{packet.from_host} -> {node}", "a delivery result", packet.detail or "unknown"))
         elif not any(control.arrived for control in controls.get((packet.region, packet.node), ())):
-            gaps.append(Finding(f"{packet.from_place} -> {node}", "control packets from nodes", "none arrived"))
+            gaps.append(Finding(f"{packet.from_host} -> {node}", "control packets from nodes", "none arrived"))
     gaps += [
         Finding(
-            f"outside -> {qualified(node)}",
+            f"outside -> {qualify_name(node)}",
             "a public address confirmed by an administrator's connection",
-            f"no control response from {listed(sorted(probed[node]))}" if probed[node] else "no packet was sent",
+            f"no control response from {format_list(sorted(probed[node]))}" if probed[node] else "no packet was sent",
         )
         for node in controls
         if not probed[node] & public
@@ -180,9 +183,10 @@ def judge_strangers_refused(plan: Plan, facts: OnTheWire, underlay: Underlay) ->
         what="node addresses probed with external tunnel packets",
         violations=[
             Finding(
-                f"{sender} -> {listed(sorted({qualified((packet.region, packet.node)) for packet in delivered}))}",
+                f"{sender} -> "
+                f"{format_list(sorted({qualify_name((packet.region, packet.node)) for packet in delivered}))}",
                 "external tunnel packets to be dropped",
-                f"delivered to pods via {listed(sorted({str(packet.address) for packet in delivered}))}",
+                f"delivered to pods via {format_list(sorted({str(packet.address) for packet in delivered}))}",
                 "neither the security groups nor the nodes restrict the source of tunnel packets",
             )
             for sender, delivered in violations.items()
@@ -191,13 +195,13 @@ def judge_strangers_refused(plan: Plan, facts: OnTheWire, underlay: Underlay) ->
     )
 
 
-def judge_tunnels_closed(plan: Plan, facts: OnTheWire, underlay: Underlay) -> Verdict:
+def judge_tunnels_closed(plan: Plan, facts: EncapsulationFacts, underlay: Underlay) -> Verdict:
     """Verify that tunnel packets from the internet reach no node's interface (NET-UNDR-014)."""
     expected = "tunnel packets from the internet reach no node"
     if plan.encapsulation is Encapsulation.NONE:
-        return not_applicable(expected, NOTHING_ENCAPSULATED)
-    public = known_to_the_internet(underlay)
-    external = [packet for packet in facts.crafted if packet.sender is Sender.STRANGER]
+        return not_applicable(expected, NO_ENCAPSULATION)
+    public = confirmed_public_addresses(underlay)
+    external = [packet for packet in facts.crafted if packet.sender is PacketOrigin.EXTERNAL]
     probed = [packet for packet in external if packet.reached or str(packet.address) in public]
     gaps = gap_findings(facts.gaps, "external_hosts", "tunnels")
     if len(probed) < len(external):  # missing control probes may have excluded these addresses
@@ -205,22 +209,24 @@ def judge_tunnels_closed(plan: Plan, facts: OnTheWire, underlay: Underlay) -> Ve
     if not probed and not gaps:
         return not_tested(expected, "needs a node with a public address", opt_in=True)
     verified = {
-        (packet.region, packet.node) for packet in facts.crafted if packet.sender is Sender.MESH_NODE and packet.reached
+        (packet.region, packet.node)
+        for packet in facts.crafted
+        if packet.sender is PacketOrigin.MESH_NODE and packet.reached
     }
     if unverified := {(packet.region, packet.node) for packet in probed if not packet.reached} - verified:
         reason = "no control packet from another node was captured"
-        gaps.append(Finding(listed(sorted(map(qualified, unverified))), "a working packet capture", reason))
+        gaps.append(Finding(format_list(sorted(map(qualify_name, unverified))), "a working packet capture", reason))
     exposed: defaultdict[str, set[NodeKey]] = defaultdict(set)
     for packet in probed:
         if packet.reached:
-            exposed[packet.from_place].add((packet.region, packet.node))
+            exposed[packet.from_host].add((packet.region, packet.node))
     return conclude(
         expected=expected,
         examined=sum(bool(packet.reached) or (packet.region, packet.node) in verified for packet in probed),
         what="node addresses probed with external tunnel packets",
         violations=[
             Finding(
-                f"{sender} -> {listed(sorted(map(qualified, nodes)))}",
+                f"{sender} -> {format_list(sorted(map(qualify_name, nodes)))}",
                 "external tunnel packets to be filtered before the node",
                 "tunnel packets captured on the node",
                 "a security group allows the tunnel protocol from the internet; only the host firewall can drop it",
@@ -231,30 +237,30 @@ def judge_tunnels_closed(plan: Plan, facts: OnTheWire, underlay: Underlay) -> Ve
     )
 
 
-def judge_tunnel_passes(plan: Plan, inventory: Inventory, facts: OnTheWire) -> Verdict:
+def judge_tunnel_passes(plan: Plan, inventory: Inventory, facts: EncapsulationFacts) -> Verdict:
     """Verify that the underlay carries tunnel packets between any two nodes (NET-UNDR-010)."""
     expected = "the underlay carries tunnel packets between any two nodes"
     if plan.encapsulation is Encapsulation.NONE:
-        return not_applicable(expected, NOTHING_ENCAPSULATED)
+        return not_applicable(expected, NO_ENCAPSULATION)
     if facts.skip_reason:
         return not_tested(expected, facts.skip_reason, opt_in=True)
-    sent = [packet for packet in facts.crafted if packet.sender is Sender.MESH_NODE]
+    sent = [packet for packet in facts.crafted if packet.sender is PacketOrigin.MESH_NODE]
     lost = [packet for packet in sent if packet.arrived is False and not packet.reached]
     dropped = [packet for packet in sent if packet.arrived is False and packet.reached]
     # If no packet arrived anywhere, a probe error is more likely than a filter.
     control_passed = any(packet.arrived or packet.reached for packet in sent)
     findings = [
         Finding(
-            f"{name_nodes(sources, inventory)} -> {name_nodes(targets, inventory)}",
-            f"{WORDS[plan.encapsulation]} packets to pass",
+            f"{describe_nodes(sources, inventory)} -> {describe_nodes(targets, inventory)}",
+            f"{ENCAPSULATION_NAMES[plan.encapsulation]} packets to pass",
             "tunnel packets lost in transit",
             "a security group or firewall blocks the tunnel protocol",
         )
-        for sources, targets in together(_ends(lost))
+        for sources, targets in group_by_location(_node_pairs(lost))
     ]
-    probed = set(_ends(sent))
+    probed = set(_node_pairs(sent))
     seen = {node for pair in probed for node in pair}
-    planned = _planned(plan, inventory)
+    planned = _planned_node_keys(plan, inventory)
     unprobed = ((a, b) for a in planned for b in planned if a != b and {a, b} <= seen and (a, b) not in probed)
     return conclude(
         expected=expected,
@@ -266,30 +272,31 @@ def judge_tunnel_passes(plan: Plan, inventory: Inventory, facts: OnTheWire) -> V
             *(() if control_passed else findings),
             *(
                 Finding(
-                    " -> ".join(map(qualified, pair)),
+                    " -> ".join(map(qualify_name, pair)),
                     "a delivery result",
                     packet.detail or "unknown",
                 )
-                for packet, pair in zip(sent, _ends(sent), strict=True)
+                for packet, pair in zip(sent, _node_pairs(sent), strict=True)
                 if packet.arrived is None
             ),
             *(
-                Finding(f"node {qualified(node)}", "tunnel probes", "not probed")
+                Finding(f"node {qualify_name(node)}", "tunnel probes", "not probed")
                 for node in planned
                 if node not in seen
             ),
             *(
                 Finding(
-                    f"{name_nodes(sources, inventory)} -> {name_nodes(targets, inventory)}",
+                    f"{describe_nodes(sources, inventory)} -> {describe_nodes(targets, inventory)}",
                     "tunnel probes",
                     "not probed",
                 )
-                for sources, targets in together(unprobed)
+                for sources, targets in group_by_location(unprobed)
             ),
         ],
         warnings=[
-            f"{name_nodes(sources, inventory)} -> {name_nodes(targets, inventory)}: the receiver drops tunnel packets"
-            for sources, targets in together(_ends(dropped))
+            f"{describe_nodes(sources, inventory)} -> "
+            f"{describe_nodes(targets, inventory)}: the receiver drops tunnel packets"
+            for sources, targets in group_by_location(_node_pairs(dropped))
         ],
     )
 
@@ -299,7 +306,7 @@ def pcap_files(captures: Iterable[Capture]) -> dict[str, bytes]:
     files: dict[str, bytes] = {}
     for capture in captures:
         if capture.pcap:
-            name = f"{qualified((capture.region, capture.place)).replace('/', '-')}.pcap"
+            name = f"{qualify_name((capture.region, capture.host)).replace('/', '-')}.pcap"
             content = b64decode(capture.pcap)
             files[name] = files[name] + content[PCAP_HEADER_BYTES:] if name in files else content
     return files
@@ -317,15 +324,15 @@ def _deviations(
     packet: CapturedPacket,
     source: IPv4Address | None,
     target: IPv4Address | None,
-    devices: list[TunnelEnd],
+    devices: list[TunnelInterface],
 ) -> Iterator[str]:
     """Describe header mismatches, given the addresses of both nodes and the receiver's tunnel devices."""
     if packet.inner_destination is None:
-        protocol = PROTOCOL_WORDS.get(packet.protocol, f"protocol {packet.protocol}")
+        protocol = PROTOCOL_NAMES.get(packet.protocol, f"protocol {packet.protocol}")
         yield f"not encapsulated ({protocol})"
         return
     if packet.protocol != PROTOCOLS[encapsulation]:
-        yield f"encapsulated with {PROTOCOL_WORDS.get(packet.protocol, f'protocol {packet.protocol}')}"
+        yield f"encapsulated with {PROTOCOL_NAMES.get(packet.protocol, f'protocol {packet.protocol}')}"
         return
     if devices and packet.port not in {device.port for device in devices}:
         yield f"UDP port {packet.port}, but the receiver's tunnel uses {devices[0].port}"
@@ -335,18 +342,18 @@ def _deviations(
         yield f"outer header {packet.outer_source} -> {packet.outer_destination} instead of {source} -> {target}"
 
 
-def _blind(facts: OnTheWire) -> Iterator[Finding]:
+def _failed_controls(facts: EncapsulationFacts) -> Iterator[Finding]:
     for capture in facts.captures:
         if capture.answered and not capture.control_seen:
             flow = f"{capture.source.address} -> {capture.target.address}"
             yield Finding(
-                f"{qualified((capture.region, capture.place))}, {capture.interface or 'no interface'}",
+                f"{qualify_name((capture.region, capture.host))}, {capture.interface or 'no interface'}",
                 f"packets of the successful probe {flow}",
                 "the probe was not captured",
             )
 
 
-def _undirected(plan: Plan, facts: OnTheWire) -> Iterator[Finding]:
+def _uncaptured_directions(plan: Plan, facts: EncapsulationFacts) -> Iterator[Finding]:
     seen = {
         (source[0], target[0])
         for capture in facts.captures
@@ -359,22 +366,22 @@ def _undirected(plan: Plan, facts: OnTheWire) -> Iterator[Finding]:
             yield Finding(f"{a.name} -> {b.name}", "marked packets", "no marked packet was captured")
 
 
-def _ends(packets: Iterable[HandMadePacket]) -> Iterator[tuple[NodeKey, NodeKey]]:
+def _node_pairs(packets: Iterable[CraftedTunnelPacket]) -> Iterator[tuple[NodeKey, NodeKey]]:
     for packet in packets:
-        yield (packet.from_region, packet.from_place), (packet.region, packet.node)
+        yield (packet.from_region, packet.from_host), (packet.region, packet.node)
 
 
-def _by_target(packets: Iterable[HandMadePacket]) -> Mapping[NodeKey, list[HandMadePacket]]:
-    by_node: defaultdict[NodeKey, list[HandMadePacket]] = defaultdict(list)
+def _by_target(packets: Iterable[CraftedTunnelPacket]) -> Mapping[NodeKey, list[CraftedTunnelPacket]]:
+    by_node: defaultdict[NodeKey, list[CraftedTunnelPacket]] = defaultdict(list)
     for packet in packets:
         by_node[packet.region, packet.node].append(packet)
     return by_node
 
 
-def _planned(plan: Plan, inventory: Inventory) -> list[NodeKey]:
+def _planned_node_keys(plan: Plan, inventory: Inventory) -> list[NodeKey]:
     regions = {region.name for region in plan.regions}
     return [(node.region, node.name) for node in inventory.nodes if node.region in regions]
 
 
-def _node(endpoint: Endpoint) -> NodeKey:
+def _node(endpoint: ProbeEndpoint) -> NodeKey:
     return endpoint.region, endpoint.node

@@ -9,36 +9,36 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from analysis.control_plane.health import FLANNEL_ANNOTATION, K3S_ARGUMENTS, K3S_REQUIRED
-from analysis.core.formatting import count, listed, megabytes, qualified, unseen_regions
+from analysis.core.formatting import format_list, format_megabytes, missing_region_gaps, pluralize, qualify_name
 from analysis.core.layer import Layer
 from analysis.core.plan import Encapsulation, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import (
     Addressing,
+    AddressPool,
     BulkTransfer,
     Components,
-    Endpoint,
     Forwarding,
     Inventory,
     Mtu,
+    OversizeFailure,
     PathMtu,
-    Pool,
-    Refusal,
+    ProbeEndpoint,
 )
-from analysis.facts.findings import gap_findings, name_nodes, node_gap
+from analysis.facts.findings import describe_nodes, gap_findings, node_gap
 from analysis.routing.expected import planned_nodes
 
 TCP_HEADERS = 40
 """Size of the IPv4 and TCP headers without options, in bytes."""
 
-CARRIED_BETWEEN_REGIONS = {"aws": 8500, "azure": 1500}
+CLOUD_PMTU = {"aws": 8500, "azure": 1500}
 """Each cloud's cross-region PMTU in bytes, regardless of interface MTUs."""
 
 CLOUD_LIMIT_CAUSE = {
     "aws": "AWS limits inter-region VPC peering to 8500 bytes, even if the interface MTU is 9001",
     "azure": "Azure limits VNet traffic to 1500 bytes",
 }
-NO_IPIP = "azure"
+CLOUD_WITHOUT_IPIP = "azure"
 
 FLANNEL_DEVICE = re.compile(r"flannel([.-]|$)|cni0$")
 FLANNEL_POD = "kube-flannel-"
@@ -47,7 +47,7 @@ RegionPair: TypeAlias = tuple[str, str]
 
 
 @dataclass(frozen=True)
-class Room:
+class PodMtuLimit:
     """The largest pod MTU that a path supports.
 
     Attributes:
@@ -56,71 +56,72 @@ class Room:
         reason: the source of that limit.
     """
 
-    bytes: int
-    carried: int
-    why: str
+    pod_mtu: int
+    underlay_mtu: int
+    reason: str
 
 
-def room_for_pods(plan: Plan, underlay: PathMtu | None) -> Room:
+def pod_mtu_limit(plan: Plan, underlay: PathMtu | None) -> PodMtuLimit:
     """Derive the pod MTU limit from the lowest of the planned, cloud-imposed and measured underlay PMTU."""
     planned, cloud = plan.underlay.path_mtu, plan.underlay.cloud
     reason = f"the planned PMTU is {planned} bytes (underlay.path_mtu)"
     if underlay is not None and underlay.largest is not None and underlay.largest > planned:
         reason += f", though {underlay.largest} pass between nodes"
     limits = [(planned, reason)]
-    if cloud in CARRIED_BETWEEN_REGIONS:
-        limits.append((CARRIED_BETWEEN_REGIONS[cloud], CLOUD_LIMIT_CAUSE[cloud]))
+    if cloud in CLOUD_PMTU:
+        limits.append((CLOUD_PMTU[cloud], CLOUD_LIMIT_CAUSE[cloud]))
     if underlay is not None and underlay.largest is not None:
-        limits.append((underlay.largest, f"between nodes: {_limit(underlay)}"))
+        limits.append((underlay.largest, f"between nodes: {_describe_pmtu(underlay)}"))
     pmtu, reason = min(limits, key=lambda limit: limit[0])
-    return Room(pmtu - plan.encapsulation.overhead, pmtu, reason)
+    return PodMtuLimit(pmtu - plan.encapsulation.overhead, pmtu, reason)
 
 
-def judge_room_for_header(plan: Plan, mtu: Mtu) -> Verdict:
+def judge_mtu_headroom(plan: Plan, mtu: Mtu) -> Verdict:
     """Verify that the pod MTU plus the encapsulation overhead fits the underlay PMTU (NET-MTU-001)."""
-    underlay = _Underlay(plan, mtu)
-    pod_paths = _between_regions(plan, mtu, on_host=False)
+    underlay = _NodePaths(plan, mtu)
+    pod_paths = _cross_region_paths(plan, mtu, on_host=False)
     overhead = plan.encapsulation.overhead
-    deviations: dict[tuple[RegionPair, tuple[str, str, str]], set[Endpoint]] = defaultdict(set)
-    gaps = [*gap_findings(mtu.gaps), *_untried(plan, pod_paths)]
+    deviations: dict[tuple[RegionPair, tuple[str, str, str]], set[ProbeEndpoint]] = defaultdict(set)
+    gaps = [*gap_findings(mtu.gaps), *_unprobed_pairs(plan, pod_paths)]
     for path in pod_paths:
-        if path.usable is None:
-            gaps.append(_unknown(path, "the pod MTU"))
+        if path.effective_mtu is None:
+            gaps.append(_path_gap(path, "the pod MTU"))
             continue
-        limit = room_for_pods(plan, underlay.between(path.source, path.target))
-        if path.usable > limit.bytes:
-            expected = f"an MTU of at most {limit.bytes} (underlay PMTU {limit.carried}, overhead {overhead})"
-            deviations[_pair(path), (expected, f"pod MTU {path.usable}", limit.why)].add(path.source)
+        limit = pod_mtu_limit(plan, underlay.between(path.source, path.target))
+        if path.effective_mtu > limit.pod_mtu:
+            expected = f"an MTU of at most {limit.pod_mtu} (underlay PMTU {limit.underlay_mtu}, overhead {overhead})"
+            deviations[_pair(path), (expected, f"pod MTU {path.effective_mtu}", limit.reason)].add(path.source)
     return conclude(
         expected=f"the pod MTU plus {overhead} bytes of overhead ({plan.encapsulation.value}) fits the underlay PMTU",
-        examined=sum(path.usable is not None for path in pod_paths),
+        examined=sum(path.effective_mtu is not None for path in pod_paths),
         what="cross-region pod paths",
-        measured=f"largest pod MTU {max((path.usable or 0 for path in pod_paths), default=0)}, overhead {overhead}",
-        violations=_merged(deviations, pod_paths),
-        gaps=[*gaps, *underlay.unknown()],
+        measured=f"largest pod MTU {max((path.effective_mtu or 0 for path in pod_paths), default=0)}, "
+        f"overhead {overhead}",
+        violations=_merge_deviations(deviations, pod_paths),
+        gaps=[*gaps, *underlay.unmeasured()],
         warnings=underlay.remarks(),
     )
 
 
-def judge_exact_size(plan: Plan, mtu: Mtu) -> Verdict:
+def judge_pod_pmtu(plan: Plan, mtu: Mtu) -> Verdict:
     """Verify that packets of the pod MTU pass with DF set, and larger ones return an error (NET-MTU-002)."""
-    underlay = _Underlay(plan, mtu)
-    pod_paths = _between_regions(plan, mtu, on_host=False)
-    deviations: dict[tuple[RegionPair, tuple[str, str, str]], set[Endpoint]] = defaultdict(set)
+    underlay = _NodePaths(plan, mtu)
+    pod_paths = _cross_region_paths(plan, mtu, on_host=False)
+    deviations: dict[tuple[RegionPair, tuple[str, str, str]], set[ProbeEndpoint]] = defaultdict(set)
     fragmented: dict[tuple[int, int], set[RegionPair]] = defaultdict(set)
     oversized_mss: dict[tuple[int, int], set[RegionPair]] = defaultdict(set)
-    gaps = [*gap_findings(mtu.gaps), *_untried(plan, pod_paths)]
+    gaps = [*gap_findings(mtu.gaps), *_unprobed_pairs(plan, pod_paths)]
     examined = 0
     for path in pod_paths:
-        if path.usable is None or path.largest is None:
-            gaps.append(_unknown(path, "a PMTU measurement"))
+        if path.effective_mtu is None or path.largest is None:
+            gaps.append(_path_gap(path, "a PMTU measurement"))
             continue
         examined += 1
-        if path.segment is not None and path.segment + TCP_HEADERS > path.largest:
-            oversized_mss[path.segment, path.largest].add(_pair(path))
+        if path.mss is not None and path.mss + TCP_HEADERS > path.largest:
+            oversized_mss[path.mss, path.largest].add(_pair(path))
         node_path = underlay.between(path.source, path.target)
-        outer = path.usable + plan.encapsulation.overhead
-        problem = _problem(path, path.usable, node_path, plan.encapsulation.overhead)
+        outer = path.effective_mtu + plan.encapsulation.overhead
+        problem = _pmtu_deviation(path, path.effective_mtu, node_path, plan.encapsulation.overhead)
         if problem is not None:
             deviations[_pair(path), problem].add(path.source)
         elif node_path is not None and node_path.largest is not None and outer > node_path.largest:
@@ -128,18 +129,18 @@ def judge_exact_size(plan: Plan, mtu: Mtu) -> Verdict:
     return conclude(
         expected="packets of exactly the pod MTU pass between all regions with DF set; larger ones are rejected",
         examined=examined,
-        measured=f"path MTU {listed(sorted({path.largest for path in pod_paths if path.largest}))} bytes",
+        measured=f"path MTU {format_list(sorted({path.largest for path in pod_paths if path.largest}))} bytes",
         what="cross-region pod paths",
-        violations=_merged(deviations, pod_paths),
+        violations=_merge_deviations(deviations, pod_paths),
         gaps=gaps,
         warnings=[
             *(
-                f"{_arrows(pairs)}: encapsulated packets of {outer} bytes exceed the underlay PMTU of {pmtu} "
+                f"{_format_pairs(pairs)}: encapsulated packets of {outer} bytes exceed the underlay PMTU of {pmtu} "
                 "and are fragmented, which reduces throughput and fails if fragments are filtered"
                 for (outer, pmtu), pairs in sorted(fragmented.items())
             ),
             *(
-                f"{_arrows(pairs)}: TCP MSS {mss} needs packets of at least {mss + TCP_HEADERS} bytes, but "
+                f"{_format_pairs(pairs)}: TCP MSS {mss} needs packets of at least {mss + TCP_HEADERS} bytes, but "
                 f"the PMTU is {largest}; connections stall on the first full segment unless PMTU discovery works"
                 for (mss, largest), pairs in sorted(oversized_mss.items())
             ),
@@ -157,11 +158,12 @@ def judge_bulk_transfers(plan: Plan, mtu: Mtu) -> Verdict:
     longest = max((transfer.longest_stall for transfer in started), default=0)
     seen = {(transfer.source.region, transfer.target.region) for transfer in attempted}
     return conclude(
-        expected=f"{megabytes(plan.bulk_bytes)} transfers between all regions complete with no stall over {budget:g} s",
+        expected=f"{format_megabytes(plan.bulk_bytes)} transfers between "
+        f"all regions complete with no stall over {budget:g} s",
         examined=len(started),
         what="cross-region bulk transfers",
         measured=f"longest stall {longest:.2f} s, budget {budget:g} s",
-        violations=[finding for transfer in started for finding in _stalls(transfer, budget)],
+        violations=[finding for transfer in started for finding in _transfer_findings(transfer, budget)],
         gaps=[
             *gap_findings(mtu.gaps, "transfers"),
             *(
@@ -188,7 +190,7 @@ def judge_same_encapsulation(
     """Verify that all nodes and IP pools use the planned encapsulation, in the same mode (NET-MTU-006)."""
     planned = {region.name for region in plan.regions}
     nodes = [datapath for datapath in components.datapaths if datapath.region in planned]
-    pools = [pool for pool in addressing.pools if pool.region in planned and _is_own(plan, pool)]
+    pools = [pool for pool in addressing.pools if pool.region in planned and _is_local_pool(plan, pool)]
     kinds = Counter(datapath.encapsulation for datapath in nodes)
     modes = Counter(
         (pool.encapsulation, pool.encapsulation_mode)
@@ -211,7 +213,7 @@ def judge_same_encapsulation(
         violations=[
             *(
                 Finding(
-                    name_nodes(affected, inventory),
+                    describe_nodes(affected, inventory),
                     f"{encapsulation}, as on {kinds[encapsulation]} of {len(nodes)} nodes",
                     kind,
                     "tunnel endpoints drop packets with a different encapsulation"
@@ -231,14 +233,14 @@ def judge_same_encapsulation(
                 if (pool.encapsulation, pool.encapsulation_mode) != majority_mode
             ),
         ],
-        gaps=[*gap_findings(fact_gaps), *unseen_regions(plan, seen, "its encapsulation")],
+        gaps=[*gap_findings(fact_gaps), *missing_region_gaps(plan, seen, "its encapsulation")],
     )
 
 
 def judge_no_ipip(plan: Plan, inventory: Inventory, addressing: Addressing, components: Components) -> Verdict:
     """Verify that neither the plan, an IP pool nor a node uses IP-in-IP on Azure (NET-MTU-007)."""
     expected = "IP-in-IP is not used, because Azure drops it"
-    if plan.underlay.cloud != NO_IPIP:
+    if plan.underlay.cloud != CLOUD_WITHOUT_IPIP:
         return not_applicable(expected, "underlay.cloud is not azure")
     ipip = Encapsulation.IPIP.value
     planned = {region.name for region in plan.regions}
@@ -253,7 +255,11 @@ def judge_no_ipip(plan: Plan, inventory: Inventory, addressing: Addressing, comp
         what="nodes and IP pools",
         violations=[
             *([Finding("the plan", "another encapsulation", ipip, cause)] if plan.encapsulation.value == ipip else []),
-            *([Finding(name_nodes(ipip_nodes, inventory), "another encapsulation", ipip, cause)] if ipip_nodes else []),
+            *(
+                [Finding(describe_nodes(ipip_nodes, inventory), "another encapsulation", ipip, cause)]
+                if ipip_nodes
+                else []
+            ),
             *(
                 Finding(f"{pool.region}: pool {pool.name} ({pool.cidr})", "another encapsulation", ipip, cause)
                 for pool in pools
@@ -263,7 +269,7 @@ def judge_no_ipip(plan: Plan, inventory: Inventory, addressing: Addressing, comp
         gaps=[
             *gap_findings(components.gaps),
             *gap_findings(addressing.gaps),
-            *unseen_regions(plan, seen, "the encapsulation of its nodes"),
+            *missing_region_gaps(plan, seen, "the encapsulation of its nodes"),
         ],
     )
 
@@ -271,10 +277,10 @@ def judge_no_ipip(plan: Plan, inventory: Inventory, addressing: Addressing, comp
 def judge_equal_mtu(plan: Plan, inventory: Inventory, mtu: Mtu) -> Verdict:
     """Verify that pods have the same MTU on all nodes (NET-MTU-008)."""
     by_node: defaultdict[tuple[str, str], set[int]] = defaultdict(set)
-    pod_paths = _between_regions(plan, mtu, on_host=False)
+    pod_paths = _cross_region_paths(plan, mtu, on_host=False)
     for path in pod_paths:
-        if path.usable is not None:
-            by_node[path.source.region, path.source.node].add(path.usable)
+        if path.effective_mtu is not None:
+            by_node[path.source.region, path.source.node].add(path.effective_mtu)
     sizes = Counter(size for mtus in by_node.values() for size in mtus)
     majority = max(sizes, key=lambda size: (sizes[size], -size), default=None)
     outliers: defaultdict[int, list[tuple[str, str]]] = defaultdict(list)
@@ -288,7 +294,7 @@ def judge_equal_mtu(plan: Plan, inventory: Inventory, mtu: Mtu) -> Verdict:
         measured=f"pod MTU {majority}",
         violations=[
             Finding(
-                f"pods on {name_nodes(nodes, inventory)}",
+                f"pods on {describe_nodes(nodes, inventory)}",
                 f"an MTU of {majority}, as on {sizes[majority]} of {len(by_node)} nodes",
                 f"an MTU of {size}",
                 "the CNI has a different MTU on these nodes, or the pods predate an MTU change",
@@ -298,9 +304,9 @@ def judge_equal_mtu(plan: Plan, inventory: Inventory, mtu: Mtu) -> Verdict:
         ],
         gaps=[
             *gap_findings(mtu.gaps),
-            *unseen_regions(plan, {region for region, _ in by_node}, "the MTU of its pods"),
+            *missing_region_gaps(plan, {region for region, _ in by_node}, "the MTU of its pods"),
             *(
-                _unknown(path, "the MTU of the pod")
+                _path_gap(path, "the MTU of the pod")
                 for path in pod_paths
                 if (path.source.region, path.source.node) not in by_node
             ),
@@ -335,7 +341,7 @@ def judge_no_flannel(plan: Plan, inventory: Inventory, forwarding: Forwarding) -
         what="nodes",
         violations=[
             Finding(
-                name_nodes(affected, inventory),
+                describe_nodes(affected, inventory),
                 "Flannel to be disabled and removed",
                 remnant,
                 "Flannel is or was installed; its VXLAN port, UDP 8472, conflicts with Cilium's",
@@ -353,64 +359,67 @@ def judge_no_flannel(plan: Plan, inventory: Inventory, forwarding: Forwarding) -
     )
 
 
-class _Underlay:
+class _NodePaths:
     """An index of the PMTUs measured between nodes."""
 
     def __init__(self, plan: Plan, mtu: Mtu) -> None:
         self._planned = plan.underlay.path_mtu
-        self._paths = _between_regions(plan, mtu, on_host=True)
+        self._paths = _cross_region_paths(plan, mtu, on_host=True)
         self._by_nodes = {_nodes(path.source, path.target): path for path in self._paths}
-        self._narrowest: dict[RegionPair, PathMtu] = {}
+        self._lowest: dict[RegionPair, PathMtu] = {}
         for path in self._paths:
-            known = self._narrowest.get(_pair(path))
+            known = self._lowest.get(_pair(path))
             if path.largest is not None and (known is None or path.largest < (known.largest or 0)):
-                self._narrowest[_pair(path)] = path
+                self._lowest[_pair(path)] = path
 
-    def between(self, source: Endpoint, target: Endpoint) -> PathMtu | None:
+    def between(self, source: ProbeEndpoint, target: ProbeEndpoint) -> PathMtu | None:
         """Return the path between two pods' nodes or, if unmeasured, the lowest PMTU between their regions."""
         direct = self._by_nodes.get(_nodes(source, target))
         if direct is not None and direct.largest is not None:
             return direct
-        return self._narrowest.get((source.region, target.region))
+        return self._lowest.get((source.region, target.region))
 
-    def unknown(self) -> list[Finding]:
+    def unmeasured(self) -> list[Finding]:
         """Return a gap for each region pair whose node probes all failed."""
-        pairs = {_pair(path): path for path in self._paths if _pair(path) not in self._narrowest}
-        return [_unknown(path, "a PMTU measurement") for path in pairs.values()]
+        pairs = {_pair(path): path for path in self._paths if _pair(path) not in self._lowest}
+        return [_path_gap(path, "a PMTU measurement") for path in pairs.values()]
 
     def remarks(self) -> list[str]:
         """Warn if the underlay PMTU is unmeasured or lower than planned."""
         if not self._paths:
             return ["underlay PMTU not measured (no host-network probe pods); assuming underlay.path_mtu"]
         below_plan: defaultdict[str, set[RegionPair]] = defaultdict(set)
-        for pair, path in self._narrowest.items():
+        for pair, path in self._lowest.items():
             if path.largest is not None and path.largest < self._planned:
-                below_plan[_limit(path)].add(pair)
+                below_plan[_describe_pmtu(path)].add(pair)
         return [
-            f"{_arrows(pairs)}, between nodes: {limit}; planned {self._planned}" for limit, pairs in below_plan.items()
+            f"{_format_pairs(pairs)}, between nodes: {limit}; planned {self._planned}"
+            for limit, pairs in below_plan.items()
         ]
 
     def black_holes(self) -> list[str]:
         """Warn about PMTU black holes between nodes."""
         holes: defaultdict[str, set[RegionPair]] = defaultdict(set)
         for path in self._paths:
-            if path.refusal is Refusal.SILENCE:
-                holes[_limit(path)].add(_pair(path))
-        return [f"{_arrows(pairs)}, between nodes: {limit}" for limit, pairs in sorted(holes.items())]
+            if path.refusal is OversizeFailure.SILENT_DROP:
+                holes[_describe_pmtu(path)].add(_pair(path))
+        return [f"{_format_pairs(pairs)}, between nodes: {limit}" for limit, pairs in sorted(holes.items())]
 
 
-def _problem(path: PathMtu, pod_mtu: int, node_path: PathMtu | None, overhead: int) -> tuple[str, str, str] | None:
+def _pmtu_deviation(
+    path: PathMtu, pod_mtu: int, node_path: PathMtu | None, overhead: int
+) -> tuple[str, str, str] | None:
     """Return (expected, observed, cause) if a pod path violates NET-MTU-002."""
     largest = path.largest or 0
     if largest < pod_mtu:
-        return f"packets of {pod_mtu} bytes pass unfragmented", _limit(path), _cause(path, node_path, overhead)
+        return f"packets of {pod_mtu} bytes pass unfragmented", _describe_pmtu(path), _cause(path, node_path, overhead)
     if path.refused is None:
         return f"packets of {pod_mtu + 1} bytes are rejected", "oversized packets were delivered", "a hop ignores DF"
-    if path.refusal in (Refusal.LOCAL, Refusal.FRAGMENTATION_NEEDED):
+    if path.refusal in (OversizeFailure.LOCAL, OversizeFailure.FRAGMENTATION_NEEDED):
         return None
     expected = f"EMSGSIZE or ICMP Fragmentation Needed at {path.refused} bytes"
-    if path.refusal is Refusal.SILENCE:
-        return expected, _limit(path), _cause(path, node_path, overhead)
+    if path.refusal is OversizeFailure.SILENT_DROP:
+        return expected, _describe_pmtu(path), _cause(path, node_path, overhead)
     return expected, path.detail or "unknown error", ""
 
 
@@ -418,32 +427,34 @@ def _cause(path: PathMtu, node_path: PathMtu | None, overhead: int) -> str:
     exceeds_underlay = (
         node_path is not None and node_path.largest is not None and (path.refused or 0) + overhead > node_path.largest
     )
-    if path.refusal is Refusal.SILENCE and exceeds_underlay and node_path is not None:
+    if path.refusal is OversizeFailure.SILENT_DROP and exceeds_underlay and node_path is not None:
         return (
             f"with {overhead} bytes of overhead, packets exceed the underlay PMTU of {node_path.largest}; "
             "the outer header has DF set, and no ICMP error reaches the pods"
         )
-    if path.refusal is Refusal.SILENCE:
+    if path.refusal is OversizeFailure.SILENT_DROP:
         return "a hop has a lower MTU and its ICMP errors (type 3, code 4) are filtered, or a firewall filters by size"
-    if path.refusal is Refusal.FRAGMENTATION_NEEDED:
+    if path.refusal is OversizeFailure.FRAGMENTATION_NEEDED:
         return "the pod MTU exceeds the MTU of the tunnel or a later hop"
     return path.detail
 
 
-def _limit(path: PathMtu) -> str:
-    if path.refusal is Refusal.SILENCE:
+def _describe_pmtu(path: PathMtu) -> str:
+    if path.refusal is OversizeFailure.SILENT_DROP:
         return f"PMTU {path.largest}, black hole from {path.refused} bytes"
-    if path.refusal is Refusal.FRAGMENTATION_NEEDED:
+    if path.refusal is OversizeFailure.FRAGMENTATION_NEEDED:
         next_hop = f" (next-hop MTU {path.reported})" if path.reported else ""
         return f"PMTU {path.largest}, ICMP Fragmentation Needed from {path.refused_by}{next_hop}"
-    if path.refusal is Refusal.LOCAL:
+    if path.refusal is OversizeFailure.LOCAL:
         return f"PMTU {path.largest}, limited by the sender's MTU"
     return f"PMTU {path.largest}" + (f" ({path.detail})" if path.detail else "")
 
 
-def _stalls(transfer: BulkTransfer, budget: float) -> Iterable[Finding]:
-    progress = f"{megabytes(transfer.sent)} of {megabytes(transfer.wanted)} in {transfer.seconds:.1f} s"
-    retransmits = f", {count(transfer.retransmits, 'segment')} retransmitted" if transfer.retransmits else ""
+def _transfer_findings(transfer: BulkTransfer, budget: float) -> Iterable[Finding]:
+    progress = (
+        f"{format_megabytes(transfer.sent)} of {format_megabytes(transfer.requested)} in {transfer.seconds:.1f} s"
+    )
+    retransmits = f", {pluralize(transfer.retransmits, 'segment')} retransmitted" if transfer.retransmits else ""
     subject = f"{transfer.source.region} -> {transfer.target.region}"
     if transfer.longest_stall > budget:
         yield Finding(
@@ -452,18 +463,18 @@ def _stalls(transfer: BulkTransfer, budget: float) -> Iterable[Finding]:
             f"stalled for {transfer.longest_stall:.1f} s: {progress}{retransmits}",
             "full-size segments are lost repeatedly: a PMTU black hole or a traffic policer",
         )
-    elif transfer.sent < transfer.wanted:
+    elif transfer.sent < transfer.requested:
         # Slow but steady progress is not an MTU problem, so the finding names another layer.
         yield Finding(
             subject,
-            f"{megabytes(transfer.wanted)} to arrive",
+            f"{format_megabytes(transfer.requested)} to arrive",
             f"{progress}{retransmits}",
             "throughput is too low",
             Layer.ENCAPSULATION,
         )
 
 
-def _between_regions(plan: Plan, mtu: Mtu, *, on_host: bool) -> list[PathMtu]:
+def _cross_region_paths(plan: Plan, mtu: Mtu, *, on_host: bool) -> list[PathMtu]:
     names = {region.name for region in plan.regions}
     return [
         path
@@ -474,7 +485,7 @@ def _between_regions(plan: Plan, mtu: Mtu, *, on_host: bool) -> list[PathMtu]:
     ]
 
 
-def _untried(plan: Plan, paths: Iterable[PathMtu]) -> list[Finding]:
+def _unprobed_pairs(plan: Plan, paths: Iterable[PathMtu]) -> list[Finding]:
     attempted = {_pair(path) for path in paths}
     return [
         Finding(f"{a.name} -> {b.name}", "a PMTU probe", "not probed")
@@ -483,17 +494,17 @@ def _untried(plan: Plan, paths: Iterable[PathMtu]) -> list[Finding]:
     ]
 
 
-def _unknown(path: PathMtu, expected: str) -> Finding:
-    ends = [qualified((end.region, end.node)) for end in (path.source, path.target)]
+def _path_gap(path: PathMtu, expected: str) -> Finding:
+    ends = [qualify_name((end.region, end.node)) for end in (path.source, path.target)]
     kind = "node" if path.source.on_host else "pod on"
     return Finding(f"{kind} {ends[0]} -> {ends[1]}", expected, path.detail or "no reply at any packet size")
 
 
-def _merged(
-    deviations: Mapping[tuple[RegionPair, tuple[str, str, str]], Collection[Endpoint]], paths: Iterable[PathMtu]
+def _merge_deviations(
+    deviations: Mapping[tuple[RegionPair, tuple[str, str, str]], Collection[ProbeEndpoint]], paths: Iterable[PathMtu]
 ) -> list[Finding]:
     """Return one finding per distinct deviation, with its region pairs and the share of affected pods."""
-    senders: defaultdict[RegionPair, set[Endpoint]] = defaultdict(set)
+    senders: defaultdict[RegionPair, set[ProbeEndpoint]] = defaultdict(set)
     for path in paths:
         senders[_pair(path)].add(path.source)
     counts: defaultdict[tuple[str, str, str], dict[RegionPair, int]] = defaultdict(dict)
@@ -503,22 +514,22 @@ def _merged(
     for (expected, observed, cause), pairs in sorted(counts.items(), key=lambda entry: -len(entry[1])):
         affected, total = sum(pairs.values()), sum(len(senders[pair]) for pair in pairs)
         share = f" (from {affected} of {total} pods)" if affected < total else ""
-        findings.append(Finding(_arrows(pairs), expected, observed + share, cause or None))
+        findings.append(Finding(_format_pairs(pairs), expected, observed + share, cause or None))
     return findings
 
 
-def _arrows(pairs: Iterable[RegionPair]) -> str:
-    return listed(f"{a} -> {b}" for a, b in sorted(pairs))
+def _format_pairs(pairs: Iterable[RegionPair]) -> str:
+    return format_list(f"{a} -> {b}" for a, b in sorted(pairs))
 
 
 def _pair(path: PathMtu) -> RegionPair:
     return path.source.region, path.target.region
 
 
-def _nodes(source: Endpoint, target: Endpoint) -> tuple[str, str, str, str]:
+def _nodes(source: ProbeEndpoint, target: ProbeEndpoint) -> tuple[str, str, str, str]:
     return source.region, source.node, target.region, target.node
 
 
-def _is_own(plan: Plan, pool: Pool) -> bool:
+def _is_local_pool(plan: Plan, pool: AddressPool) -> bool:
     """Return whether the pool allocates addresses to pods of its own cluster."""
     return not pool.disabled and pool.cidr.overlaps(plan.region(pool.region).pod_cidr)

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 
-from analysis.facts import RibRoute, Session
+from analysis.facts import BgpSession, RibRoute
 
 
 class BirdParseError(ValueError):
@@ -59,11 +59,11 @@ class ProtocolStatus:
     state: str
     bgp: BgpStatus | None = None
 
-    def session(self, region: str, node: str) -> Session | None:
+    def session(self, region: str, node: str) -> BgpSession | None:
         """Convert to a session fact; None unless the protocol is BGP over IPv4."""
         if self.bgp is None or isinstance(self.bgp.peer_address, IPv6Address):
             return None
-        return Session(
+        return BgpSession(
             region=region,
             node=node,
             name=self.name,
@@ -122,17 +122,17 @@ class BirdRoute:
 
 
 _BANNER = re.compile(r"BIRD \S+ ready\.$")
-_WHEN = r"(?:\d{4}-\d\d-\d\d(?: \d\d:\d\d:\d\d(?:\.\d+)?)?|\d\d:\d\d:\d\d(?:\.\d+)?)"
-_ROW = re.compile(rf"(?P<name>\S+)\s+(?P<kind>\S+)\s+(?P<table>\S+)\s+(?P<state>\S+)\s+{_WHEN}(?:\s+(?P<info>.*))?$")
+_TIME = r"(?:\d{4}-\d\d-\d\d(?: \d\d:\d\d:\d\d(?:\.\d+)?)?|\d\d:\d\d:\d\d(?:\.\d+)?)"
+_ROW = re.compile(rf"(?P<name>\S+)\s+(?P<kind>\S+)\s+(?P<table>\S+)\s+(?P<state>\S+)\s+{_TIME}(?:\s+(?P<info>.*))?$")
 _DETAIL = re.compile(r"\s+(?P<key>[^:]+):(?:\s+(?P<value>.*))?$")
 _ROUTE = re.compile(
-    rf"(?P<prefix>\S+)?\s+(?P<path>\S.*?) \[(?P<protocol>\S+) {_WHEN}(?: from (?P<sender>\S+))?\]"
+    rf"(?P<prefix>\S+)?\s+(?P<path>\S.*?) \[(?P<protocol>\S+) {_TIME}(?: from (?P<sender>\S+))?\]"
     r"(?P<best> [*!])?(?P<info>.*)$"
 )
 _NEXT_HOP = re.compile(r"(?:via (?P<gateway>\S+) on|dev) (?P<device>\S+)(?: .*)?$")
 _ATTRIBUTE = re.compile(r"\t(?P<key>[\w. \[\]]+):(?: ?(?P<value>.*))?$")
 _BGP_INFO = re.compile(r"\[(?:AS\d+)?[ie?]\]\s*$")
-_PATH_WORDS = {"blackhole": "blackhole", "unreachable": "unreachable", "prohibited": "prohibit", "unicast": "unicast"}
+_ROUTE_KINDS = {"blackhole": "blackhole", "unreachable": "unreachable", "prohibited": "prohibit", "unicast": "unicast"}
 
 
 def parse_protocols(text: str) -> tuple[ProtocolStatus, ...]:
@@ -153,7 +153,7 @@ def parse_protocols(text: str) -> tuple[ProtocolStatus, ...]:
             if not row:
                 raise BirdParseError("unrecognized line in `show protocols`", line)
             rows.append((row, []))
-    return tuple(_protocol(row, details) for row, details in rows)
+    return tuple(_parse_protocol(row, details) for row, details in rows)
 
 
 def parse_routes(text: str) -> tuple[BirdRoute, ...]:
@@ -177,7 +177,7 @@ def parse_routes(text: str) -> tuple[BirdRoute, ...]:
             raise BirdParseError("unrecognized line in `show route`", line)
         prefix = route["prefix"] or prefix
         blocks.append((prefix, route, [line]))
-    return tuple(_route(prefix, route, lines) for prefix, route, lines in blocks if ":" not in prefix)
+    return tuple(_parse_route(prefix, route, lines) for prefix, route, lines in blocks if ":" not in prefix)
 
 
 def _body(text: str) -> Iterator[str]:
@@ -188,13 +188,13 @@ def _body(text: str) -> Iterator[str]:
     return (line for line in lines[1:] if line != "Access restricted")
 
 
-def _protocol(row: re.Match[str], details: Iterable[str]) -> ProtocolStatus:
+def _parse_protocol(row: re.Match[str], details: Iterable[str]) -> ProtocolStatus:
     info = (row["info"] or "").strip()
-    bgp = _bgp(row["name"], info, details) if row["kind"] == "BGP" else None
+    bgp = _parse_bgp(row["name"], info, details) if row["kind"] == "BGP" else None
     return ProtocolStatus(row["name"], row["kind"], row["state"], bgp)
 
 
-def _bgp(name: str, info: str, lines: Iterable[str]) -> BgpStatus:
+def _parse_bgp(name: str, info: str, lines: Iterable[str]) -> BgpStatus:
     details = [(match["key"], (match["value"] or "").strip()) for match in map(_DETAIL.match, lines) if match]
     values: dict[str, str] = dict(reversed(details))
 
@@ -215,8 +215,8 @@ def _bgp(name: str, info: str, lines: Iterable[str]) -> BgpStatus:
             local_as=int(values["Local AS"]) if "Local AS" in values else None,
             error=values.get("Last error") or _error(info, state),
             reflector_client="route-reflector" in values.get("Session", "").split(),
-            imported=_total(details, "imported"),
-            exported=_total(details, "exported"),
+            imported=_route_count(details, "imported"),
+            exported=_route_count(details, "exported"),
             hold_time=float(hold_timer) if hold_timer else None,
             recovering=bool(values.get("GR recovery")),
         )
@@ -231,31 +231,31 @@ def _error(info: str, state: str) -> str:
     return info.removeprefix(state).strip()
 
 
-def _total(details: Iterable[tuple[str, str]], counter: str) -> int | None:
+def _route_count(details: Iterable[tuple[str, str]], counter: str) -> int | None:
     """Sum a counter over the `Routes:` lines of all channels; None if there is no such line."""
     counts = [re.search(rf"(\d+) {counter}\b", value) for key, value in details if key == "Routes"]
     totals = [int(count[1]) for count in counts if count]
     return sum(totals) if totals else None
 
 
-def _route(prefix: str, route: re.Match[str], lines: list[str]) -> BirdRoute:
+def _parse_route(prefix: str, route: re.Match[str], lines: list[str]) -> BirdRoute:
     first, *rest = lines
     gateways: list[tuple[IPv4Address | None, str]] = []
     attributes: dict[str, str] = {}
     try:
         path = route["path"]
-        kind = _PATH_WORDS.get(path.split()[0], "unicast")
+        kind = _ROUTE_KINDS.get(path.split()[0], "unicast")
         # BIRD 1.6 puts the next hop on the route's own line, BIRD 2 and 3 below it.
         if path.split()[0] in ("via", "dev"):
-            gateways.append(_next_hop(path))
-        elif path.split()[0] not in {*_PATH_WORDS, "multipath", "recursive"}:
+            gateways.append(_parse_next_hop(path))
+        elif path.split()[0] not in {*_ROUTE_KINDS, "multipath", "recursive"}:
             raise BirdParseError("unrecognized line in `show route`", first)
         for line in rest:
             attribute = _ATTRIBUTE.match(line)
             if attribute:
                 attributes[attribute["key"]] = (attribute["value"] or "").strip()
             else:
-                gateways.append(_next_hop(line.strip()))
+                gateways.append(_parse_next_hop(line.strip()))
         next_hop = attributes.get("BGP.next_hop") or attributes.get("bgp_next_hop") or ""
         as_path = attributes.get("BGP.as_path") or attributes.get("bgp_path") or ""
         from_bgp = any(key.lower().startswith("bgp") for key in attributes) or bool(_BGP_INFO.search(route["info"]))
@@ -278,7 +278,7 @@ def _route(prefix: str, route: re.Match[str], lines: list[str]) -> BirdRoute:
         raise BirdParseError(f"route {prefix}: {error}", first) from error
 
 
-def _next_hop(text: str) -> tuple[IPv4Address | None, str]:
+def _parse_next_hop(text: str) -> tuple[IPv4Address | None, str]:
     match = _NEXT_HOP.match(text)
     if not match:
         raise BirdParseError("neither a next hop nor an attribute", text)

@@ -16,17 +16,17 @@ from dataclasses import dataclass
 from ipaddress import AddressValueError, IPv4Address, IPv4Network, NetmaskValueError
 from typing import Any, TypeVar
 
-from analysis.core.cidr import read_address
+from analysis.core.cidr import parse_ipv4
 
 CLUSTER_LABEL = "k8s:io.cilium.k8s.policy.cluster"
 
 IDENTITY_BITS = 16
 """An identity is `cluster_id << IDENTITY_BITS | local_id`. With max-connected-clusters=511, the shift is 15."""
 
-COMMON_IDENTITIES = 256
+RESERVED_IDENTITIES = 256
 """Identities below this value, such as `init` and `health`, are reserved and identical in all clusters."""
 
-NOWHERE = IPv4Address("0.0.0.0")  # noqa: S104 - not a bind address
+NO_TUNNEL = IPv4Address("0.0.0.0")  # noqa: S104 - not a bind address
 
 _SYNCED = ("nodes", "endpoints", "identities", "services")
 
@@ -145,7 +145,7 @@ class ListedService:
 
 
 @dataclass(frozen=True)
-class StoreEntries:
+class KvstoreEntries:
     """The number of kvstore entries of one kind that belong to one cluster.
 
     Attributes:
@@ -338,7 +338,7 @@ def _nodes_text(output: str) -> tuple[ListedNode, ...]:
 
 def _listed_node(full_name: str, address: str | None, cidrs: list[str]) -> ListedNode:
     cluster, _, name = full_name.rpartition("/")
-    return ListedNode(cluster, name, read_address(address), _networks(cidrs))
+    return ListedNode(cluster, name, parse_ipv4(address), _networks(cidrs))
 
 
 def parse_tunnels(output: str) -> dict[IPv4Address, IPv4Address]:
@@ -381,9 +381,9 @@ def _ipcache_entry(key: str, value: str) -> IpcacheEntry | None:
     if ":" in prefix:
         return None
     fields = dict(re.findall(r"(\w+)=([^\s,]+)", value))
-    tunnel = IPv4Address(fields["tunnelendpoint"]) if "." in fields.get("tunnelendpoint", "") else NOWHERE
+    tunnel = IPv4Address(fields["tunnelendpoint"]) if "." in fields.get("tunnelendpoint", "") else NO_TUNNEL
     return IpcacheEntry(
-        IPv4Network(prefix), int(fields["identity"]), None if tunnel == NOWHERE else tunnel, int(cluster_id or 0)
+        IPv4Network(prefix), int(fields["identity"]), None if tunnel == NO_TUNNEL else tunnel, int(cluster_id or 0)
     )
 
 
@@ -429,7 +429,7 @@ def parse_health(output: str) -> tuple[ProbedNode, ...]:
 def _health_json(report: Any) -> tuple[ProbedNode, ...]:
     if not report.keys() & {"local", "nodes"}:
         raise KeyError("nodes")
-    return tuple(_probed(node["name"], list(_paths(node))) for node in report.get("nodes") or ())
+    return tuple(_probed_node(node["name"], list(_paths(node))) for node in report.get("nodes") or ())
 
 
 def _paths(node: Mapping[str, Any]) -> Iterator[tuple[str, list[str]]]:
@@ -449,7 +449,7 @@ def _paths(node: Mapping[str, Any]) -> Iterator[tuple[str, list[str]]]:
             yield f"{target} {path.get('ip', '')}", errors
 
 
-def _probed(full_name: str, paths: Sequence[tuple[str, list[str]]]) -> ProbedNode:
+def _probed_node(full_name: str, paths: Sequence[tuple[str, list[str]]]) -> ProbedNode:
     cluster, _, name = full_name.rpartition("/")
     if failures := [f"{target}: {'; '.join(filter(None, errors))}" for target, errors in paths if any(errors)]:
         return ProbedNode(cluster, name, False, ", ".join(failures))
@@ -460,7 +460,7 @@ def _probed(full_name: str, paths: Sequence[tuple[str, list[str]]]) -> ProbedNod
 
 _HEALTH_PROBES = ("icmp", "http")
 _HEALTH_HOST = re.compile(r"^  (\S+)(?: \(localhost\))?:\s*$")
-_HEALTH_WAY = re.compile(r"^\s+(ICMP to stack|HTTP to agent):\s*(.*?)\s*$")
+_HEALTH_RESULT = re.compile(r"^\s+(ICMP to stack|HTTP to agent):\s*(.*?)\s*$")
 
 
 def _health_text(output: str) -> tuple[ProbedNode, ...]:
@@ -470,11 +470,11 @@ def _health_text(output: str) -> tuple[ProbedNode, ...]:
             nodes.append((match[1], []))
         elif nodes and (match := re.match(r"^\s+(Host|Endpoint) connectivity to (\S+):", line)):
             nodes[-1][1].append((f"{'node' if match[1] == 'Host' else 'health endpoint'} {match[2]}", []))
-        elif nodes and nodes[-1][1] and (match := _HEALTH_WAY.match(line)):
+        elif nodes and nodes[-1][1] and (match := _HEALTH_RESULT.match(line)):
             nodes[-1][1][-1][1].append("" if match[2].startswith("OK") else match[2])
     if not nodes and "Probe time" not in output:
         raise KeyError("a line 'Probe time:'")
-    return tuple(_probed(name, paths) for name, paths in nodes)
+    return tuple(_probed_node(name, paths) for name, paths in nodes)
 
 
 # --- services -------------------------------------------------------------------------------------------------------
@@ -488,7 +488,7 @@ def parse_services(output: str) -> tuple[ListedService, ...]:
         for service in services or ():
             spec = service.get("spec") or {}
             flags = spec.get("flags") or {}
-            addresses = (read_address(backend.get("ip")) for backend in spec.get("backend-addresses") or ())
+            addresses = (parse_ipv4(backend.get("ip")) for backend in spec.get("backend-addresses") or ())
             parsed.append(
                 ListedService(flags.get("namespace") or "", flags.get("name") or "", tuple(filter(None, addresses)))
             )
@@ -500,13 +500,13 @@ def parse_services(output: str) -> tuple[ListedService, ...]:
 # --- kvstore --------------------------------------------------------------------------------------------------------
 
 
-def count_store(output: str, identity_bits: int = IDENTITY_BITS) -> tuple[StoreEntries, ...]:
+def count_kvstore_entries(output: str, identity_bits: int = IDENTITY_BITS) -> tuple[KvstoreEntries, ...]:
     """Count the entries of `cilium-dbg kvstore get --recursive` (JSON or text) by kind and owning cluster."""
 
-    def read_json(entries: Any) -> tuple[StoreEntries, ...]:
-        return _count(((key, _decoded(entry)) for key, entry in (entries or {}).items()), identity_bits)
+    def read_json(entries: Any) -> tuple[KvstoreEntries, ...]:
+        return _count(((key, _decode_value(entry)) for key, entry in (entries or {}).items()), identity_bits)
 
-    def read_text(text: str) -> tuple[StoreEntries, ...]:
+    def read_text(text: str) -> tuple[KvstoreEntries, ...]:
         lines = (line.partition(" => ") for line in text.splitlines() if line.strip())
         pairs = ((key, value if arrow else _fail("'key => value'")) for key, arrow, value in lines)
         return _count(pairs, identity_bits)
@@ -514,14 +514,14 @@ def count_store(output: str, identity_bits: int = IDENTITY_BITS) -> tuple[StoreE
     return _parse("kvstore get", output, read_json, read_text)
 
 
-def _decoded(entry: Any) -> str:
+def _decode_value(entry: Any) -> str:
     data = entry.get("Data") if isinstance(entry, dict) else entry
     return base64.b64decode(data or "").decode("utf-8", "replace")
 
 
-def _count(pairs: Iterable[tuple[str, str]], bits: int) -> tuple[StoreEntries, ...]:
+def _count(pairs: Iterable[tuple[str, str]], bits: int) -> tuple[KvstoreEntries, ...]:
     counts = Counter(owner for key, value in pairs if (owner := _owner(key.strip("/").split("/"), value, bits)))
-    return tuple(StoreEntries(*owner, entries) for owner, entries in sorted(counts.items(), key=str))
+    return tuple(KvstoreEntries(*owner, entries) for owner, entries in sorted(counts.items(), key=str))
 
 
 def _owner(key: list[str], value: str, bits: int) -> tuple[str, str | None, int | None, bool] | None:
@@ -537,7 +537,7 @@ def _owner(key: list[str], value: str, bits: int) -> tuple[str, str | None, int 
             return kind, cluster, None, False
         case ["cilium", "state", "ip", _, _, *_]:
             identity = int(_json_of(value).get("ID") or 0)
-            return None if identity < COMMON_IDENTITIES else ("ip", None, identity >> bits, False)
+            return None if identity < RESERVED_IDENTITIES else ("ip", None, identity >> bits, False)
         case ["cilium", "state", "identities", _, "id", number]:
             name = cluster_of(value.split(";"))
             return "identities", name, None if name else int(number) >> bits, False

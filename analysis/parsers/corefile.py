@@ -35,13 +35,13 @@ PORTS: Mapping[str, int] = {"dns": 53, "tls": 853, "quic": 853, "https": 443, "h
 IMPORT_LIMIT = 1000
 """Beyond this number of imports, an import cycle is assumed."""
 
-OWN_FOLDERS = ("", ".", "/etc/coredns")
+CONFIG_DIRS = ("", ".", "/etc/coredns")
 """Import directories that refer to the mount of ConfigMap `coredns`."""
 
-CUSTOM_FOLDER = "custom"
+CUSTOM_DIR = "custom"
 """The subdirectory in which k3s and AKS mount ConfigMap `coredns-custom`."""
 
-_OF_KUBELET = "..data"
+_KUBELET_DATA_DIR = "..data"
 """The directory that the kubelet creates in every ConfigMap volume."""
 
 _TOKEN = re.compile(r'"((?:[^"\\]|\\.)*)("?)|(#[^\n]*)|(\n)|([^\s"#][^\s#]*)')
@@ -49,7 +49,7 @@ _TOKEN = re.compile(r'"((?:[^"\\]|\\.)*)("?)|(#[^\n]*)|(\n)|([^\s"#][^\s#]*)')
 
 BYTE_ORDER_MARK = "\ufeff"
 
-_GLUED = re.compile(r"(?P<word>[^{}]+)(?P<brace>[{}])")
+_ATTACHED_BRACE = re.compile(r"(?P<word>[^{}]+)(?P<brace>[{}])")
 _OPEN, _CLOSE = "{", "}"
 
 
@@ -72,7 +72,7 @@ class Token:
     text: str
     position: Position
     quoted: bool = False
-    glued: bool = False
+    attached: bool = False
     """An opening brace attached to the preceding word, which CoreDNS treats as part of that word."""
 
     @property
@@ -87,7 +87,7 @@ class Token:
 
 
 @dataclass(frozen=True)
-class Problem:
+class CorefileProblem:
     """An error or warning in a Corefile.
 
     Attributes:
@@ -118,7 +118,7 @@ class Directive:
 
 
 @dataclass(frozen=True)
-class Address:
+class ServerAddress:
     """A server block address, SCHEME://ZONE:PORT, with the zone normalized."""
 
     scheme: str
@@ -131,7 +131,7 @@ class Address:
 class ServerBlock:
     """A server block: its addresses and plugin directives."""
 
-    addresses: tuple[Address, ...]
+    addresses: tuple[ServerAddress, ...]
     directives: tuple[Directive, ...]
     position: Position
 
@@ -158,16 +158,16 @@ class Corefile:
     """
 
     blocks: tuple[ServerBlock, ...]
-    problems: tuple[Problem, ...] = ()
+    problems: tuple[CorefileProblem, ...] = ()
     unread: tuple[Position, ...] = ()
 
     @property
-    def errors(self) -> tuple[Problem, ...]:
+    def errors(self) -> tuple[CorefileProblem, ...]:
         """The fatal problems."""
         return tuple(problem for problem in self.problems if problem.fatal)
 
 
-def parse(files: Sequence[tuple[str, str]]) -> Corefile:
+def parse_corefile(files: Sequence[tuple[str, str]]) -> Corefile:
     """Parse a Corefile. Syntax errors are returned in `problems`, never raised.
 
     Environment variables ({$NAME}) are not expanded.
@@ -181,24 +181,24 @@ def parse(files: Sequence[tuple[str, str]]) -> Corefile:
     return _Parser(files).corefile()
 
 
-def tokens_of(file: str, text: str, problems: list[Problem]) -> Iterator[Token]:
+def tokenize(file: str, text: str, problems: list[CorefileProblem]) -> Iterator[Token]:
     """Yield the tokens of a file and append lexical errors to `problems`. Trailing braces are split off words."""
     line = 1
     for quoted, quote, comment, end, word in _TOKEN.findall(text.removeprefix(BYTE_ORDER_MARK)):
         position = Position(file, line)
         if end:
             line += 1
-        elif word and (attached := _GLUED.fullmatch(word)):
+        elif word and (attached := _ATTACHED_BRACE.fullmatch(word)):
             if attached["brace"] == _CLOSE:
                 text = f"the brace in {word!r} is part of the word: it must be on its own line"
-                problems.append(Problem(position, text))
+                problems.append(CorefileProblem(position, text))
             yield Token(attached["word"], position)
-            yield Token(attached["brace"], position, glued=attached["brace"] == _OPEN)
+            yield Token(attached["brace"], position, attached=attached["brace"] == _OPEN)
         elif word:
             yield Token(word, position)
         elif not comment:
             if not quote:
-                problems.append(Problem(position, "unterminated quote"))
+                problems.append(CorefileProblem(position, "unterminated quote"))
             yield Token(quoted.replace('\\"', '"'), position, quoted=True)
             line += quoted.count("\n")
 
@@ -208,26 +208,26 @@ class _Parser:
     """A recursive descent parser with error recovery."""
 
     files: Sequence[tuple[str, str]]
-    problems: list[Problem] = field(default_factory=list)
+    problems: list[CorefileProblem] = field(default_factory=list)
     snippets: dict[str, list[Token]] = field(default_factory=dict)
     imports: int = 0
     closed: Position | None = None
     """The closing brace of the last server block, reported if directives follow it."""
 
-    astray: bool = False
+    recovering: bool = False
     """Directives were found outside a block, so the next unmatched closing brace is no separate error."""
 
     unread: list[Position] = field(default_factory=list)
 
     def corefile(self) -> Corefile:
         name, text = self.files[0]
-        self._tokens = list(tokens_of(name, text, self.problems))
+        self._tokens = list(tokenize(name, text, self.problems))
         self._next = 0
         blocks: list[ServerBlock] = []
         while self._next < len(self._tokens):
-            block = self._top(first=not blocks)
+            block = self._top_level(first=not blocks)
             blocks += [block] if block else []
-        self._note_zones_used_twice(blocks)
+        self._check_duplicate_zones(blocks)
         order = {file: number for number, (file, _) in enumerate(self.files)}
         problems = sorted(
             dict.fromkeys(self.problems),
@@ -250,22 +250,22 @@ class _Parser:
         return self._tokens[self._next : end]
 
     def _fail(self, position: Position, text: str) -> None:
-        self.problems.append(Problem(position, text))
+        self.problems.append(CorefileProblem(position, text))
 
-    def _remark(self, position: Position, text: str) -> None:
-        self.problems.append(Problem(position, text, fatal=False))
+    def _warn(self, position: Position, text: str) -> None:
+        self.problems.append(CorefileProblem(position, text, fatal=False))
 
-    def _top(self, *, first: bool) -> ServerBlock | None:
+    def _top_level(self, *, first: bool) -> ServerBlock | None:
         """Parse one top-level item: a server block, a snippet, an import or a stray line."""
         token = self._tokens[self._next]
         if token.closes:
             self._take()
-            if not self.astray and self._peek():
+            if not self.recovering and self._peek():
                 self._fail(token.position, "unmatched closing brace")
-            elif not self.astray:
+            elif not self.recovering:
                 text = "unmatched closing brace: CoreDNS parses it as a zone and will reject any block added below it"
-                self._remark(token.position, text)
-            self.astray = False
+                self._warn(token.position, text)
+            self.recovering = False
             return None
         if token.text == "import":
             self._import()
@@ -279,16 +279,16 @@ class _Parser:
         following = self._peek()
         if following is None or not following.opens:
             if not first or words[0].text in PLUGINS:
-                self._outside(words)
+                self._skip_stray_line(words)
                 return None
             return ServerBlock(self._addresses(words), self._directives(None), token.position)
-        if following.glued:
+        if following.attached:
             text = f"the brace in {words[-1].text + _OPEN!r} is parsed as part of the zone name: add a space before it"
-            self._remark(following.position, text)
+            self._warn(following.position, text)
             words[-1] = replace(words[-1], text=words[-1].text + _OPEN)
         opened = self._take().position
         if len(words) == 1 and (snippet := re.fullmatch(r"\((.+)\)", words[0].text)):
-            self._define(snippet[1], words[0].position, opened)
+            self._define_snippet(snippet[1], words[0].position, opened)
             return None
         return ServerBlock(self._addresses(words), self._directives(opened), token.position)
 
@@ -303,27 +303,27 @@ class _Parser:
             self._fail(words[-1].position, "expected an address after the comma")
         return words
 
-    def _outside(self, words: list[Token]) -> None:
+    def _skip_stray_line(self, words: list[Token]) -> None:
         name, position = words[0].text, words[0].position
-        if not self.astray:
+        if not self.recovering:
             reason = " or lacks an opening brace"
             if name in PLUGINS:
                 reason = f": the brace at {self.closed} closes the block too early" if self.closed else ""
             self._fail(position, f"{name!r} is outside a server block{reason}")
-        self.astray = self.astray or name in PLUGINS
+        self.recovering = self.recovering or name in PLUGINS
         if (token := self._peek()) and token.opens:
             self._nested(self._take().position)
 
-    def _addresses(self, words: Iterable[Token]) -> tuple[Address, ...]:
+    def _addresses(self, words: Iterable[Token]) -> tuple[ServerAddress, ...]:
         named = [(word.text.removesuffix(","), word.position) for word in words]
         return tuple(address for name, position in named if name for address in self._address(name, position))
 
-    def _address(self, text: str, position: Position) -> list[Address]:
+    def _address(self, text: str, position: Position) -> list[ServerAddress]:
         scheme, separator, rest = text.rpartition("://")
         scheme = scheme.lower() if separator else "dns"
         if scheme not in PORTS:
             warning = f"{text!r} is parsed as a zone name: unknown scheme {scheme!r}{did_you_mean(scheme, PORTS)}"
-            self._remark(position, warning)
+            self._warn(position, warning)
             scheme, rest = "dns", text
         host, colon, port = rest.rpartition(":")
         if port.startswith("{"):
@@ -332,17 +332,17 @@ class _Parser:
             self._fail(position, f"expected a port after the colon in {rest!r}")
         elif not port.isdigit():
             if colon and not {"/", _OPEN} & {*port}:
-                self._remark(position, f"{rest!r} is parsed as a zone name: invalid port {port!r}")
+                self._warn(position, f"{rest!r} is parsed as a zone name: invalid port {port!r}")
             host, port = rest, ""
         elif not 0 < int(port) < 1 << 16:
             self._fail(position, f"invalid port {port!r}")
             port = ""
         if "," in host:
-            self._remark(position, f"{host!r} is parsed as one zone name: a space must follow a comma")
+            self._warn(position, f"{host!r} is parsed as one zone name: a space must follow a comma")
         number = int(port or PORTS[scheme])
-        return [Address(scheme, zone, number, position) for zone in zones_of(host)]
+        return [ServerAddress(scheme, zone, number, position) for zone in expand_zones(host)]
 
-    def _note_zones_used_twice(self, blocks: Iterable[ServerBlock]) -> None:
+    def _check_duplicate_zones(self, blocks: Iterable[ServerBlock]) -> None:
         """Report duplicate addresses. Blocks with `bind` or `view` may share a zone."""
         seen: dict[tuple[str, str, int], Position] = {}
         for block in blocks:
@@ -398,7 +398,7 @@ class _Parser:
         while (token := self._peek()) and token.position == head.position and not (token.opens or token.closes):
             arguments.append(self._take().text)
         token = self._peek()
-        if token and token.glued:
+        if token and token.attached:
             word = [head.text, *arguments][-1] + _OPEN
             self._fail(token.position, f"the brace in {word!r} is part of the word: add a space before it")
         block = self._nested(self._take().position) if token and token.opens else ()
@@ -417,7 +417,7 @@ class _Parser:
         zone = not line[0].quoted and line[0].text not in PLUGINS and re.search(r"[.:]", line[0].text)
         return bool(starts and line[-1].opens and zone)
 
-    def _define(self, name: str, position: Position, opened: Position) -> None:
+    def _define_snippet(self, name: str, position: Position, opened: Position) -> None:
         depth, words = 1, list[Token]()
         while token := self._peek():
             depth += token.opens - token.closes
@@ -449,40 +449,40 @@ class _Parser:
             words = self.snippets[rest[0].text]
         else:
             for name, text in self._files(rest[0].text, head.position):
-                words += tokens_of(name, text, self.problems)
+                words += tokenize(name, text, self.problems)
         self._tokens[start : self._next] = words
         self._next = start
 
     def _files(self, pattern: str, position: Position) -> list[tuple[str, str]]:
         folder, _, name = pattern.rpartition("/")
-        if folder.rpartition("/")[2] == CUSTOM_FOLDER:
+        if folder.rpartition("/")[2] == CUSTOM_DIR:
             config_map = "coredns-custom"
-        elif folder in OWN_FOLDERS and not pattern.startswith("{"):
+        elif folder in CONFIG_DIRS and not pattern.startswith("{"):
             config_map = "coredns"
         else:
-            self._remark(position, f"import {pattern!r} was not read: it is outside the known ConfigMaps")
+            self._warn(position, f"import {pattern!r} was not read: it is outside the known ConfigMaps")
             self.unread.append(position)
             return []
         matches = sorted(file for file in self.files[1:] if fnmatchcase(file[0], f"{config_map}/{name}"))
         if name.count("*") > 1:
             self._fail(position, f"{pattern!r} has more than one wildcard")
-        elif fnmatchcase(_OF_KUBELET, name):
+        elif fnmatchcase(_KUBELET_DATA_DIR, name):
             self._fail(position, f"{pattern!r} also matches directories of the ConfigMap volume: add a file extension")
         elif not matches and "*" in name:
-            self._remark(position, f"import {pattern!r} matches no file")
+            self._warn(position, f"import {pattern!r} matches no file")
         elif not matches:
             self._fail(position, f"snippet or file {pattern!r} not found")
         return matches
 
 
-def zones_of(text: str) -> list[str]:
+def expand_zones(text: str) -> list[str]:
     """Return the zones for the host part of an address: the name itself, or the reverse zones of a CIDR."""
     try:
         network = ip_network(text) if "/" in text else None
     except ValueError:
         network = None
     if network is None:
-        return [canonical(text)]
+        return [normalize_dns_name(text)]
     bits = 8 if network.version == 4 else 4  # per label of a reverse name
     labels = max(1, -(-network.prefixlen // bits))
     host_labels = network.max_prefixlen // bits - labels
@@ -490,6 +490,6 @@ def zones_of(text: str) -> list[str]:
     return [part.network_address.reverse_pointer.split(".", host_labels)[-1] for part in parts]
 
 
-def canonical(name: str) -> str:
+def normalize_dns_name(name: str) -> str:
     """Return the name in lower case without the trailing dot, or "." for the root."""
     return name.rstrip(".").lower() or "."

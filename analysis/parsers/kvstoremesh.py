@@ -6,26 +6,26 @@ import re
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
-from analysis.core.cidr import read_address
+from analysis.core.cidr import parse_ipv4
 from analysis.parsers.cilium import CiliumParseError
 
 
 @dataclass(frozen=True)
-class StoreReport:
+class TroubleshootReport:
     """The etcd client configuration for one remote cluster.
 
     Attributes:
         remote: the configured name of the remote cluster.
         endpoints: (URL, resolved addresses); the command truncates long address lists.
-        authorities: serial numbers of the trusted CA certificates.
-        certificates: serial numbers of the client certificates that have a key.
+        ca_serials: serial numbers of the trusted CA certificates.
+        client_serials: serial numbers of the client certificates that have a key.
         problem: the error if the configuration is unusable.
     """
 
     remote: str
     endpoints: tuple[tuple[str, tuple[IPv4Address, ...]], ...] = ()
-    authorities: frozenset[int] = frozenset()
-    certificates: frozenset[int] = frozenset()
+    ca_serials: frozenset[int] = frozenset()
+    client_serials: frozenset[int] = frozenset()
     problem: str = ""
 
 
@@ -35,7 +35,7 @@ _SERIAL = re.compile(r"Serial number:\s+([0-9a-f:]+)")
 _UNUSABLE = re.compile(r"(Cannot parse etcd configuration|Configuration not found|No available endpoints)(.*)")
 
 
-def parse_report(output: str) -> tuple[StoreReport, ...]:
+def parse_troubleshoot(output: str) -> tuple[TroubleshootReport, ...]:
     """Return one report per configured cluster.
 
     Raises:
@@ -45,13 +45,13 @@ def parse_report(output: str) -> tuple[StoreReport, ...]:
     announced = re.search(r"(\d+) (?:remote )?cluster configurations", head)
     if announced is None or int(announced[1]) > len(parts[::2]):
         raise CiliumParseError(f"troubleshoot: unrecognized output: {output[:120]!r}")
-    return tuple(_store(remote, text) for remote, text in zip(parts[::2], parts[1::2], strict=True))
+    return tuple(_parse_section(remote, text) for remote, text in zip(parts[::2], parts[1::2], strict=True))
 
 
-def _store(remote: str, text: str) -> StoreReport:
+def _parse_section(remote: str, text: str) -> TroubleshootReport:
     trusted, _, client = text.partition("TLS client certificates")
     unusable = _UNUSABLE.search(text)
-    return StoreReport(
+    return TroubleshootReport(
         remote,
         tuple((url, _addresses(resolved)) for url, resolved in _ENDPOINT.findall(text)),
         _serials(trusted),
@@ -66,4 +66,4 @@ def _serials(text: str) -> frozenset[int]:
 
 def _addresses(resolved: str) -> tuple[IPv4Address, ...]:
     """Parse the IPv4 addresses in "10.2.1.4, fd00::4, 10.2.1.5, ..."."""
-    return tuple(address for text in resolved.split(", ") if (address := read_address(text.strip())) is not None)
+    return tuple(address for text in resolved.split(", ") if (address := parse_ipv4(text.strip())) is not None)

@@ -11,11 +11,11 @@ ENTRY_POINT_SHELL = "shell"
 
 _SEPARATORS = frozenset(";&|()<>\n")
 _REDIRECTIONS = frozenset("<>")
-_HELD = "\x00{}\x00"
+_PLACEHOLDER = "\x00{}\x00"
 """Replaces a substitution during tokenization, because it may contain spaces, quotes and separators."""
 
 
-def commands(words: Sequence[str]) -> list[list[str]]:
+def split_commands(words: Sequence[str]) -> list[list[str]]:
     """Return the argv of each simple command in a `sh -c` script, or `[words]` if no shell is invoked.
 
     Substitutions such as "$(hostname -f)" and "${NAME}" are kept verbatim.
@@ -40,7 +40,7 @@ def _script(words: Sequence[str]) -> str | None:
 
 def _split(script: str) -> Iterator[list[str]]:
     substitutions: list[str] = []
-    text = _hold_substitutions(script.replace("\\\n", ""), substitutions)
+    text = _mask_substitutions(script.replace("\\\n", ""), substitutions)
     lexer = shlex.shlex(text, posix=True, punctuation_chars=";&|()<>\n")
     lexer.whitespace = " \t\r"
     lexer.whitespace_split = True
@@ -56,12 +56,12 @@ def _split(script: str) -> Iterator[list[str]]:
                 yield command
             command = []
         else:
-            command.append(_put_back(token, substitutions))
+            command.append(_restore_substitutions(token, substitutions))
     if command:
         yield command
 
 
-def _hold_substitutions(text: str, substitutions: list[str]) -> str:
+def _mask_substitutions(text: str, substitutions: list[str]) -> str:
     """Replace each substitution with a placeholder and append the original to `substitutions`."""
     out, index = [], 0
     while index < len(text):
@@ -74,7 +74,7 @@ def _hold_substitutions(text: str, substitutions: list[str]) -> str:
             out.append(text[index])
             index += 1
         else:
-            out.append(_HELD.format(len(substitutions)))
+            out.append(_PLACEHOLDER.format(len(substitutions)))
             substitutions.append(text[index:end])
             index = end
     return "".join(out)
@@ -99,6 +99,6 @@ def _end_of_substitution(text: str, start: int) -> int:
     raise ValueError(f"unterminated {opening}")
 
 
-def _put_back(token: str, substitutions: Sequence[str]) -> str:
+def _restore_substitutions(token: str, substitutions: Sequence[str]) -> str:
     parts = token.split("\x00")
     return "".join(substitutions[int(part)] if index % 2 else part for index, part in enumerate(parts))

@@ -15,41 +15,41 @@ from typing import TypeAlias
 
 from analysis.policy.identity import Identities
 from analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, Policy, Protocol
-from analysis.policy.selectors.label_selector import Operator, Selector, matches
+from analysis.policy.selectors.label_selector import LabelOperator, Selector, matches
 
 LAST_PORT = 65535
-WITH_PORTS = (Protocol.TCP, Protocol.UDP, Protocol.SCTP)
+PORT_PROTOCOLS = (Protocol.TCP, Protocol.UDP, Protocol.SCTP)
 
 
 @dataclass(frozen=True)
-class Block:
+class IpBlock:
     """A CIDR with optional exceptions."""
 
-    network: IPv4Network | IPv6Network
-    excepted: tuple[IPv4Network | IPv6Network, ...] = ()
+    cidr: IPv4Network | IPv6Network
+    exceptions: tuple[IPv4Network | IPv6Network, ...] = ()
 
-    def holds(self, address: IPv4Address) -> bool:
+    def contains(self, address: IPv4Address) -> bool:
         """Return whether the address is in the CIDR and in no exception."""
-        return address in self.network and not any(address in each for each in self.excepted)
+        return address in self.cidr and not any(address in each for each in self.exceptions)
 
 
 @dataclass(frozen=True)
-class Peers:
+class RulePeers:
     """The peers of a rule: the union of its selectors and IP blocks.
 
     Attributes:
-        unknown: comma-separated fields that can only be resolved at run time, such as "toFQDNs".
+        unresolved: comma-separated fields that can only be resolved at run time, such as "toFQDNs".
         domains: the DNS names and patterns in those fields.
     """
 
     selectors: tuple[Selector, ...] = ()
-    blocks: tuple[Block, ...] = ()
-    unknown: str = ""
+    blocks: tuple[IpBlock, ...] = ()
+    unresolved: str = ""
     domains: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
-class PortSpan:
+class PortMatch:
     """An inclusive port range or a named port of the destination. For ICMP, a range of message types."""
 
     protocol: Protocol
@@ -67,7 +67,7 @@ class PortSpan:
 
 
 @dataclass(frozen=True)
-class Rule:
+class AdditiveRule:
     """An allow or deny rule.
 
     Attributes:
@@ -75,20 +75,20 @@ class Rule:
         peers: None matches any peer.
         ports: None matches any port and protocol, including ICMP.
         layer_7: allowed traffic is also subject to L7 rules.
-        hollow: the `DeadRule.reason` if the rule is syntactically empty, else "".
+        empty_reason: the `DeadRule.reason` if the rule is syntactically empty, else "".
     """
 
     path: str
     direction: Direction
     deny: bool
-    peers: Peers | None
-    ports: tuple[PortSpan, ...] | None
+    peers: RulePeers | None
+    ports: tuple[PortMatch, ...] | None
     layer_7: bool = False
-    hollow: str = ""
+    empty_reason: str = ""
 
 
 @dataclass(frozen=True)
-class Unit:
+class ParsedSpec:
     """A parsed policy `spec`, or one entry of `specs`.
 
     Attributes:
@@ -100,109 +100,111 @@ class Unit:
     policy: Policy
     path: str
     subject: Selector
-    rules: tuple[Rule, ...]
+    rules: tuple[AdditiveRule, ...]
     isolates: frozenset[Direction]
 
 
 @dataclass(frozen=True)
-class Standing:
+class EffectiveRules:
     """The combined rules that apply to one pod in one direction."""
 
     isolated: bool = False
-    denials: tuple[Rule, ...] = ()
-    allowances: tuple[Rule, ...] = ()
+    deny_rules: tuple[AdditiveRule, ...] = ()
+    allow_rules: tuple[AdditiveRule, ...] = ()
 
 
 @dataclass
-class UnitIndex:
+class SpecIndex:
     """Policy specs, indexed by the rarest label that their pod selector requires."""
 
-    units: tuple[Unit, ...]
+    specs: tuple[ParsedSpec, ...]
     identities: Identities
-    _anchored: dict[tuple[str, str], list[int]] = field(default_factory=dict)
-    _loose: list[int] = field(default_factory=list)
-    _standings: dict[int, tuple[Endpoint, Mapping[Direction, Standing]]] = field(default_factory=dict)
+    _by_label: dict[tuple[str, str], list[int]] = field(default_factory=dict)
+    _unindexed: list[int] = field(default_factory=list)
+    _cache: dict[int, tuple[Endpoint, Mapping[Direction, EffectiveRules]]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        frequency = Counter(pair for spec in self.units for pairs in _needed(spec.subject) for pair in pairs)
-        for index, spec in enumerate(self.units):
-            rarest = min(_needed(spec.subject), key=lambda pairs: sum(map(frequency.__getitem__, pairs)), default=None)
+        frequency = Counter(pair for spec in self.specs for pairs in _required_labels(spec.subject) for pair in pairs)
+        for index, spec in enumerate(self.specs):
+            rarest = min(
+                _required_labels(spec.subject), key=lambda pairs: sum(map(frequency.__getitem__, pairs)), default=None
+            )
             if rarest is None:
-                self._loose.append(index)
+                self._unindexed.append(index)
             for pair in rarest or ():
-                self._anchored.setdefault(pair, []).append(index)
+                self._by_label.setdefault(pair, []).append(index)
 
-    def of(self, pod: Endpoint) -> tuple[Unit, ...]:
+    def specs_for(self, pod: Endpoint) -> tuple[ParsedSpec, ...]:
         """Return the specs that select a pod, in input order."""
-        labels = self.identities.of_pod(pod)
-        candidates = {index for pair in labels.items() for index in self._anchored.get(pair, ())}
+        labels = self.identities.pod_labels(pod)
+        candidates = {index for pair in labels.items() for index in self._by_label.get(pair, ())}
         return tuple(
-            self.units[index]
-            for index in sorted(candidates.union(self._loose))
-            if matches(self.units[index].subject, labels)
+            self.specs[index]
+            for index in sorted(candidates.union(self._unindexed))
+            if matches(self.specs[index].subject, labels)
         )
 
-    def standing(self, pod: Endpoint, direction: Direction) -> Standing:
+    def effective_rules(self, pod: Endpoint, direction: Direction) -> EffectiveRules:
         """Return the combined rules of all specs that select a pod."""
-        cached = self._standings.get(id(pod))
+        cached = self._cache.get(id(pod))
         if cached is None or cached[0] is not pod:
-            specs = self.of(pod)
-            cached = self._standings[id(pod)] = (pod, {each: _standing(specs, each) for each in Direction})
+            specs = self.specs_for(pod)
+            cached = self._cache[id(pod)] = (pod, {each: _combine_rules(specs, each) for each in Direction})
         return cached[1][direction]
 
 
 @dataclass(frozen=True)
-class Matcher:
+class RuleMatcher:
     """Matches rules against flows.
 
     Attributes:
-        blocks_mean_pods: IP blocks match pod IPs.
-        blocks_mean_nodes: IP blocks match node IPs.
+        cidrs_match_pods: IP blocks match pod IPs.
+        cidrs_match_nodes: IP blocks match node IPs.
     """
 
     identities: Identities
-    blocks_mean_pods: bool
-    blocks_mean_nodes: bool
+    cidrs_match_pods: bool
+    cidrs_match_nodes: bool
 
-    def first(self, rules: Iterable[Rule], flow: Flow, direction: Direction) -> Rule | None:
+    def first_match(self, rules: Iterable[AdditiveRule], flow: Flow, direction: Direction) -> AdditiveRule | None:
         """Return the first rule that matches the flow."""
         peer, subject = (flow.source, flow.target) if direction is Direction.INGRESS else (flow.target, flow.source)
-        labels = self.identities.of(peer, subject)
+        labels = self.identities.peer_labels(peer, subject)
         for rule in rules:
             if rule.ports is not None and not _covers(rule.ports, flow):
                 continue
-            if rule.peers is None or self._means(rule.peers, peer, labels):
+            if rule.peers is None or self._matches_peer(rule.peers, peer, labels):
                 return rule
         return None
 
-    def perhaps(self, rules: Iterable[Rule], flow: Flow, direction: Direction) -> Rule | None:
+    def first_unresolved(self, rules: Iterable[AdditiveRule], flow: Flow, direction: Direction) -> AdditiveRule | None:
         """Return the first rule that may match through a peer resolved at run time. Such peers are never pods."""
         peer = flow.source if direction is Direction.INGRESS else flow.target
         if peer.kind is EndpointKind.POD:
             return None
-        unresolved = (rule for rule in rules if rule.peers is not None and rule.peers.unknown)
+        unresolved = (rule for rule in rules if rule.peers is not None and rule.peers.unresolved)
         return next((rule for rule in unresolved if rule.ports is None or _covers(rule.ports, flow)), None)
 
-    def _means(self, peers: Peers, peer: Endpoint, labels: Mapping[str, str]) -> bool:
+    def _matches_peer(self, peers: RulePeers, peer: Endpoint, labels: Mapping[str, str]) -> bool:
         if any(matches(selector, labels) for selector in peers.selectors):
             return True
-        return self._by_address(peer) and any(block.holds(peer.address) for block in peers.blocks)
+        return self._cidrs_apply(peer) and any(block.contains(peer.address) for block in peers.blocks)
 
-    def _by_address(self, peer: Endpoint) -> bool:
+    def _cidrs_apply(self, peer: Endpoint) -> bool:
         if peer.kind is EndpointKind.POD:
-            return self.blocks_mean_pods
-        return peer.kind is EndpointKind.EXTERNAL or self.blocks_mean_nodes
+            return self.cidrs_match_pods
+        return peer.kind is EndpointKind.EXTERNAL or self.cidrs_match_nodes
 
 
-Refusals: TypeAlias = tuple[tuple[Policy, str], ...]
+InvalidPolicies: TypeAlias = tuple[tuple[Policy, str], ...]
 """Invalid policies, each with its error message. They are not evaluated."""
 
 
-def read_units(
-    policies: Iterable[Policy], parse: Callable[[Policy], Iterable[Unit]]
-) -> tuple[tuple[Unit, ...], Refusals]:
+def parse_specs(
+    policies: Iterable[Policy], parse: Callable[[Policy], Iterable[ParsedSpec]]
+) -> tuple[tuple[ParsedSpec, ...], InvalidPolicies]:
     """Parse each policy and return (specs, invalid policies)."""
-    specs: list[Unit] = []
+    specs: list[ParsedSpec] = []
     invalid: list[tuple[Policy, str]] = []
     for policy in policies:
         try:
@@ -215,40 +217,40 @@ def read_units(
 
 
 @lru_cache(maxsize=4096)
-def network(text: str) -> IPv4Network | IPv6Network:
+def parse_rule_cidr(text: str) -> IPv4Network | IPv6Network:
     """Parse a CIDR or an IP address, ignoring host bits as the engines do."""
     return ip_network(text, strict=False)
 
 
-def span(protocol: Protocol, port: object, end: object = None) -> PortSpan:
+def parse_port(protocol: Protocol, port: object, end: object = None) -> PortMatch:
     """Parse a rule's `port` (number or name) and `endPort`. None and 0 match all ports."""
     text = "" if port is None else str(port)
     if text in ("", "0"):
-        return PortSpan(protocol)
+        return PortMatch(protocol)
     if not text.isdecimal():
-        return PortSpan(protocol, name=text)
+        return PortMatch(protocol, name=text)
     first = int(text)
-    return PortSpan(protocol, first, int(str(end)) if end else first)
+    return PortMatch(protocol, first, int(str(end)) if end else first)
 
 
-def _covers(ports: Iterable[PortSpan], flow: Flow) -> bool:
+def _covers(ports: Iterable[PortMatch], flow: Flow) -> bool:
     return any(port.covers(flow) for port in ports)
 
 
-def _needed(subject: Selector) -> list[list[tuple[str, str]]]:
+def _required_labels(subject: Selector) -> list[list[tuple[str, str]]]:
     """Return the accepted (key, value) pairs of each `In` requirement."""
     return [
         [(requirement.key, value) for value in requirement.values]
         for requirement in subject
-        if requirement.operator is Operator.IN
+        if requirement.operator is LabelOperator.IN
     ]
 
 
-def _standing(specs: Iterable[Unit], direction: Direction) -> Standing:
+def _combine_rules(specs: Iterable[ParsedSpec], direction: Direction) -> EffectiveRules:
     specs = tuple(specs)
     rules = [rule for spec in specs for rule in spec.rules if rule.direction is direction]
-    return Standing(
+    return EffectiveRules(
         isolated=any(direction in spec.isolates for spec in specs),
-        denials=tuple(rule for rule in rules if rule.deny),
-        allowances=tuple(rule for rule in rules if not rule.deny),
+        deny_rules=tuple(rule for rule in rules if rule.deny),
+        allow_rules=tuple(rule for rule in rules if not rule.deny),
     )

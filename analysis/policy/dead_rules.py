@@ -7,78 +7,78 @@ from dataclasses import replace
 from functools import partial
 from ipaddress import IPv6Network
 
-from analysis.policy.additive import Block, Peers, PortSpan, Rule, Unit
-from analysis.policy.cilium.evaluation import read_policies
+from analysis.policy.additive import AdditiveRule, IpBlock, ParsedSpec, PortMatch, RulePeers
+from analysis.policy.cilium.evaluation import parse_cilium_policies
 from analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED, Identities, PodIndex
 from analysis.policy.kubernetes.network_policy import KubernetesEngine
 from analysis.policy.model import DeadRule, Engine, Protocol, World
-from analysis.policy.selectors.label_selector import Operator, Requirement, Selector, conflict, implies
-from analysis.policy.sets.cidrs import addresses
+from analysis.policy.selectors.label_selector import LabelOperator, LabelRequirement, Selector, find_conflict, implies
+from analysis.policy.sets.cidrs import ipv4_set
 from analysis.policy.sets.intervals import IntervalSet
 
-_HOLLOW = {
+_EMPTY_EXPLANATIONS = {
     "empty-rule": "a rule without peers or ports matches nothing",
     "empty-peer-list": "an empty peer list matches nothing",
     "entity-none": 'the entity "none" matches nothing',
 }
 
 
-def dead_rules_of_union(world: World) -> tuple[DeadRule, ...]:
+def find_dead_additive_rules(world: World) -> tuple[DeadRule, ...]:
     """Return the dead rules in policy order.
 
     A policy that selects nothing is reported once, under its own path. Reasons that depend on existing pods are
     reported only for clusters with known endpoints.
     """
-    return tuple(_DeadRules(world).found())
+    return tuple(_DeadRuleFinder(world).find())
 
 
-class _DeadRules:
+class _DeadRuleFinder:
     def __init__(self, world: World) -> None:
         identities = Identities(world)
         self._pods = PodIndex(world.endpoints, identities)
-        self._inhabited = {endpoint.cluster for endpoint in world.endpoints}
-        self._managed = addresses(world.options.pod_cidrs) if world.engine is Engine.CILIUM else IntervalSet()
+        self._clusters_with_pods = {endpoint.cluster for endpoint in world.endpoints}
+        self._managed = ipv4_set(world.options.pod_cidrs) if world.engine is Engine.CILIUM else IntervalSet()
         if world.engine is Engine.KUBERNETES:
             engine = KubernetesEngine(world)
-            self._units, self._refused = engine.index.units, engine.refused
+            self._specs, self._invalid = engine.index.specs, engine.invalid_policies
         else:
-            self._units, self._refused = read_policies(world, identities)
-        self._denials: dict[tuple[str, Selector], list[Rule]] = {}
-        for spec in self._units:
+            self._specs, self._invalid = parse_cilium_policies(world, identities)
+        self._deny_rules: dict[tuple[str, Selector], list[AdditiveRule]] = {}
+        for spec in self._specs:
             for rule in (rule for rule in spec.rules if rule.deny):
-                self._denials.setdefault((spec.policy.cluster, spec.subject), []).append(rule)
-        self._denied: dict[tuple[str, Selector], list[Rule]] = {}
-        self._met: dict[Selector, bool] = {}
+                self._deny_rules.setdefault((spec.policy.cluster, spec.subject), []).append(rule)
+        self._deny_cache: dict[tuple[str, Selector], list[AdditiveRule]] = {}
+        self._match_cache: dict[Selector, bool] = {}
 
-    def found(self) -> Iterator[DeadRule]:
-        for policy, reason in self._refused:
+    def find(self) -> Iterator[DeadRule]:
+        for policy, reason in self._invalid:
             yield DeadRule(policy.path, "invalid", explanation=f"invalid policy: {reason}", cluster=policy.cluster)
-        for spec in self._units:
-            dead = self._dead_unit(spec)
-            for each in (dead,) if dead else map(partial(self._dead, spec), spec.rules):
+        for spec in self._specs:
+            dead = self._dead_spec(spec)
+            for each in (dead,) if dead else map(partial(self._dead_rule, spec), spec.rules):
                 if each is not None:
                     yield replace(each, cluster=spec.policy.cluster)
 
-    def _dead_unit(self, spec: Unit) -> DeadRule | None:
-        if reason := conflict(spec.subject):
+    def _dead_spec(self, spec: ParsedSpec) -> DeadRule | None:
+        if reason := find_conflict(spec.subject):
             reason = f"the policy selector is unsatisfiable: {reason}"
             return DeadRule(spec.path, "unsatisfiable-selector", explanation=reason)
-        if self._is_inhabited(spec) and not any(True for _ in self._pods.selected(spec.subject)):
-            selector = _told((spec.subject,))
+        if self._has_pods(spec) and not any(True for _ in self._pods.selected(spec.subject)):
+            selector = _format_selectors((spec.subject,))
             return DeadRule(spec.path, "selects-no-endpoints", explanation=f"no pod in the cluster matches {selector}")
         return None
 
-    def _is_inhabited(self, spec: Unit) -> bool:
-        return spec.policy.cluster in self._inhabited
+    def _has_pods(self, spec: ParsedSpec) -> bool:
+        return spec.policy.cluster in self._clusters_with_pods
 
-    def _dead(self, spec: Unit, rule: Rule) -> DeadRule | None:
-        if rule.hollow:
-            return DeadRule(rule.path, rule.hollow, explanation=_HOLLOW[rule.hollow])
+    def _dead_rule(self, spec: ParsedSpec, rule: AdditiveRule) -> DeadRule | None:
+        if rule.empty_reason:
+            return DeadRule(rule.path, rule.empty_reason, explanation=_EMPTY_EXPLANATIONS[rule.empty_reason])
         peers = rule.peers
-        if peers is not None and not peers.unknown:
+        if peers is not None and not peers.unresolved:
             if dead := self._contradiction(rule, peers):
                 return dead
-            if peers.blocks and not peers.selectors and self._managed and _all(peers.blocks) <= self._managed:
+            if peers.blocks and not peers.selectors and self._managed and _union(peers.blocks) <= self._managed:
                 return DeadRule(
                     rule.path,
                     "cidr-covers-only-managed-endpoints",
@@ -86,29 +86,29 @@ class _DeadRules:
                 )
         if reason := self._undefined_ports(spec, rule):
             return DeadRule(rule.path, "named-port-undefined", explanation=reason)
-        if not rule.deny and (by := self._denial_over(spec, rule)):
+        if not rule.deny and (by := self._covering_deny_rule(spec, rule)):
             return DeadRule(rule.path, "covered-by-deny", by=by, explanation=f"fully overridden by {by}")
-        if peers is not None and self._is_inhabited(spec) and self._is_about_nobody(peers):
-            no_pod = f"no existing pod matches {_told(peers.selectors)}"
+        if peers is not None and self._has_pods(spec) and self._matches_nothing(peers):
+            no_pod = f"no existing pod matches {_format_selectors(peers.selectors)}"
             reason = no_pod if peers.selectors else "the referenced Service does not exist or has no backends"
             return DeadRule(rule.path, "no-matching-peers", explanation=reason)
         return None
 
-    def _contradiction(self, rule: Rule, peers: Peers) -> DeadRule | None:
-        conflicts = [conflict(selector) for selector in peers.selectors]
-        empty = [block for block in peers.blocks if not _is_six(block) and not _held(block)]
+    def _contradiction(self, rule: AdditiveRule, peers: RulePeers) -> DeadRule | None:
+        conflicts = [find_conflict(selector) for selector in peers.selectors]
+        empty = [block for block in peers.blocks if not _is_ipv6(block) and not _block_addresses(block)]
         if not all(conflicts) or len(empty) < len(peers.blocks):
             return None
         if conflicts:
             return DeadRule(rule.path, "unsatisfiable-selector", explanation=conflicts[0])
         if empty:
-            cidr = empty[0].network
+            cidr = empty[0].cidr
             return DeadRule(rule.path, "contradictory-nets", explanation=f"`except` covers all of {cidr}")
         return None
 
-    def _undefined_ports(self, spec: Unit, rule: Rule) -> str:
+    def _undefined_ports(self, spec: ParsedSpec, rule: AdditiveRule) -> str:
         """Return an explanation if the rule has only named ports and no destination pod defines one, else ""."""
-        if not self._is_inhabited(spec) or not rule.ports or not all(port.name for port in rule.ports):
+        if not self._has_pods(spec) or not rule.ports or not all(port.name for port in rule.ports):
             return ""
         if rule.direction.value == "ingress":
             targets = list(self._pods.selected(spec.subject))
@@ -121,11 +121,11 @@ class _DeadRules:
         names = " or ".join(f'"{name}"' for name in dict.fromkeys(port.name for port in rule.ports))
         return f"no destination pod has a port named {names}"
 
-    def _denial_over(self, spec: Unit, rule: Rule) -> str:
+    def _covering_deny_rule(self, spec: ParsedSpec, rule: AdditiveRule) -> str:
         return next(
             (
                 deny_rule.path
-                for deny_rule in self._denials_for(spec)
+                for deny_rule in self._deny_rules_for(spec)
                 if deny_rule.direction is rule.direction
                 and _within_ports(rule.ports, deny_rule.ports)
                 and _within_peers(rule.peers, deny_rule.peers)
@@ -133,63 +133,63 @@ class _DeadRules:
             "",
         )
 
-    def _denials_for(self, spec: Unit) -> list[Rule]:
+    def _deny_rules_for(self, spec: ParsedSpec) -> list[AdditiveRule]:
         """Return the deny rules of the same cluster that apply to every pod that the spec selects."""
         key = spec.policy.cluster, spec.subject
-        if key not in self._denied:
-            self._denied[key] = [
+        if key not in self._deny_cache:
+            self._deny_cache[key] = [
                 deny_rule
-                for (cluster, subject), deny_rules in self._denials.items()
+                for (cluster, subject), deny_rules in self._deny_rules.items()
                 if cluster == spec.policy.cluster and implies(spec.subject, subject)
                 for deny_rule in deny_rules
             ]
-        return self._denied[key]
+        return self._deny_cache[key]
 
-    def _is_about_nobody(self, peers: Peers) -> bool:
-        if peers.blocks or peers.unknown:
+    def _matches_nothing(self, peers: RulePeers) -> bool:
+        if peers.blocks or peers.unresolved:
             return False
-        return not any(self._is_met(selector) for selector in peers.selectors)
+        return not any(self._has_match(selector) for selector in peers.selectors)
 
-    def _is_met(self, selector: Selector) -> bool:
+    def _has_match(self, selector: Selector) -> bool:
         """Return whether any peer matches. Reserved identities (host, world) are assumed to exist."""
-        if selector not in self._met:
+        if selector not in self._match_cache:
             reserved = any(each.key.startswith(RESERVED) for each in selector)
-            self._met[selector] = not selector or reserved or any(True for _ in self._pods.selected(selector))
-        return self._met[selector]
+            self._match_cache[selector] = not selector or reserved or any(True for _ in self._pods.selected(selector))
+        return self._match_cache[selector]
 
 
-def _is_six(block: Block) -> bool:
-    return isinstance(block.network, IPv6Network)
+def _is_ipv6(block: IpBlock) -> bool:
+    return isinstance(block.cidr, IPv6Network)
 
 
-def _held(block: Block) -> IntervalSet:
-    return addresses([str(block.network)]) - addresses([str(each) for each in block.excepted])
+def _block_addresses(block: IpBlock) -> IntervalSet:
+    return ipv4_set([str(block.cidr)]) - ipv4_set([str(each) for each in block.exceptions])
 
 
-def _all(blocks: tuple[Block, ...]) -> IntervalSet:
+def _union(blocks: tuple[IpBlock, ...]) -> IntervalSet:
     """Return the union of the blocks, or the entire IPv4 space if any block is IPv6."""
-    if any(map(_is_six, blocks)):
-        return addresses(["0.0.0.0/0"])
+    if any(map(_is_ipv6, blocks)):
+        return ipv4_set(["0.0.0.0/0"])
     union = IntervalSet()
     for block in blocks:
-        union = union | _held(block)
+        union = union | _block_addresses(block)
     return union
 
 
-def _within_peers(inner: Peers | None, outer: Peers | None) -> bool:
+def _within_peers(inner: RulePeers | None, outer: RulePeers | None) -> bool:
     """Return True only if `inner` is provably a subset of `outer`."""
     if outer is None:
         return True
     if any(not selector for selector in outer.selectors):
         return True
-    if inner is None or inner.unknown:
+    if inner is None or inner.unresolved:
         return False
-    if inner.blocks and (any(map(_is_six, inner.blocks)) or not _all(inner.blocks) <= _all(outer.blocks)):
+    if inner.blocks and (any(map(_is_ipv6, inner.blocks)) or not _union(inner.blocks) <= _union(outer.blocks)):
         return False
     return all(any(implies(narrow, wide) for wide in outer.selectors) for narrow in inner.selectors)
 
 
-def _within_ports(inner: tuple[PortSpan, ...] | None, outer: tuple[PortSpan, ...] | None) -> bool:
+def _within_ports(inner: tuple[PortMatch, ...] | None, outer: tuple[PortMatch, ...] | None) -> bool:
     if outer is None:
         return True
     if inner is None:
@@ -205,15 +205,16 @@ def _within_ports(inner: tuple[PortSpan, ...] | None, outer: tuple[PortSpan, ...
     )
 
 
-def _told(selectors: tuple[Selector, ...]) -> str:
+def _format_selectors(selectors: tuple[Selector, ...]) -> str:
     requirements = [
-        [_in_words(each) for each in selector if each.operator is not Operator.EXISTS] for selector in selectors
+        [_format_requirement(each) for each in selector if each.operator is not LabelOperator.EXISTS]
+        for selector in selectors
     ]
     conjunctions = [" and ".join(filter(None, each)) for each in requirements]
     return "; or ".join(filter(None, conjunctions)) or "the selector"
 
 
-def _in_words(requirement: Requirement) -> str:
+def _format_requirement(requirement: LabelRequirement) -> str:
     """Format a requirement with short names for the implicit cluster and namespace labels."""
     if requirement.key == CLUSTER and requirement.values == {""}:
         return ""

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from analysis.policy.calico.dead_rules import dead_rules_of_calico
+from analysis.policy.calico.dead_rules import find_dead_calico_rules
 from analysis.policy.calico.evaluation import CalicoEngine
 from analysis.policy.cilium.evaluation import CiliumEngine
-from analysis.policy.dead_rules import dead_rules_of_union
+from analysis.policy.dead_rules import find_dead_additive_rules
 from analysis.policy.kubernetes.network_policy import KubernetesEngine
-from analysis.policy.model import DeadRule, Decision, Direction, EndDecision, Engine, Flow, World
+from analysis.policy.model import DeadRule, Decision, Direction, DirectionDecision, Engine, Flow, World
 from analysis.policy.unmodelled import unmodelled_kinds
 
 
@@ -18,15 +18,17 @@ class Evaluator:
 
     def __init__(self, world: World) -> None:
         self.world = world
-        self.engine = _engine(world)
+        self.engine = _create_engine(world)
 
     def decide(self, flow: Flow) -> Decision:
         """Evaluate egress at the source and ingress at the target."""
-        return Decision(egress=self.end(flow, Direction.EGRESS), ingress=self.end(flow, Direction.INGRESS))
+        return Decision(
+            egress=self.decide_direction(flow, Direction.EGRESS), ingress=self.decide_direction(flow, Direction.INGRESS)
+        )
 
-    def end(self, flow: Flow, direction: Direction) -> EndDecision:
+    def decide_direction(self, flow: Flow, direction: Direction) -> DirectionDecision:
         """Evaluate one direction. The result is unresolved if a policy of an unmodelled kind may apply."""
-        decision = self.engine.end(flow, direction)
+        decision = self.engine.decide_direction(flow, direction)
         pod = flow.target if direction is Direction.INGRESS else flow.source
         unmodelled = next(unmodelled_kinds(self.world, pod, direction), "")
         return replace(decision, unresolved=unmodelled) if unmodelled else decision
@@ -34,10 +36,10 @@ class Evaluator:
 
 def dead_rules(world: World) -> tuple[DeadRule, ...]:
     """Return the rules that never match, each with the reason."""
-    return dead_rules_of_calico(world) if world.engine is Engine.CALICO else dead_rules_of_union(world)
+    return find_dead_calico_rules(world) if world.engine is Engine.CALICO else find_dead_additive_rules(world)
 
 
-def _engine(world: World) -> CalicoEngine | CiliumEngine | KubernetesEngine:
+def _create_engine(world: World) -> CalicoEngine | CiliumEngine | KubernetesEngine:
     if world.engine is Engine.CILIUM:
         return CiliumEngine(world)
     if world.engine is Engine.KUBERNETES:

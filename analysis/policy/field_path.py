@@ -9,13 +9,13 @@ FieldPath: TypeAlias = tuple[str | int, ...]
 """Keys and list indices, such as ("spec", "ingress", 0, "source")."""
 
 
-def dotted(path: FieldPath) -> str:
+def format_field_path(path: FieldPath) -> str:
     """Format a path as "spec.ingress[0].source"."""
     return "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path).lstrip(".")
 
 
 @dataclass(frozen=True)
-class Complaint:
+class FieldIssue:
     """A validation error or warning at a field; `check` is the linter rule id."""
 
     path: FieldPath

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from analysis.policy.model import Endpoint, EndpointKind, World
-from analysis.policy.selectors.label_selector import Operator, Selector, exists, read_selector
+from analysis.policy.selectors.label_selector import LabelOperator, Selector, exists, parse_label_selector
 
 NAMESPACE = "io.kubernetes.pod.namespace"
 NAMESPACE_LABELS = "io.cilium.k8s.namespace.labels."
@@ -45,16 +45,16 @@ class Identities:
         self._world = world
         self._pods: dict[int, tuple[Endpoint, Mapping[str, str]]] = {}
 
-    def of(self, endpoint: Endpoint, subject: Endpoint) -> Mapping[str, str]:
+    def peer_labels(self, endpoint: Endpoint, subject: Endpoint) -> Mapping[str, str]:
         """Return the labels of an endpoint as seen from the node of `subject`."""
         if endpoint.kind is EndpointKind.POD:
-            return self.of_pod(endpoint)
+            return self.pod_labels(endpoint)
         reserved = _WORLD_LABELS
         if endpoint.kind is not EndpointKind.EXTERNAL:
             reserved = _HOST_LABELS if same_node(endpoint, subject) else _REMOTE_NODE_LABELS
         return {**reserved, API_SERVER: ""} if API_SERVER in endpoint.labels else reserved
 
-    def of_pod(self, pod: Endpoint) -> Mapping[str, str]:
+    def pod_labels(self, pod: Endpoint) -> Mapping[str, str]:
         """Return the labels of a pod, which are the same on every node."""
         cached = self._pods.get(id(pod))
         if cached is None or cached[0] is not pod:
@@ -81,16 +81,16 @@ def same_node(first: Endpoint, second: Endpoint) -> bool:
     return bool(first.node) and (first.cluster, first.node) == (second.cluster, second.node)
 
 
-def pods_of(namespaces: Mapping[str, Any] | None, pods: Mapping[str, Any] | None) -> Selector:
+def build_pod_selector(namespaces: Mapping[str, Any] | None, pods: Mapping[str, Any] | None) -> Selector:
     """Combine a namespaceSelector and a podSelector into a selector that matches only pods."""
-    return (exists(NAMESPACE), *read_selector(namespaces, NAMESPACE_LABELS), *read_selector(pods))
+    return (exists(NAMESPACE), *parse_label_selector(namespaces, NAMESPACE_LABELS), *parse_label_selector(pods))
 
 
 class PodIndex:
     """An inverted index from labels to pods."""
 
     def __init__(self, pods: Iterable[Endpoint], identities: Identities) -> None:
-        self._pods = [(pod, identities.of_pod(pod)) for pod in pods if pod.kind is EndpointKind.POD]
+        self._pods = [(pod, identities.pod_labels(pod)) for pod in pods if pod.kind is EndpointKind.POD]
         self._by_label: dict[tuple[str, str], list[int]] = {}
         for index, (_, labels) in enumerate(self._pods):
             for pair in labels.items():
@@ -98,7 +98,7 @@ class PodIndex:
 
     def selected(self, selector: Selector) -> Iterable[Endpoint]:
         """Yield the matching pods in input order."""
-        required = [requirement for requirement in selector if requirement.operator is Operator.IN]
+        required = [requirement for requirement in selector if requirement.operator is LabelOperator.IN]
         by_label: list[list[int]] = [
             [index for value in each.values for index in self._by_label.get((each.key, value), ())] for each in required
         ]

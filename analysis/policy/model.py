@@ -206,7 +206,7 @@ class CidrGroup:
 
     cluster: str
     name: str
-    networks: tuple[str, ...]
+    cidrs: tuple[str, ...]
     labels: Mapping[str, str] = field(default_factory=dict)
 
 
@@ -284,7 +284,7 @@ class Flow:
 
 
 @dataclass(frozen=True)
-class EndDecision:
+class DirectionDecision:
     """The egress or ingress decision for a flow.
 
     Attributes:
@@ -304,8 +304,8 @@ class EndDecision:
 class Decision:
     """The egress and ingress decisions for a flow."""
 
-    egress: EndDecision
-    ingress: EndDecision
+    egress: DirectionDecision
+    ingress: DirectionDecision
 
     @property
     def allowed(self) -> bool:

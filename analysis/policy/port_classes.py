@@ -12,10 +12,10 @@ from typing import Any, TypeAlias
 
 from analysis.policy.model import Endpoint, World
 
-Span: TypeAlias = tuple[int, int]
+PortInterval: TypeAlias = tuple[int, int]
 """Inclusive (first, last)."""
 
-ALL_PORTS: Span = (1, 65535)
+ALL_PORTS: PortInterval = (1, 65535)
 _DNS_LABEL = "k8s-app"
 _PORT_KEYS = {"port", "endPort", "ports", "notPorts", "number", "start", "end", "portNumber", "destinationPort"}
 
@@ -25,14 +25,14 @@ def is_dns(endpoint: Endpoint) -> bool:
     return endpoint.labels.get(_DNS_LABEL) == "kube-dns"
 
 
-def port_edges(world: World, extra_ports: Iterable[int] = ()) -> tuple[Span, ...]:
+def partition_ports(world: World, extra_ports: Iterable[int] = ()) -> tuple[PortInterval, ...]:
     """Return the sorted ranges that partition 1-65535. Each port in `extra_ports` gets a range of its own."""
     ranges = {(port, port) for port in extra_ports}
     ranges |= {(number, number) for endpoint in world.endpoints for _, _, number in endpoint.ports}
     ranges |= {(number, number) for service in world.services for *_, number in service.backends}
     for policy in world.policies:
         for spec in policy.specs:
-            ranges.update(_named_ports(spec, ""))
+            ranges.update(_referenced_ports(spec, ""))
     lowest, highest = ALL_PORTS
     starts = {lowest, highest + 1}
     for first, last in ranges:
@@ -42,23 +42,23 @@ def port_edges(world: World, extra_ports: Iterable[int] = ()) -> tuple[Span, ...
     )
 
 
-def _named_ports(value: Any, key: str) -> Iterator[Span]:
+def _referenced_ports(value: Any, key: str) -> Iterator[PortInterval]:
     """Yield every port and port range in a spec of any kind. False positives only add boundaries."""
     if isinstance(value, Mapping):
         if "port" in value and value.get("endPort") is not None:
-            yield from _span(f"{value['port']}:{value['endPort']}")
+            yield from _parse_range(f"{value['port']}:{value['endPort']}")
         if "start" in value and "end" in value:
-            yield from _span(f"{value['start']}:{value['end']}")
+            yield from _parse_range(f"{value['start']}:{value['end']}")
         for name, child in value.items():
-            yield from _named_ports(child, name)
+            yield from _referenced_ports(child, name)
     elif isinstance(value, list | tuple):
         for child in value:
-            yield from _named_ports(child, key)
+            yield from _referenced_ports(child, key)
     elif key in _PORT_KEYS:
-        yield from _span(str(value))
+        yield from _parse_range(str(value))
 
 
-def _span(text: str) -> Iterator[Span]:
+def _parse_range(text: str) -> Iterator[PortInterval]:
     first, _, last = text.partition(":")
     if first.isdecimal() and (last or first).isdecimal():
         yield int(first), int(last or first)

@@ -13,7 +13,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Any
 
 from analysis.core.plan import Cni, Plan
-from analysis.facts import NamedService, Policies, PolicyEndpoint
+from analysis.facts import Policies, PolicyEndpoint, PolicyService
 from analysis.policy.model import (
     CidrGroup,
     Endpoint,
@@ -74,7 +74,7 @@ ENFORCED: Mapping[Engine, frozenset[PolicyKind]] = {
 
 _ENGINES = {Cni.CALICO_BGP: Engine.CALICO, Cni.CILIUM_CLUSTERMESH: Engine.CILIUM, Cni.NATIVE: Engine.KUBERNETES}
 
-_NAMES_SERVICES = ('"services"', '"toServices"')
+_SERVICE_KEYS = ('"services"', '"toServices"')
 """The JSON keys with which Calico and Cilium rules refer to a Service."""
 
 _LOCAL_CLUSTER_DEFAULT_SINCE = (1, 19)
@@ -107,12 +107,12 @@ class ApiObject:
     @property
     def metadata(self) -> Mapping[str, Any]:
         """The `metadata`, or {}."""
-        return _object(self.document.get("metadata"))
+        return _as_mapping(self.document.get("metadata"))
 
     @property
     def spec(self) -> Mapping[str, Any]:
         """The `spec`, or {}."""
-        return _object(self.document.get("spec"))
+        return _as_mapping(self.document.get("spec"))
 
     @property
     def labels(self) -> dict[str, str]:
@@ -125,7 +125,7 @@ class ApiObject:
         return POLICY_KINDS.get((self.group, self.kind))
 
 
-def _object(value: Any) -> Mapping[str, Any]:
+def _as_mapping(value: Any) -> Mapping[str, Any]:
     """Return {} for a non-mapping, since manifests are not validated yet."""
     return value if isinstance(value, Mapping) else {}
 
@@ -207,7 +207,7 @@ def _network_set(resource: ApiObject) -> NetworkSet:
 
 def _services(policies: Policies) -> Iterator[Service]:
     """Yield the Services, with backends, of the clusters in which a rule refers to a Service."""
-    regions = {each.region for each in policies.objects if any(key in each.document for key in _NAMES_SERVICES)}
+    regions = {each.region for each in policies.objects if any(key in each.document for key in _SERVICE_KEYS)}
     pods: defaultdict[tuple[str, str], list[PolicyEndpoint]] = defaultdict(list)
     for pod in policies.endpoints:
         pods[pod.region, pod.namespace].append(pod)
@@ -223,7 +223,7 @@ def _services(policies: Policies) -> Iterator[Service]:
             )
 
 
-def _backends(service: NamedService, pods: Iterable[PolicyEndpoint]) -> Iterator[tuple[IPv4Address, Protocol, int]]:
+def _backends(service: PolicyService, pods: Iterable[PolicyEndpoint]) -> Iterator[tuple[IPv4Address, Protocol, int]]:
     """Yield (address, protocol, port) per backend. A Service without a selector is represented by its ClusterIP."""
     if service.selector is None:
         if service.address is not None:
@@ -305,7 +305,7 @@ def _options_by_cluster(policies: Policies, common: EngineOptions) -> dict[str, 
             default_endpoint_to_host_action=(
                 settings.get("defaultEndpointToHostAction") or common.default_endpoint_to_host_action
             ),
-            default_local_cluster=_means_local_cluster(settings),
+            default_local_cluster=_defaults_to_local_cluster(settings),
             enforcement_mode=settings.get("enable-policy") or common.enforcement_mode,
             allow_localhost=settings.get("allow-localhost") or common.allow_localhost,
             cidr_match_mode=settings.get("policy-cidr-match-mode", ""),
@@ -314,7 +314,7 @@ def _options_by_cluster(policies: Policies, common: EngineOptions) -> dict[str, 
     }
 
 
-def _means_local_cluster(settings: Mapping[str, str]) -> bool:
+def _defaults_to_local_cluster(settings: Mapping[str, str]) -> bool:
     configured = settings.get("policy-default-local-cluster")
     if configured:
         return configured.lower() == "true"

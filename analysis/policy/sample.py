@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address
 from typing import Any
 
-from analysis.core.formatting import count
-from analysis.policy.calico.dead_rules import dead_rules_of_calico
-from analysis.policy.calico.effects import DNS_LABEL, DnsEffect, Effects, effects_of
+from analysis.core.formatting import pluralize
+from analysis.policy.calico.dead_rules import find_dead_calico_rules
+from analysis.policy.calico.effects import DNS_LABEL, DnsEffect, PolicyEffects, summarize_effects
 from analysis.policy.model import (
     DeadRule,
     Endpoint,
@@ -29,7 +29,7 @@ REGIONS = ("us-east-1", "us-east-2", "us-west-1")
 SAMPLE_REGION = REGIONS[0]
 """The region whose pods the sample selects."""
 
-_OTHERS = "(" + " && ".join(f'geography == "{region}"' for region in REGIONS[1:]) + ")"
+_REMOTE_SELECTOR = "(" + " && ".join(f'geography == "{region}"' for region in REGIONS[1:]) + ")"
 _PORTS = [26257, 8080]
 _SPEC: dict[str, Any] = {
     "tier": "default",
@@ -39,12 +39,17 @@ _SPEC: dict[str, Any] = {
     "preDNAT": False,
     "applyOnForward": False,
     "ingress": [
-        {"action": "Allow", "protocol": "TCP", "source": {"selector": _OTHERS}, "destination": {"ports": _PORTS}},
-        {"action": "Deny", "source": {"selector": _OTHERS}},
+        {
+            "action": "Allow",
+            "protocol": "TCP",
+            "source": {"selector": _REMOTE_SELECTOR},
+            "destination": {"ports": _PORTS},
+        },
+        {"action": "Deny", "source": {"selector": _REMOTE_SELECTOR}},
     ],
     "egress": [
-        {"action": "Allow", "protocol": "TCP", "destination": {"selector": _OTHERS, "ports": _PORTS}},
-        {"action": "Deny", "destination": {"selector": _OTHERS}},
+        {"action": "Allow", "protocol": "TCP", "destination": {"selector": _REMOTE_SELECTOR, "ports": _PORTS}},
+        {"action": "Deny", "destination": {"selector": _REMOTE_SELECTOR}},
     ],
 }
 
@@ -54,12 +59,12 @@ SAMPLE = Policy(
 
 
 @dataclass(frozen=True)
-class Reading:
+class SampleAnalysis:
     """The number of rules in a policy, its dead rules and its net effect."""
 
     rules: int
     dead: tuple[DeadRule, ...]
-    effects: Effects
+    effects: PolicyEffects
 
     @property
     def isolates_everything(self) -> bool:
@@ -67,17 +72,17 @@ class Reading:
         return len(self.dead) == self.rules and self.effects.isolates and self.effects.dns is DnsEffect.BLOCKED
 
     @property
-    def sentence(self) -> str:
+    def summary(self) -> str:
         """A one-line summary."""
         effects = self.effects
-        text = f"{len(self.dead)} of {count(self.rules, 'rule')} dead"
+        text = f"{len(self.dead)} of {pluralize(self.rules, 'rule')} dead"
         text += "; ingress " + effects.ingress.value + ", egress " + effects.egress.value + ", DNS " + effects.dns.value
         if self.dead:
             text += f": {self.dead[0].explanation}"
         return text
 
 
-def read_sample(policy: Policy = SAMPLE) -> Reading:
+def analyse_sample(policy: Policy = SAMPLE) -> SampleAnalysis:
     """Analyse a policy in three federated regions, each with two database pods, a client and a DNS server."""
     world = World(
         engine=Engine.CALICO,
@@ -86,10 +91,10 @@ def read_sample(policy: Policy = SAMPLE) -> Reading:
         namespaces={(region, name): {} for region in REGIONS for name in (region, "kube-system")},
         options=EngineOptions(federation=True),
     )
-    return Reading(
+    return SampleAnalysis(
         rules=sum(len(policy.specs[0].get(direction) or ()) for direction in ("ingress", "egress")),
-        dead=dead_rules_of_calico(world),
-        effects=effects_of(world, policy.cluster),
+        dead=find_dead_calico_rules(world),
+        effects=summarize_effects(world, policy.cluster),
     )
 
 

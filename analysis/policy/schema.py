@@ -12,128 +12,134 @@ from difflib import get_close_matches
 from enum import Enum
 from typing import Any, TypeAlias
 
-from analysis.policy.field_path import Complaint, FieldPath, dotted
+from analysis.policy.field_path import FieldIssue, FieldPath, format_field_path
 from analysis.policy.read import CALICO_GROUPS, CILIUM_GROUP, CLUSTER_POLICY_GROUP, KUBERNETES_GROUP
 
 
-class Value(Enum):
+class FieldType(Enum):
     """The type of a leaf field. The value is used in messages."""
 
-    TEXT = "a string"
-    NUMBER = "an integer"
-    AMOUNT = "a number"
-    SWITCH = "a boolean"
-    NAME_OR_NUMBER = "an integer or a string"
-    LABELS = "a map of strings"
-    ANYTHING = "anything"
+    STRING = "a string"
+    INTEGER = "an integer"
+    FLOAT = "a number"
+    BOOLEAN = "a boolean"
+    INT_OR_STRING = "an integer or a string"
+    STRING_MAP = "a map of strings"
+    ANY = "anything"
 
 
 @dataclass(frozen=True)
-class Needed:
+class RequiredField:
     """Marks a field as required."""
 
-    shape: Shape
+    schema: Schema
 
 
-Shape: TypeAlias = "Mapping[str, Shape | Needed] | list[Shape] | Value"
+Schema: TypeAlias = "Mapping[str, Schema | RequiredField] | list[Schema] | FieldType"
 """The fields of an object, a one-element list with the item schema, or a leaf type."""
 
-Fields: TypeAlias = "Mapping[str, Shape | Needed]"
+Fields: TypeAlias = "Mapping[str, Schema | RequiredField]"
 
-_TEXTS: Shape = [Value.TEXT]
-
-
-def _texts(names: str) -> dict[str, Shape | Needed]:
-    return _all(names, Value.TEXT)
+_STRING_LIST: Schema = [FieldType.STRING]
 
 
-def _all(names: str, schema: Shape | Needed) -> dict[str, Shape | Needed]:
+def _strings(names: str) -> dict[str, Schema | RequiredField]:
+    return _fields(names, FieldType.STRING)
+
+
+def _fields(names: str, schema: Schema | RequiredField) -> dict[str, Schema | RequiredField]:
     return dict.fromkeys(names.split(), schema)
 
 
 _SELECTOR: Fields = {
-    "matchLabels": Value.LABELS,
-    "matchExpressions": [{**_texts("key operator"), "values": _TEXTS}],
+    "matchLabels": FieldType.STRING_MAP,
+    "matchExpressions": [{**_strings("key operator"), "values": _STRING_LIST}],
 }
 
-_ICMP: Fields = _all("type code", Value.NUMBER)
-_SIDE: Fields = {
-    **_texts("selector notSelector namespaceSelector"),
-    **_all("nets notNets domains", _TEXTS),
-    **_all("ports notPorts", [Value.NAME_OR_NUMBER]),
-    "serviceAccounts": {"names": _TEXTS, "selector": Value.TEXT},
-    "services": {"name": Needed(Value.TEXT), "namespace": Value.TEXT},
+_ICMP: Fields = _fields("type code", FieldType.INTEGER)
+_ENTITY_RULE: Fields = {
+    **_strings("selector notSelector namespaceSelector"),
+    **_fields("nets notNets domains", _STRING_LIST),
+    **_fields("ports notPorts", [FieldType.INT_OR_STRING]),
+    "serviceAccounts": {"names": _STRING_LIST, "selector": FieldType.STRING},
+    "services": {"name": RequiredField(FieldType.STRING), "namespace": FieldType.STRING},
 }
 _CALICO_RULE: Fields = {
-    "action": Needed(Value.TEXT),
-    **_all("protocol notProtocol", Value.NAME_OR_NUMBER),
-    "ipVersion": Value.NUMBER,
-    **_all("icmp notICMP", _ICMP),
-    **_all("source destination", _SIDE),
-    "http": {"methods": _TEXTS, "paths": [_texts("exact prefix")]},
-    "metadata": {"annotations": Value.LABELS},
+    "action": RequiredField(FieldType.STRING),
+    **_fields("protocol notProtocol", FieldType.INT_OR_STRING),
+    "ipVersion": FieldType.INTEGER,
+    **_fields("icmp notICMP", _ICMP),
+    **_fields("source destination", _ENTITY_RULE),
+    "http": {"methods": _STRING_LIST, "paths": [_strings("exact prefix")]},
+    "metadata": {"annotations": FieldType.STRING_MAP},
 }
 _NETWORK_POLICY: Fields = {
-    **_texts("tier selector serviceAccountSelector"),
-    "order": Value.AMOUNT,
-    **_all("types performanceHints", _TEXTS),
-    **_all("ingress egress", [_CALICO_RULE]),
+    **_strings("tier selector serviceAccountSelector"),
+    "order": FieldType.FLOAT,
+    **_fields("types performanceHints", _STRING_LIST),
+    **_fields("ingress egress", [_CALICO_RULE]),
 }
 _GLOBAL_POLICY: Fields = {
     **_NETWORK_POLICY,
-    **_all("doNotTrack preDNAT applyOnForward", Value.SWITCH),
-    "namespaceSelector": Value.TEXT,
+    **_fields("doNotTrack preDNAT applyOnForward", FieldType.BOOLEAN),
+    "namespaceSelector": FieldType.STRING,
 }
-_STAGED = _texts("stagedAction")
+_STAGED = _strings("stagedAction")
 
 _KUBERNETES_PEER: Fields = {
-    **_all("podSelector namespaceSelector", _SELECTOR),
-    "ipBlock": {"cidr": Value.TEXT, "except": _TEXTS},
+    **_fields("podSelector namespaceSelector", _SELECTOR),
+    "ipBlock": {"cidr": FieldType.STRING, "except": _STRING_LIST},
 }
-_KUBERNETES_PORTS: Shape = [{"protocol": Value.TEXT, "port": Value.NAME_OR_NUMBER, "endPort": Value.NUMBER}]
+_KUBERNETES_PORTS: Schema = [
+    {"protocol": FieldType.STRING, "port": FieldType.INT_OR_STRING, "endPort": FieldType.INTEGER}
+]
 _KUBERNETES_POLICY: Fields = {
     "podSelector": _SELECTOR,
-    "policyTypes": _TEXTS,
+    "policyTypes": _STRING_LIST,
     "ingress": [{"from": [_KUBERNETES_PEER], "ports": _KUBERNETES_PORTS}],
     "egress": [{"to": [_KUBERNETES_PEER], "ports": _KUBERNETES_PORTS}],
 }
 
-_WORKLOADS: Fields = {"namespaces": _SELECTOR, "pods": _all("namespaceSelector podSelector", _SELECTOR)}
-_DESTINATION: Shape = {"destinationPort": {"number": Value.NUMBER, "range": _all("start end", Needed(Value.NUMBER))}}
+_WORKLOADS: Fields = {"namespaces": _SELECTOR, "pods": _fields("namespaceSelector podSelector", _SELECTOR)}
+_DESTINATION: Schema = {
+    "destinationPort": {"number": FieldType.INTEGER, "range": _fields("start end", RequiredField(FieldType.INTEGER))}
+}
 _CLUSTER_RULE: Fields = {
-    "name": Value.TEXT,
-    "action": Needed(Value.TEXT),
-    "protocols": [{**_all("tcp udp sctp", _DESTINATION), "destinationNamedPort": Value.TEXT}],
+    "name": FieldType.STRING,
+    "action": RequiredField(FieldType.STRING),
+    "protocols": [{**_fields("tcp udp sctp", _DESTINATION), "destinationNamedPort": FieldType.STRING}],
 }
 _CLUSTER_POLICY: Fields = {
-    "tier": Needed(Value.TEXT),
-    "priority": Needed(Value.NUMBER),
-    "subject": Needed(_WORKLOADS),
+    "tier": RequiredField(FieldType.STRING),
+    "priority": RequiredField(FieldType.INTEGER),
+    "subject": RequiredField(_WORKLOADS),
     "ingress": [{**_CLUSTER_RULE, "from": [_WORKLOADS]}],
-    "egress": [{**_CLUSTER_RULE, "to": [{**_WORKLOADS, "nodes": _SELECTOR, **_all("networks domainNames", _TEXTS)}]}],
+    "egress": [
+        {**_CLUSTER_RULE, "to": [{**_WORKLOADS, "nodes": _SELECTOR, **_fields("networks domainNames", _STRING_LIST)}]}
+    ],
 }
 
-_CIDR_SET: Shape = [{**_texts("cidr cidrGroupRef"), "except": _TEXTS, "cidrGroupSelector": _SELECTOR}]
+_CIDR_SET: Schema = [{**_strings("cidr cidrGroupRef"), "except": _STRING_LIST, "cidrGroupSelector": _SELECTOR}]
 _CILIUM_RULE: Fields = {
     "toPorts": [
         {
-            "ports": [{**_texts("port protocol"), "endPort": Value.NUMBER}],
-            "rules": _all("http dns kafka l7proto l7", Value.ANYTHING),
-            **_all("terminatingTLS originatingTLS listener", Value.ANYTHING),
-            "serverNames": _TEXTS,
+            "ports": [{**_strings("port protocol"), "endPort": FieldType.INTEGER}],
+            "rules": _fields("http dns kafka l7proto l7", FieldType.ANY),
+            **_fields("terminatingTLS originatingTLS listener", FieldType.ANY),
+            "serverNames": _STRING_LIST,
         }
     ],
-    "icmps": [{"fields": [{"type": Needed(Value.NAME_OR_NUMBER), "family": Value.TEXT}]}],
-    "authentication": _texts("mode"),
+    "icmps": [{"fields": [{"type": RequiredField(FieldType.INT_OR_STRING), "family": FieldType.STRING}]}],
+    "authentication": _strings("mode"),
 }
 
 
-def _cilium_peers(prefix: str) -> dict[str, Shape | Needed]:
+def _cilium_peers(prefix: str) -> dict[str, Schema | RequiredField]:
     return {
-        **_all(f"{prefix}Endpoints {prefix}Requires {prefix}Nodes", [_SELECTOR]),
+        **_fields(f"{prefix}Endpoints {prefix}Requires {prefix}Nodes", [_SELECTOR]),
         f"{prefix}CIDRSet": _CIDR_SET,
-        **_all(f"{prefix}CIDR {prefix}Entities", _TEXTS),
-        f"{prefix}Groups": [Value.ANYTHING],
+        **_fields(f"{prefix}CIDR {prefix}Entities", _STRING_LIST),
+        f"{prefix}Groups": [FieldType.ANY],
     }
 
 
@@ -143,19 +149,19 @@ _CILIUM_EGRESS: Fields = {
     **_cilium_peers("to"),
     "toServices": [
         {
-            "k8sService": _texts("serviceName namespace"),
-            "k8sServiceSelector": {"selector": _SELECTOR, "namespace": Value.TEXT},
+            "k8sService": _strings("serviceName namespace"),
+            "k8sServiceSelector": {"selector": _SELECTOR, "namespace": FieldType.STRING},
         }
     ],
-    "toFQDNs": [_texts("matchName matchPattern")],
+    "toFQDNs": [_strings("matchName matchPattern")],
 }
 _CILIUM_POLICY: Fields = {
-    "description": Value.TEXT,
-    **_all("labels log", Value.ANYTHING),
-    **_all("endpointSelector nodeSelector", _SELECTOR),
-    "enableDefaultDeny": _all("ingress egress", Value.SWITCH),
-    **_all("ingress ingressDeny", [_CILIUM_INGRESS]),
-    **_all("egress egressDeny", [_CILIUM_EGRESS]),
+    "description": FieldType.STRING,
+    **_fields("labels log", FieldType.ANY),
+    **_fields("endpointSelector nodeSelector", _SELECTOR),
+    "enableDefaultDeny": _fields("ingress egress", FieldType.BOOLEAN),
+    **_fields("ingress ingressDeny", [_CILIUM_INGRESS]),
+    **_fields("egress egressDeny", [_CILIUM_EGRESS]),
 }
 
 _CALICO_KINDS: Mapping[str, Fields] = {
@@ -163,13 +169,19 @@ _CALICO_KINDS: Mapping[str, Fields] = {
     "NetworkPolicy": _NETWORK_POLICY,
     "StagedGlobalNetworkPolicy": {**_GLOBAL_POLICY, **_STAGED},
     "StagedNetworkPolicy": {**_NETWORK_POLICY, **_STAGED},
-    "Tier": {"order": Value.AMOUNT, "defaultAction": Value.TEXT},
-    "GlobalNetworkSet": _all("nets allowedEgressDomains", _TEXTS),
-    "NetworkSet": _all("nets allowedEgressDomains", _TEXTS),
+    "Tier": {"order": FieldType.FLOAT, "defaultAction": FieldType.STRING},
+    "GlobalNetworkSet": _fields("nets allowedEgressDomains", _STRING_LIST),
+    "NetworkSet": _fields("nets allowedEgressDomains", _STRING_LIST),
     "HostEndpoint": {
-        **_texts("node interfaceName"),
-        **_all("expectedIPs profiles", _TEXTS),
-        "ports": [{"name": Needed(Value.TEXT), "protocol": Needed(Value.NAME_OR_NUMBER), "port": Needed(Value.NUMBER)}],
+        **_strings("node interfaceName"),
+        **_fields("expectedIPs profiles", _STRING_LIST),
+        "ports": [
+            {
+                "name": RequiredField(FieldType.STRING),
+                "protocol": RequiredField(FieldType.INT_OR_STRING),
+                "port": RequiredField(FieldType.INTEGER),
+            }
+        ],
     },
 }
 KINDS: Mapping[tuple[str, str], Fields] = {
@@ -179,87 +191,95 @@ KINDS: Mapping[tuple[str, str], Fields] = {
         for kind, spec in _CALICO_KINDS.items()
     },
     (f"{KUBERNETES_GROUP}/v1", "NetworkPolicy"): {"spec": _KUBERNETES_POLICY},
-    (f"{CLUSTER_POLICY_GROUP}/v1alpha2", "ClusterNetworkPolicy"): {"spec": Needed(_CLUSTER_POLICY)},
+    (f"{CLUSTER_POLICY_GROUP}/v1alpha2", "ClusterNetworkPolicy"): {"spec": RequiredField(_CLUSTER_POLICY)},
     **{
         (f"{CILIUM_GROUP}/v2", kind): {"spec": _CILIUM_POLICY, "specs": [_CILIUM_POLICY]}
         for kind in ("CiliumNetworkPolicy", "CiliumClusterwideNetworkPolicy")
     },
     **{
-        (f"{CILIUM_GROUP}/{version}", "CiliumCIDRGroup"): {"spec": {"externalCIDRs": _TEXTS}}
+        (f"{CILIUM_GROUP}/{version}", "CiliumCIDRGroup"): {"spec": {"externalCIDRs": _STRING_LIST}}
         for version in ("v2", "v2alpha1")
     },
 }
 """Kind-specific top-level fields by (apiVersion, kind)."""
 
-_EVERY_OBJECT: Fields = {
-    **_texts("apiVersion kind"),
+_COMMON_FIELDS: Fields = {
+    **_strings("apiVersion kind"),
     "metadata": {
-        **_texts("name generateName namespace selfLink uid resourceVersion"),
-        **_all("labels annotations", Value.LABELS),
-        **_all("creationTimestamp deletionTimestamp ownerReferences managedFields", Value.ANYTHING),
-        **_all("generation deletionGracePeriodSeconds", Value.NUMBER),
-        "finalizers": _TEXTS,
+        **_strings("name generateName namespace selfLink uid resourceVersion"),
+        **_fields("labels annotations", FieldType.STRING_MAP),
+        **_fields("creationTimestamp deletionTimestamp ownerReferences managedFields", FieldType.ANY),
+        **_fields("generation deletionGracePeriodSeconds", FieldType.INTEGER),
+        "finalizers": _STRING_LIST,
     },
-    "status": Value.ANYTHING,
+    "status": FieldType.ANY,
 }
-_OF_VALUES: Mapping[Value, type | tuple[type, ...]] = {
-    Value.TEXT: str,
-    Value.NUMBER: int,
-    Value.AMOUNT: (int, float),
-    Value.NAME_OR_NUMBER: (int, str),
-    Value.LABELS: Mapping,
-    Value.ANYTHING: object,
+_PYTHON_TYPES: Mapping[FieldType, type | tuple[type, ...]] = {
+    FieldType.STRING: str,
+    FieldType.INTEGER: int,
+    FieldType.FLOAT: (int, float),
+    FieldType.INT_OR_STRING: (int, str),
+    FieldType.STRING_MAP: Mapping,
+    FieldType.ANY: object,
 }
 
 
-def wrong_fields(document: Mapping[str, Any]) -> Iterator[Complaint]:
+def validate_fields(document: Mapping[str, Any]) -> Iterator[FieldIssue]:
     """Yield an issue for each unknown, missing or wrongly typed field.
 
     Raises:
         KeyError: the apiVersion and kind are not in `KINDS`.
     """
     kind = document["kind"]
-    yield from _of_object(document, {**_EVERY_OBJECT, **KINDS[document["apiVersion"], kind]}, (), kind)
+    yield from _check_object(document, {**_COMMON_FIELDS, **KINDS[document["apiVersion"], kind]}, (), kind)
 
 
-def _of_object(value: Mapping[Any, Any], fields: Fields, path: FieldPath, kind: str) -> Iterator[Complaint]:
+def _check_object(value: Mapping[Any, Any], fields: Fields, path: FieldPath, kind: str) -> Iterator[FieldIssue]:
     for key, child in value.items():
         schema, child_path = fields.get(key), (*path, str(key))
         if schema is None:
             closest = next(iter(get_close_matches(str(key), fields, 1, cutoff=0.6)), "")
             remedy = f"use {closest!r}" if closest else "put labels under matchLabels" if fields is _SELECTOR else ""
-            yield Complaint(child_path, f"{kind} has no field {dotted(child_path)}", remedy, "unknown-field")
+            yield FieldIssue(
+                child_path, f"{kind} has no field {format_field_path(child_path)}", remedy, "unknown-field"
+            )
         elif child is not None:
-            yield from _of_value(child, schema.shape if isinstance(schema, Needed) else schema, child_path, kind)
+            yield from _check_value(
+                child, schema.schema if isinstance(schema, RequiredField) else schema, child_path, kind
+            )
     for key, schema in fields.items():
-        if isinstance(schema, Needed) and value.get(key) is None:
-            yield Complaint(path, f"required field {dotted((*path, key))} is missing")
+        if isinstance(schema, RequiredField) and value.get(key) is None:
+            yield FieldIssue(path, f"required field {format_field_path((*path, key))} is missing")
 
 
-def _of_value(value: Any, schema: Shape, path: FieldPath, kind: str) -> Iterator[Complaint]:
+def _check_value(value: Any, schema: Schema, path: FieldPath, kind: str) -> Iterator[FieldIssue]:
     if isinstance(schema, Mapping) and isinstance(value, Mapping):
-        yield from _of_object(value, schema, path, kind)
+        yield from _check_object(value, schema, path, kind)
     elif isinstance(schema, list) and isinstance(value, list):
         for index, entry in enumerate(value):
-            yield from _of_value(entry, schema[0], (*path, index), kind)
-    elif not isinstance(schema, Value) or not _fits(value, schema):
-        yield Complaint(path, f"{dotted(path)} must be {_called(schema)}, got {_told(value)}", _remedy(value, schema))
-    elif schema is Value.LABELS:
+            yield from _check_value(entry, schema[0], (*path, index), kind)
+    elif not isinstance(schema, FieldType) or not _has_type(value, schema):
+        yield FieldIssue(
+            path,
+            f"{format_field_path(path)} must be {_describe_type(schema)}, got {_describe_value(value)}",
+            _remedy(value, schema),
+        )
+    elif schema is FieldType.STRING_MAP:
         for key, child in value.items():
-            yield from _of_value(child, Value.TEXT, (*path, str(key)), kind)
+            yield from _check_value(child, FieldType.STRING, (*path, str(key)), kind)
 
 
-def _fits(value: Any, schema: Value) -> bool:
-    if schema is Value.SWITCH or (isinstance(value, bool) and schema is not Value.ANYTHING):
-        return isinstance(value, bool) and schema is Value.SWITCH
-    return isinstance(value, _OF_VALUES[schema])
+def _has_type(value: Any, schema: FieldType) -> bool:
+    if schema is FieldType.BOOLEAN or (isinstance(value, bool) and schema is not FieldType.ANY):
+        return isinstance(value, bool) and schema is FieldType.BOOLEAN
+    return isinstance(value, _PYTHON_TYPES[schema])
 
 
-def _called(schema: Shape) -> str:
-    return schema.value if isinstance(schema, Value) else "a list" if isinstance(schema, list) else "an object"
+def _describe_type(schema: Schema) -> str:
+    return schema.value if isinstance(schema, FieldType) else "a list" if isinstance(schema, list) else "an object"
 
 
-def _told(value: Any) -> str:
+def _describe_value(value: Any) -> str:
     match value:
         case None:
             return "null"
@@ -272,11 +292,11 @@ def _told(value: Any) -> str:
     return "a list" if isinstance(value, list) else "an object" if isinstance(value, Mapping) else f"the date {value}"
 
 
-def _remedy(value: Any, schema: Shape) -> str:
+def _remedy(value: Any, schema: Schema) -> str:
     if isinstance(schema, list):
         return "start the item with `- `" if isinstance(value, Mapping) else f"write [{value}]" if value != "" else ""
-    if schema is Value.TEXT and value is not None and not isinstance(value, list | Mapping):
+    if schema is FieldType.STRING and value is not None and not isinstance(value, list | Mapping):
         return "quote the value"
-    if schema in (Value.NUMBER, Value.AMOUNT) and isinstance(value, str) and value.isdecimal():
+    if schema in (FieldType.INTEGER, FieldType.FLOAT) and isinstance(value, str) and value.isdecimal():
         return "remove the quotes"
     return ""

@@ -7,10 +7,10 @@ from typing import Any
 
 from analysis.policy.field_path import FieldPath
 from analysis.policy.identity import Identities
-from analysis.policy.kubernetes.cluster_network_policy import selected_pods
+from analysis.policy.kubernetes.cluster_network_policy import parse_pod_selection
 from analysis.policy.model import Direction, Endpoint, EndpointKind, Policy, World
 from analysis.policy.read import POLICY_KINDS
-from analysis.policy.schema import KINDS, wrong_fields
+from analysis.policy.schema import KINDS, validate_fields
 from analysis.policy.selectors.label_selector import matches
 
 ADMIN_KINDS = ("AdminNetworkPolicy", "BaselineAdminNetworkPolicy")
@@ -33,7 +33,7 @@ def unmodelled_fields(policy: Policy) -> Iterator[FieldPath]:
     """Yield the paths, relative to `spec`, of fields that are unknown or that the evaluator ignores."""
     version, kind = _API_TYPES[policy.kind]
     for spec in policy.specs:
-        issues = wrong_fields({"apiVersion": version, "kind": kind, "spec": spec})
+        issues = validate_fields({"apiVersion": version, "kind": kind, "spec": spec})
         yield from (each.path[1:] for each in issues if each.check == "unknown-field")
         yield from _ignored(spec, ())
 
@@ -41,7 +41,7 @@ def unmodelled_fields(policy: Policy) -> Iterator[FieldPath]:
 def subject_may_select(spec: Mapping[str, Any], world: World, pod: Endpoint) -> bool:
     """Return whether the `subject` of a policy.networking.k8s.io policy may select a pod."""
     try:
-        return matches(selected_pods(spec["subject"]), Identities(world).of_pod(pod))
+        return matches(parse_pod_selection(spec["subject"]), Identities(world).pod_labels(pod))
     except (ValueError, KeyError, TypeError, AttributeError):  # an unreadable subject may select any pod
         return True
 

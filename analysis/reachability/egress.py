@@ -7,7 +7,7 @@ from ipaddress import IPv4Address
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_tested
 from analysis.facts import Inventory, Paths, ProbeOutcome
-from analysis.facts.findings import OUTCOME_WORDS, gap_findings, place
+from analysis.facts.findings import OUTCOME_TEXT, describe_endpoint, gap_findings
 
 
 def judge_egress(plan: Plan, inventory: Inventory, paths: Paths) -> Verdict:
@@ -18,11 +18,11 @@ def judge_egress(plan: Plan, inventory: Inventory, paths: Paths) -> Verdict:
     violations: list[Finding] = []
     conclusive = [probe for probe in paths.egress if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
     for probe in conclusive:
-        subject = f"{place(probe.source)} -> {probe.address}:{probe.port}"
+        subject = f"{describe_endpoint(probe.source)} -> {probe.address}:{probe.port}"
         node_ip = nodes.get((probe.source.region, probe.source.node))
         if probe.outcome is not ProbeOutcome.OPEN:
             detail = f" ({probe.detail})" if probe.detail else ""
-            violations.append(Finding(subject, "a connection", OUTCOME_WORDS[probe.outcome] + detail))
+            violations.append(Finding(subject, "a connection", OUTCOME_TEXT[probe.outcome] + detail))
         elif probe.seen_source is not None and any(probe.seen_source in region.pod_cidr for region in plan.regions):
             violations.append(
                 Finding(
@@ -34,7 +34,7 @@ def judge_egress(plan: Plan, inventory: Inventory, paths: Paths) -> Verdict:
             )
         elif (
             probe.seen_source is not None
-            and _of_a_node(plan, probe.seen_source)
+            and _in_node_network(plan, probe.seen_source)
             and node_ip
             and probe.seen_source != node_ip
         ):
@@ -48,12 +48,16 @@ def judge_egress(plan: Plan, inventory: Inventory, paths: Paths) -> Verdict:
         gaps=[
             *gap_findings([*inventory.gaps, *paths.gaps]),
             *(
-                Finding(place(probe.source), "a conclusive egress probe", probe.detail)
+                Finding(describe_endpoint(probe.source), "a conclusive egress probe", probe.detail)
                 for probe in paths.egress
                 if probe.outcome is ProbeOutcome.INCONCLUSIVE
             ),
             *(
-                Finding(f"{place(probe.source)} -> {probe.address}", "a source address", "the target reported none")
+                Finding(
+                    f"{describe_endpoint(probe.source)} -> {probe.address}",
+                    "a source address",
+                    "the target reported none",
+                )
                 for probe in conclusive
                 if probe.outcome is ProbeOutcome.OPEN and probe.seen_source is None
             ),
@@ -66,5 +70,5 @@ def judge_egress(plan: Plan, inventory: Inventory, paths: Paths) -> Verdict:
     )
 
 
-def _of_a_node(plan: Plan, address: IPv4Address) -> bool:
+def _in_node_network(plan: Plan, address: IPv4Address) -> bool:
     return any(address in cidr for region in plan.regions for cidr in (region.node_cidr, region.network) if cidr)

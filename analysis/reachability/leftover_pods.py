@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from analysis.core.formatting import listed, unseen_regions
+from analysis.core.formatting import format_list, missing_region_gaps
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Inventory
@@ -22,9 +22,9 @@ def judge_no_leftovers(plan: Plan, inventory: Inventory) -> Verdict:
         examined=sum(region.name in known for region in plan.regions),
         what="clusters",
         violations=[
-            Finding(f"cluster {region}", "no leftover pods", f"{len(names)} left over: {listed(sorted(names))}")
+            Finding(f"cluster {region}", "no leftover pods", f"{len(names)} left over: {format_list(sorted(names))}")
             for region, names in sorted(by_region.items())
         ],
-        gaps=gap_findings(inventory.gaps) + unseen_regions(plan, known, "its pods"),
+        gaps=gap_findings(inventory.gaps) + missing_region_gaps(plan, known, "its pods"),
         cause="an earlier run ended before it could clean up" if by_region else None,
     )

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
-from analysis.core.formatting import NodeKey, count, listed, name_members, qualified, together
+from analysis.core.formatting import NodeKey, describe_members, format_list, group_by_location, pluralize, qualify_name
 from analysis.core.plan import Encapsulation, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import (
@@ -19,42 +19,43 @@ from analysis.facts import (
     Probe,
     ProbeOutcome,
     ProbeProtocol,
+    ProbeScope,
     ProbeSelection,
     ReachabilityMatrix,
-    Scope,
     scope_of,
 )
-from analysis.facts.findings import OUTCOME_WORDS, gap_findings, place
+from analysis.facts.findings import OUTCOME_TEXT, describe_endpoint, gap_findings
 
-STRAIGHT_TTL = 62
+DIRECT_PATH_TTL = 62
 """The initial TTL of 64, decremented by the source and destination nodes."""
 
-MOST_FINDINGS = 20
+MAX_FINDINGS = 20
 
 _Pair = tuple[int, int]
 
 
 def judge_between_clusters(plan: Plan, matrix: ReachabilityMatrix, protocol: ProbeProtocol) -> Verdict:
     """Verify cross-cluster pod connectivity over one protocol (NET-POD-001 to 003)."""
-    view = _View(matrix)
-    tally = view.tally(protocol, Scope.BETWEEN_CLUSTERS)
+    view = _MatrixView(matrix)
+    tally = view.tally(protocol, ProbeScope.BETWEEN_CLUSTERS)
     directions = len(plan.ordered_pairs())
     probed = {(view.regions[source], view.regions[target]) for source, target in tally.probes.pairs}
     return conclude(
-        expected=f"pods of all clusters reach each other over {_WORDS[protocol]}, in all {directions} directions",
+        expected="pods of all clusters reach each other over "
+        f"{_PROTOCOL_LABELS[protocol]}, in all {directions} directions",
         examined=len(tally.probes),
-        what=f"cross-cluster {protocol.value.upper()} probes{view.sample}",
-        violations=view.broken(tally),
+        what=f"cross-cluster {protocol.value.upper()} probes{view.sample_note}",
+        violations=view.violations(tally),
         gaps=[
-            *view.silence(tally),
-            *view.uncovered(tally, plan),
+            *view.inconclusive_gaps(tally),
+            *view.coverage_gaps(tally, plan),
             *(
                 Finding(f"{a.name} -> {b.name}", f"{protocol.value.upper()} probes", "not probed")
                 for a, b in plan.ordered_pairs()
                 if (a.name, b.name) not in probed
             ),
         ],
-        warnings=view.repeats(),
+        warnings=view.retry_warnings(),
     )
 
 
@@ -63,18 +64,18 @@ def judge_inside_clusters(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
     expected = "pods on different nodes of one cluster reach each other over ICMP, TCP and UDP"
     if all(region.node_count < 2 for region in plan.regions):
         return not_applicable(expected, "every cluster has only one node")
-    view = _View(matrix)
-    tallies = [view.tally(protocol, Scope.INSIDE_CLUSTER) for protocol in ProbeProtocol]
+    view = _MatrixView(matrix)
+    tallies = [view.tally(protocol, ProbeScope.INSIDE_CLUSTER) for protocol in ProbeProtocol]
     probed = {view.regions[source] for tally in tallies for source in set(tally.probes.source)}
     return conclude(
         expected=expected,
         examined=sum(len(tally.probes) for tally in tallies),
-        what=f"intra-cluster probes{view.sample}",
-        violations=[finding for tally in tallies for finding in view.broken(tally)],
+        what=f"intra-cluster probes{view.sample_note}",
+        violations=[finding for tally in tallies for finding in view.violations(tally)],
         gaps=[
-            *(finding for tally in tallies for finding in view.silence(tally)),
-            *view.unwell(),
-            *(finding for tally in tallies for finding in view.unsampled(tally, plan)),
+            *(finding for tally in tallies for finding in view.inconclusive_gaps(tally)),
+            *view.agent_gaps(),
+            *(finding for tally in tallies for finding in view.sampling_gaps(tally, plan)),
             *(
                 Finding(f"cluster {region.name}", "probes between its nodes", "not probed")
                 for region in plan.regions
@@ -86,13 +87,13 @@ def judge_inside_clusters(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
 
 def judge_node_pairs(plan: Plan, inventory: Inventory, matrix: ReachabilityMatrix) -> Verdict:
     """Verify that pods on every cross-cluster node pair connect over at least one protocol (NET-POD-005)."""
-    view = _View(matrix)
+    view = _MatrixView(matrix)
     nodes = [(endpoint.region, endpoint.node) for endpoint in matrix.endpoints]
-    tallies = [view.tally(protocol, Scope.BETWEEN_CLUSTERS) for protocol in ProbeProtocol]
-    opened = frozenset[_Pair]().union(*(tally.probes.opened for tally in tallies))
+    tallies = [view.tally(protocol, ProbeScope.BETWEEN_CLUSTERS) for protocol in ProbeProtocol]
+    opened = frozenset[_Pair]().union(*(tally.probes.open_pairs for tally in tallies))
     connected = {(nodes[source], nodes[target]) for source, target in opened}
     failed = {(nodes[probe.source], nodes[probe.target]) for tally in tallies for probe in tally.failed}
-    inconclusive = {(nodes[probe.source], nodes[probe.target]) for tally in tallies for probe in tally.unclear}
+    inconclusive = {(nodes[probe.source], nodes[probe.target]) for tally in tallies for probe in tally.inconclusive}
     broken = sorted(failed - connected)
     inconclusive -= connected | failed
     all_nodes = [(node.region, node.name) for node in inventory.nodes]
@@ -103,100 +104,102 @@ def judge_node_pairs(plan: Plan, inventory: Inventory, matrix: ReachabilityMatri
         expected="pods on any two nodes of different clusters reach each other, control-plane nodes included",
         examined=len(connected | failed),
         what="ordered cross-cluster node pairs",
-        violations=_at_most(
+        violations=_truncate(
             [
                 Finding(
-                    f"{name_members(sources, all_nodes, 'nodes')} -> {name_members(targets, all_nodes, 'nodes')}",
+                    f"{describe_members(sources, all_nodes, 'nodes')} "
+                    f"-> {describe_members(targets, all_nodes, 'nodes')}",
                     "at least one successful probe between their pods",
                     "no probe succeeded over any protocol",
                     view.underlay_hint({(a, b) for a in sources for b in targets}),
                 )
-                for sources, targets in together(broken)
+                for sources, targets in group_by_location(broken)
             ],
             "groups of node pairs",
         ),
         gaps=[
             *gap_findings([*inventory.gaps, *matrix.gaps]),
-            *view.unwell(),
+            *view.agent_gaps(),
             *(
-                Finding(f"node {qualified(node)}", "a probe pod on the node", "no probe pod")
+                Finding(f"node {qualify_name(node)}", "a probe pod on the node", "no probe pod")
                 for node in planned_nodes
                 if node not in probed
             ),
             *(
                 Finding(
-                    f"{name_members(sources, all_nodes, 'nodes')} -> {name_members(targets, all_nodes, 'nodes')}",
+                    f"{describe_members(sources, all_nodes, 'nodes')} "
+                    f"-> {describe_members(targets, all_nodes, 'nodes')}",
                     "a conclusive probe",
                     "all probes were inconclusive",
                 )
-                for sources, targets in together(sorted(inconclusive))
+                for sources, targets in group_by_location(sorted(inconclusive))
             ),
             *_unprobed_nodes(planned_nodes, probed, connected | failed | inconclusive),
         ],
-        warnings=view.left_out(),
+        warnings=view.sampling_warnings(),
     )
 
 
 def judge_source_preserved(inventory: Inventory, matrix: ReachabilityMatrix) -> Verdict:
     """Verify that cross-cluster pod traffic is not subject to SNAT (NET-POD-004)."""
-    view = _View(matrix)
-    nodes = {node.internal_ip: qualified((node.region, node.name)) for node in inventory.nodes}
+    view = _MatrixView(matrix)
+    nodes = {node.internal_ip: qualify_name((node.region, node.name)) for node in inventory.nodes}
     snat: dict[tuple[int, tuple[str, str]], None] = {}
-    for source, region, address in matrix.senders_seen:
+    for source, region, address in matrix.observed_sources:
         sender = matrix.endpoints[source]
         if address != sender.address:
             node_name = nodes.get(address)
-            is_own_node = node_name == qualified((sender.region, sender.node))
+            is_own_node = node_name == qualify_name((sender.region, sender.node))
             translated = "its node IP" if is_own_node else f"{address}" + (f" (node {node_name})" if node_name else "")
             snat[source, (region, translated)] = None
     return conclude(
         expected="cross-cluster traffic keeps the pod IP as its source address",
-        examined=sum(matrix.senders_seen.values()),
-        what=f"source addresses of cross-cluster TCP and UDP probes{view.sample}",
-        violations=_at_most(
+        examined=sum(matrix.observed_sources.values()),
+        what=f"source addresses of cross-cluster TCP and UDP probes{view.sample_note}",
+        violations=_truncate(
             [
                 Finding(
-                    f"{view.name(sources)} -> {region}",
+                    f"{view.describe(sources)} -> {region}",
                     "the pod IP as source address",
                     f"SNAT to {translated}",
                     "the source cluster has no disabled IPPool for the remote CIDR, or natOutgoing on the wrong pool"
                     if "node" in translated
                     else "a device on the path performs SNAT",
                 )
-                for sources, results in together(snat)
+                for sources, results in group_by_location(snat)
                 for region, translated in results
             ],
             "groups of source pods",
         ),
         gaps=[
             *gap_findings(matrix.gaps),
-            *view.unwell(),
-            *view.unmeasured(ProbeProtocol.TCP),
-            *view.unmeasured(ProbeProtocol.UDP),
+            *view.agent_gaps(),
+            *view.measurement_gaps(ProbeProtocol.TCP),
+            *view.measurement_gaps(ProbeProtocol.UDP),
         ],
     )
 
 
-def judge_straight_way(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
+def judge_tunnel_hops(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
     """Verify that tunneled traffic takes as many hops between clusters as within one (NET-POD-007)."""
     if plan.encapsulation is Encapsulation.NONE:
         return not_applicable(
             "pod traffic takes as many hops between clusters as within a cluster",
             "cni.encapsulation is none: the routers of the underlay decrement the TTL",
         )
-    view = _View(matrix)
-    local_ttls = Counter(ttl for _, _, ttl in _echoes(matrix, Scope.INSIDE_CLUSTER))
-    baseline = local_ttls.most_common(1)[0][0] if local_ttls else STRAIGHT_TTL
-    replies = _echoes(matrix, Scope.BETWEEN_CLUSTERS)
+    view = _MatrixView(matrix)
+    local_ttls = Counter(ttl for _, _, ttl in _echo_replies(matrix, ProbeScope.INSIDE_CLUSTER))
+    baseline = local_ttls.most_common(1)[0][0] if local_ttls else DIRECT_PATH_TTL
+    replies = _echo_replies(matrix, ProbeScope.BETWEEN_CLUSTERS)
     deviations = {(source, (target, ttl)): None for source, target, ttl in replies if ttl != baseline}
     violations = []
-    for sources, results in together(deviations):
+    for sources, results in group_by_location(deviations):
         by_ttl: defaultdict[int, list[int]] = defaultdict(list)
         for target, ttl in results:
             by_ttl[ttl].append(target)
         violations += [
             Finding(
-                f"{view.name(sources)} -> {view.name(targets)}",
+                f"{view.describe(sources)} -> {view.describe(targets)}",
                 f"echo replies with TTL {baseline}, as within a cluster",
                 f"TTL {ttl}",
                 "extra hops: packets are routed through a gateway instead of a node-to-node tunnel"
@@ -208,16 +211,16 @@ def judge_straight_way(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
     return conclude(
         expected=f"cross-cluster echo replies have TTL {baseline}, as within a cluster",
         examined=len(replies),
-        what=f"cross-cluster echo replies{view.sample}",
+        what=f"cross-cluster echo replies{view.sample_note}",
         measured=f"TTL {baseline}",
-        violations=_at_most(violations, "groups of pod pairs"),
-        gaps=gap_findings(matrix.gaps) + view.unwell() + view.unmeasured(ProbeProtocol.ICMP),
+        violations=_truncate(violations, "groups of pod pairs"),
+        gaps=gap_findings(matrix.gaps) + view.agent_gaps() + view.measurement_gaps(ProbeProtocol.ICMP),
     )
 
 
-def _echoes(matrix: ReachabilityMatrix, scope: Scope) -> list[tuple[int, int, int]]:
+def _echo_replies(matrix: ReachabilityMatrix, scope: ProbeScope) -> list[tuple[int, int, int]]:
     """Return (source, target, TTL) for each ICMP echo reply."""
-    probes = matrix.among(scope, ProbeProtocol.ICMP)
+    probes = matrix.select(scope, ProbeProtocol.ICMP)
     rows = zip(probes.source, probes.target, probes.ttl, probes.outcome, strict=True)
     return [
         (source, target, ttl)
@@ -231,20 +234,20 @@ class _Tally:
     """The probes of one protocol and scope, with the failures split into conclusive and inconclusive ones."""
 
     protocol: ProbeProtocol
-    scope: Scope
+    scope: ProbeScope
     probes: ProbeSelection
     failed: Sequence[Probe]
-    unclear: Sequence[Probe]
+    inconclusive: Sequence[Probe]
 
 
-_WORDS = {
+_PROTOCOL_LABELS = {
     ProbeProtocol.ICMP: "ICMP echo",
     ProbeProtocol.TCP: "TCP on an arbitrary port",
     ProbeProtocol.UDP: "UDP",
 }
 
 
-class _View:
+class _MatrixView:
     """Queries on a reachability matrix that the judges share."""
 
     def __init__(self, matrix: ReachabilityMatrix) -> None:
@@ -252,29 +255,33 @@ class _View:
         self.regions = [endpoint.region for endpoint in matrix.endpoints]
         self._on_host = [endpoint.on_host for endpoint in matrix.endpoints]
         healthy = {agent.endpoint for agent in matrix.agents if agent.loopback_ok and not agent.error}
-        self._well = [index in healthy for index in range(len(matrix.endpoints))]
+        self._healthy = [index in healthy for index in range(len(matrix.endpoints))]
 
-    def counts(self, probe: Probe) -> bool:
+    def is_conclusive(self, probe: Probe) -> bool:
         """Return whether a failed probe is evidence about the network."""
-        return probe.outcome is not ProbeOutcome.INCONCLUSIVE and self._well[probe.source] and self._well[probe.target]
+        return (
+            probe.outcome is not ProbeOutcome.INCONCLUSIVE
+            and self._healthy[probe.source]
+            and self._healthy[probe.target]
+        )
 
-    def tally(self, protocol: ProbeProtocol, scope: Scope) -> _Tally:
-        probes = self._matrix.among(scope, protocol)
-        failed = [probe for probe in probes.lost if self.counts(probe)]
-        inconclusive = [probe for probe in probes.lost if not self.counts(probe)]
+    def tally(self, protocol: ProbeProtocol, scope: ProbeScope) -> _Tally:
+        probes = self._matrix.select(scope, protocol)
+        failed = [probe for probe in probes.lost if self.is_conclusive(probe)]
+        inconclusive = [probe for probe in probes.lost if not self.is_conclusive(probe)]
         return _Tally(protocol, scope, probes, failed, inconclusive)
 
-    def name(self, endpoints: Iterable[int]) -> str:
+    def describe(self, endpoints: Iterable[int]) -> str:
         indices = list(endpoints)
         if len(indices) == 1:
-            return place(self._matrix.endpoints[indices[0]])
-        return name_members({self._member(index) for index in indices}, self._pods, "pods")
+            return describe_endpoint(self._matrix.endpoints[indices[0]])
+        return describe_members({self._key(index) for index in indices}, self._pods, "pods")
 
     @cached_property
     def _pods(self) -> list[NodeKey]:
-        return [self._member(index) for index in range(len(self.regions)) if not self._on_host[index]]
+        return [self._key(index) for index in range(len(self.regions)) if not self._on_host[index]]
 
-    def broken(self, tally: _Tally) -> list[Finding]:
+    def violations(self, tally: _Tally) -> list[Finding]:
         """Return one violation per group of pods that fail to reach the same targets."""
         outcomes: defaultdict[_Pair, list[Probe]] = defaultdict(list)
         for probe in tally.failed:
@@ -283,33 +290,33 @@ class _View:
         def finding(sources: Iterable[int], targets: Sequence[int]) -> Finding:
             pairs = [(source, target) for source in sorted(sources) for target in targets]
             return Finding(
-                f"{self.name(sorted(sources))} -> {self.name(targets)}",
+                f"{self.describe(sorted(sources))} -> {self.describe(targets)}",
                 f"a response over {tally.protocol.value.upper()}",
-                _observed([probe for pair in pairs for probe in outcomes[pair]]),
-                self._why(pairs, tally),
+                _summarize_failures([probe for pair in pairs for probe in outcomes[pair]]),
+                self._likely_cause(pairs, tally),
             )
 
-        groups = together(outcomes)
+        groups = group_by_location(outcomes)
         # Diagnosing a group is expensive, so do it only for those that are reported.
-        findings = [finding(sources, targets) for sources, targets in groups[:MOST_FINDINGS]]
-        return findings + _rest(len(groups), "groups of pod pairs")
+        findings = [finding(sources, targets) for sources, targets in groups[:MAX_FINDINGS]]
+        return findings + _overflow(len(groups), "groups of pod pairs")
 
-    def silence(self, tally: _Tally) -> list[Finding]:
+    def inconclusive_gaps(self, tally: _Tally) -> list[Finding]:
         """Return one gap per source pod with inconclusive probes."""
-        by_source = Counter(probe.source for probe in tally.unclear)
-        details = {probe.source: probe.detail for probe in tally.unclear}
+        by_source = Counter(probe.source for probe in tally.inconclusive)
+        details = {probe.source: probe.detail for probe in tally.inconclusive}
         return [
             Finding(
-                f"probes from {place(self._matrix.endpoints[source])}",
+                f"probes from {describe_endpoint(self._matrix.endpoints[source])}",
                 "conclusive results",
-                f"{count(number, 'probe')} inconclusive" + (f": {details[source]}" if details[source] else ""),
+                f"{pluralize(number, 'probe')} inconclusive" + (f": {details[source]}" if details[source] else ""),
             )
             for source, number in sorted(by_source.items())
         ]
 
-    def unmeasured(self, protocol: ProbeProtocol) -> list[Finding]:
+    def measurement_gaps(self, protocol: ProbeProtocol) -> list[Finding]:
         """Return one gap per region pair with probes that yielded no TTL (ICMP) or source address (TCP, UDP)."""
-        probes = self._matrix.among(Scope.BETWEEN_CLUSTERS, protocol)
+        probes = self._matrix.select(ProbeScope.BETWEEN_CLUSTERS, protocol)
         what, values = ("TTL", probes.ttl) if protocol is ProbeProtocol.ICMP else ("source address", probes.seen_source)
         missing = Counter(
             (self.regions[source], self.regions[target])
@@ -318,31 +325,31 @@ class _View:
         )
         noun = f"{protocol.value.upper()} probe"
         return [
-            Finding(f"{a} -> {b}", f"the {what} of every probe", f"{count(number, noun)} yielded no {what}")
+            Finding(f"{a} -> {b}", f"the {what} of every probe", f"{pluralize(number, noun)} yielded no {what}")
             for (a, b), number in sorted(missing.items())
         ]
 
-    def uncovered(self, tally: _Tally, plan: Plan) -> list[Finding]:
+    def coverage_gaps(self, tally: _Tally, plan: Plan) -> list[Finding]:
         """Return gaps for the cross-cluster pod pairs, or in a sample the node pairs, that were not probed."""
         if self._matrix.sampling:
-            return [*gap_findings(self._matrix.gaps), *self.unwell(), *self.unsampled(tally, plan)]
+            return [*gap_findings(self._matrix.gaps), *self.agent_gaps(), *self.sampling_gaps(tally, plan)]
         planned = {region.name for region in plan.regions}
         pods = [index for index, region in enumerate(self.regions) if region in planned and not self._on_host[index]]
         in_region = Counter(self.regions[index] for index in pods)
         probed = Counter(source for source, _ in tally.probes.pairs)
         missing = [
             Finding(
-                f"probes from {place(self._matrix.endpoints[index])}",
+                f"probes from {describe_endpoint(self._matrix.endpoints[index])}",
                 f"to all {len(pods) - in_region[self.regions[index]]} pods of the other clusters",
-                f"{count(probed[index], 'pod')} probed",
+                f"{pluralize(probed[index], 'pod')} probed",
             )
             for index in pods
             if probed[index] < len(pods) - in_region[self.regions[index]]
         ]
-        return [*gap_findings(self._matrix.gaps), *self.unwell(), *missing]
+        return [*gap_findings(self._matrix.gaps), *self.agent_gaps(), *missing]
 
     @cached_property
-    def sample(self) -> str:
+    def sample_note(self) -> str:
         """A message suffix with the coverage of the sample; "" for a full matrix."""
         if not self._matrix.sampling:
             return ""
@@ -352,13 +359,13 @@ class _View:
         share = 100 * len(probed) / max(1, pods * (pods - 1))
         return f" (sampled: all node pairs, {share:.{0 if share >= 1 else 2}f}% of pod pairs)"
 
-    def left_out(self) -> list[str]:
+    def sampling_warnings(self) -> list[str]:
         """Return a warning about sampling, which only a met verdict would otherwise mention."""
         if not self._matrix.sampling:
             return []
-        return [f"not every pod pair was probed{self.sample}: a fault of a single pair may go undetected"]
+        return [f"not every pod pair was probed{self.sample_note}: a fault of a single pair may go undetected"]
 
-    def unsampled(self, tally: _Tally, plan: Plan) -> list[Finding]:
+    def sampling_gaps(self, tally: _Tally, plan: Plan) -> list[Finding]:
         """Return gaps for the node pairs in scope that the sample omits."""
         if not self._matrix.sampling:
             return []
@@ -366,32 +373,33 @@ class _View:
         pods = {
             (end.region, end.node): end for end in self._matrix.endpoints if end.region in planned and not end.on_host
         }
-        probed = {(self._member(a, node=True), self._member(b, node=True)) for a, b in tally.probes.pairs}
+        probed = {(self._key(a, node=True), self._key(b, node=True)) for a, b in tally.probes.pairs}
         missing = {
             a: [b for b, target in pods.items() if scope_of(source, target) is tally.scope and (a, b) not in probed]
             for a, source in pods.items()
         }
         return [
             Finding(
-                f"probes from {qualified(a)}",
+                f"probes from {qualify_name(a)}",
                 "a sample with every ordered pair of nodes",
-                f"none to {listed(map(qualified, targets))}",
+                f"none to {format_list(map(qualify_name, targets))}",
             )
             for a, targets in missing.items()
             if targets
         ]
 
-    def repeats(self) -> list[str]:
+    def retry_warnings(self) -> list[str]:
         endpoints = self._matrix.endpoints
         return [
-            f"starting the agent in {place(endpoints[agent.endpoint])} was retried {count(agent.retries, 'time')}"
+            f"starting the agent in {describe_endpoint(endpoints[agent.endpoint])} "
+            f"was retried {pluralize(agent.retries, 'time')}"
             for agent in self._matrix.agents
             if agent.retries
         ]
 
-    def unwell(self) -> list[Finding]:
+    def agent_gaps(self) -> list[Finding]:
         """Return gaps for pod agents without a positive control, unless all their probes succeeded."""
-        if all(self._well):
+        if all(self._healthy):
             return []
         errors = {agent.endpoint: agent.error for agent in self._matrix.agents}
         probes = self._matrix.columns
@@ -400,11 +408,11 @@ class _View:
         failing = {source for source, outcome in outcomes if outcome is not ProbeOutcome.OPEN}
         return [
             Finding(
-                f"agent in {place(self._matrix.endpoints[index])}",
+                f"agent in {describe_endpoint(self._matrix.endpoints[index])}",
                 "to reach its own listener before and after its probes",
                 (errors[index] or "positive control failed") if index in errors else "no result",
             )
-            for index, healthy in enumerate(self._well)
+            for index, healthy in enumerate(self._healthy)
             if not healthy and not self._on_host[index] and (index in failing or index not in senders)
         ]
 
@@ -422,43 +430,43 @@ class _View:
         """Whether any host network probe succeeded, for each node pair with a conclusive probe."""
         reached: dict[tuple[NodeKey, NodeKey], bool] = {}
         for protocol in ProbeProtocol:
-            for probe in self._matrix.among(Scope.BETWEEN_HOSTS, protocol):
-                pair = self._member(probe.source, node=True), self._member(probe.target, node=True)
+            for probe in self._matrix.select(ProbeScope.BETWEEN_HOSTS, protocol):
+                pair = self._key(probe.source, node=True), self._key(probe.target, node=True)
                 if probe.outcome is ProbeOutcome.OPEN:
                     reached[pair] = True
-                elif self.counts(probe):
+                elif self.is_conclusive(probe):
                     reached.setdefault(pair, False)
         return reached
 
-    def _why(self, pairs: Sequence[_Pair], tally: _Tally) -> str | None:
+    def _likely_cause(self, pairs: Sequence[_Pair], tally: _Tally) -> str | None:
         others = [other for other in ProbeProtocol if other is not tally.protocol]
-        working = [other for other in others if self._matrix.among(tally.scope, other).opened.issuperset(pairs)]
+        working = [other for other in others if self._matrix.select(tally.scope, other).open_pairs.issuperset(pairs)]
         if working:
-            names = listed(other.value.upper() for other in working)
+            names = format_list(other.value.upper() for other in working)
             return f"the same pods connect over {names}, which indicates a packet filter"
-        if tally.probes.opened.issuperset((target, source) for source, target in pairs):
+        if tally.probes.open_pairs.issuperset((target, source) for source, target in pairs):
             return "the reverse direction works, which indicates a stateful packet filter"
         hint = self.underlay_hint(
-            {(self._member(source, node=True), self._member(target, node=True)) for source, target in pairs}
+            {(self._key(source, node=True), self._key(target, node=True)) for source, target in pairs}
         )
-        ends = [{self._member(end, node=True) for end in side} for side in zip(*pairs, strict=True)]
+        ends = [{self._key(end, node=True) for end in side} for side in zip(*pairs, strict=True)]
         if hint is None:
             for nodes, label in zip(ends, ("from", "to"), strict=True):
                 if len(nodes) == 1 and len(pairs) > 1:
-                    suspect = qualified(next(iter(nodes)))
+                    suspect = qualify_name(next(iter(nodes)))
                     return f"these probes all run {label} {suspect}: check its routes, tunnel device and packet filters"
         return hint
 
-    def _member(self, index: int, *, node: bool = False) -> NodeKey:
+    def _key(self, index: int, *, node: bool = False) -> NodeKey:
         endpoint = self._matrix.endpoints[index]
         return endpoint.region, endpoint.node if node else endpoint.name
 
 
-def _observed(probes: Sequence[Probe]) -> str:
+def _summarize_failures(probes: Sequence[Probe]) -> str:
     """Summarize failed probes as counts per outcome and the most frequent detail."""
-    outcomes = Counter(OUTCOME_WORDS[probe.outcome] for probe in probes)
+    outcomes = Counter(OUTCOME_TEXT[probe.outcome] for probe in probes)
     details = Counter(probe.detail for probe in probes if probe.detail)
-    text = listed(f"{number} x {label}" if len(probes) > 1 else label for label, number in outcomes.most_common())
+    text = format_list(f"{number} x {label}" if len(probes) > 1 else label for label, number in outcomes.most_common())
     return text + (f" ({details.most_common(1)[0][0]})" if details else "")
 
 
@@ -470,19 +478,19 @@ def _unprobed_nodes(
     missing = {a: [b for b in senders if b[0] != a[0] and (a, b) not in pairs] for a in senders}
     return [
         Finding(
-            f"probes from {qualified(a)}",
+            f"probes from {qualify_name(a)}",
             "one to every node of the other clusters",
-            f"none to {listed(map(qualified, targets))}",
+            f"none to {format_list(map(qualify_name, targets))}",
         )
         for a, targets in missing.items()
         if targets
     ]
 
 
-def _at_most(findings: list[Finding], what: str) -> list[Finding]:
-    return findings[:MOST_FINDINGS] + _rest(len(findings), what)
+def _truncate(findings: list[Finding], what: str) -> list[Finding]:
+    return findings[:MAX_FINDINGS] + _overflow(len(findings), what)
 
 
-def _rest(number: int, what: str) -> list[Finding]:
-    rest = number - MOST_FINDINGS
+def _overflow(number: int, what: str) -> list[Finding]:
+    rest = number - MAX_FINDINGS
     return [Finding(f"{rest} more {what}", "as above", "as above; the facts list them all")] if rest > 0 else []

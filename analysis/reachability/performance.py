@@ -7,11 +7,11 @@ from datetime import timedelta
 
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.facts import PathQuality, RegionPairQuality
+from analysis.facts import PathPerformance, RegionPairPerformance
 from analysis.facts.findings import gap_findings
 
 
-def judge_round_trips(plan: Plan, performance: PathQuality) -> Verdict:
+def judge_rtt_overhead(plan: Plan, performance: PathPerformance) -> Verdict:
     """Verify that the median pod RTT exceeds the node RTT by at most the budget (NET-POD-012)."""
     budget = plan.budgets.rtt_overhead
     violations: list[Finding] = []
@@ -19,14 +19,14 @@ def judge_round_trips(plan: Plan, performance: PathQuality) -> Verdict:
     overheads: list[timedelta] = []
     for pair in performance.pairs:
         if pair.pod_rtt is None or pair.node_rtt is None:
-            gaps.append(Finding(_pair(pair), "pod and node RTT", pair.detail or "not measured"))
+            gaps.append(Finding(_subject(pair), "pod and node RTT", pair.detail or "not measured"))
             continue
         overhead = timedelta(seconds=pair.pod_rtt - pair.node_rtt)
         overheads.append(overhead)
         if overhead > budget:
             violations.append(
                 Finding(
-                    _pair(pair),
+                    _subject(pair),
                     f"at most {_ms(budget)} above the node RTT of {_ms(pair.node_rtt)}",
                     f"pod RTT {_ms(pair.pod_rtt)}, overhead {_ms(overhead)} (medians of {pair.samples} probes)",
                     "pod traffic takes a longer path, or a node on the path is overloaded",
@@ -42,7 +42,7 @@ def judge_round_trips(plan: Plan, performance: PathQuality) -> Verdict:
     )
 
 
-def judge_throughput(plan: Plan, performance: PathQuality) -> Verdict:
+def judge_throughput(plan: Plan, performance: PathPerformance) -> Verdict:
     """Verify that pod throughput reaches the planned fraction of node throughput (NET-POD-013)."""
     min_ratio = plan.budgets.throughput_ratio
     violations: list[Finding] = []
@@ -50,14 +50,14 @@ def judge_throughput(plan: Plan, performance: PathQuality) -> Verdict:
     ratios: list[float] = []
     for pair in performance.pairs:
         if pair.pod_throughput is None or not pair.node_throughput:
-            gaps.append(Finding(_pair(pair), "pod and node throughput", pair.detail or "not measured"))
+            gaps.append(Finding(_subject(pair), "pod and node throughput", pair.detail or "not measured"))
             continue
         ratio = pair.pod_throughput / pair.node_throughput
         ratios.append(ratio)
         if ratio < min_ratio:
             violations.append(
                 Finding(
-                    _pair(pair),
+                    _subject(pair),
                     f"at least {min_ratio:.0%} of the {_mb(pair.node_throughput)} between nodes",
                     f"{_mb(pair.pod_throughput)}, {ratio:.0%} of node throughput",
                     "encapsulation without offload, fragmentation, or traffic shaping on the tunnel device",
@@ -73,11 +73,11 @@ def judge_throughput(plan: Plan, performance: PathQuality) -> Verdict:
     )
 
 
-def _pair(pair: RegionPairQuality) -> str:
+def _subject(pair: RegionPairPerformance) -> str:
     return f"{pair.source_region} -> {pair.target_region}"
 
 
-def _unmeasured(plan: Plan, pairs: Iterable[RegionPairQuality]) -> list[Finding]:
+def _unmeasured(plan: Plan, pairs: Iterable[RegionPairPerformance]) -> list[Finding]:
     measured = {(pair.source_region, pair.target_region) for pair in pairs}
     return [
         Finding(f"{a.name} -> {b.name}", "a measurement", "not measured")

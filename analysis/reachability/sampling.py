@@ -15,7 +15,7 @@ from analysis.facts import Sampling
 
 
 @dataclass(frozen=True)
-class Choice:
+class PairSelection:
     """The probe targets of each pod.
 
     Attributes:
@@ -27,7 +27,7 @@ class Choice:
     sampling: Sampling | None = None
 
 
-def choose_pairs(nodes: Sequence[Hashable], *, limit: int, seed: str) -> Choice:
+def choose_pairs(nodes: Sequence[Hashable], *, limit: int, seed: str) -> PairSelection:
     """Select all ordered pod pairs or, if there are more than `limit`, a sample of about that size.
 
     A sample covers every ordered pair of distinct nodes and uses every pod as source and target, even if that exceeds
@@ -41,19 +41,19 @@ def choose_pairs(nodes: Sequence[Hashable], *, limit: int, seed: str) -> Choice:
     pod_count = len(nodes)
     possible = pod_count * (pod_count - 1)
     if possible <= limit:
-        return Choice(tuple((*range(source + 1, pod_count), *range(source)) for source in range(pod_count)))
+        return PairSelection(tuple((*range(source + 1, pod_count), *range(source)) for source in range(pod_count)))
     pods_of: dict[Hashable, list[int]] = {}
     for pod, node in enumerate(nodes):
         pods_of.setdefault(node, []).append(pod)
     groups = list(pods_of.values())
     chosen = _sample(groups, limit, Random(seed))  # noqa: S311 - not used for security
-    return Choice(
-        tuple(_from_successor(source, targets) for source, targets in enumerate(chosen)),
+    return PairSelection(
+        tuple(_rotate_targets(source, targets) for source, targets in enumerate(chosen)),
         Sampling(seed, len(groups) * (len(groups) - 1), sum(map(len, chosen)), possible),
     )
 
 
-def _from_successor(source: int, targets: list[int]) -> tuple[int, ...]:
+def _rotate_targets(source: int, targets: list[int]) -> tuple[int, ...]:
     return tuple(sorted(targets, key=lambda target: (target < source, target)))
 
 

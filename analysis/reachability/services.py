@@ -2,26 +2,26 @@
 
 from __future__ import annotations
 
-from analysis.core.formatting import listed, together, unseen_regions
+from analysis.core.formatting import format_list, group_by_location, missing_region_gaps
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Paths, ProbeOutcome
-from analysis.facts.findings import OUTCOME_WORDS, gap_findings, place
+from analysis.facts.findings import OUTCOME_TEXT, describe_endpoint, gap_findings
 
 
 def judge_remote_services(plan: Plan, paths: Paths) -> Verdict:
     """Verify that kube-dns ClusterIPs work across clusters if routed, and stay local otherwise (NET-POD-008)."""
     if not plan.services_routed:
-        return _judge_services_stay_at_home(plan, paths)
+        return _judge_unrouted_services(plan, paths)
     expected = "pods reach the kube-dns ClusterIP of every other cluster, over TCP and UDP"
     conclusive = [probe for probe in paths.services if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
     probed = {(probe.source.region, probe.target_region) for probe in paths.services}
     failed = {
         (
-            place(probe.source),
+            describe_endpoint(probe.source),
             (
                 f"{probe.target_region} ({probe.address}:53)",
-                f"{OUTCOME_WORDS[probe.outcome]} over {probe.protocol.value.upper()}",
+                f"{OUTCOME_TEXT[probe.outcome]} over {probe.protocol.value.upper()}",
             ),
         ): probe.detail
         for probe in conclusive
@@ -33,19 +33,21 @@ def judge_remote_services(plan: Plan, paths: Paths) -> Verdict:
         what="queries to kube-dns ClusterIPs",
         violations=[
             Finding(
-                f"{listed(sorted(sources))} -> kube-dns of {target}",
+                f"{format_list(sorted(sources))} -> kube-dns of {target}",
                 "a DNS response",
                 problem,
                 "no route to the remote service CIDR, or no remote node performs DNAT for the ClusterIP",
             )
-            for sources, failures in together(failed)
+            for sources, failures in group_by_location(failed)
             for target, problem in failures
         ],
         gaps=[
             *gap_findings(paths.gaps, "services"),
             *(
                 Finding(
-                    f"{place(probe.source)} -> kube-dns of {probe.target_region}", "a conclusive query", probe.detail
+                    f"{describe_endpoint(probe.source)} -> kube-dns of {probe.target_region}",
+                    "a conclusive query",
+                    probe.detail,
                 )
                 for probe in paths.services
                 if probe.outcome is ProbeOutcome.INCONCLUSIVE
@@ -59,7 +61,7 @@ def judge_remote_services(plan: Plan, paths: Paths) -> Verdict:
     )
 
 
-def _judge_services_stay_at_home(plan: Plan, paths: Paths) -> Verdict:
+def _judge_unrouted_services(plan: Plan, paths: Paths) -> Verdict:
     cidrs = {region.name: region.service_cidr for region in plan.regions}
     probes = [probe for probe in paths.services if probe.source.region in cidrs]
     probed = {probe.source.region for probe in probes}
@@ -76,10 +78,12 @@ def _judge_services_stay_at_home(plan: Plan, paths: Paths) -> Verdict:
         target = f"{probe.address}:53 over {probe.protocol.value.upper()}"
         if probe.outcome is not ProbeOutcome.OPEN:
             cause = "the node performs no DNAT for the ClusterIP, or cluster DNS is down"
-            failed[place(probe.source), (target, OUTCOME_WORDS[probe.outcome], cause)] = None
+            failed[describe_endpoint(probe.source), (target, OUTCOME_TEXT[probe.outcome], cause)] = None
         elif probe.answered_by not in ("", probe.source.region):
             cause = "the ClusterIP is routed to another cluster"
-            failed[place(probe.source), (target, f"answered by the DNS of {probe.answered_by}", cause)] = None
+            failed[describe_endpoint(probe.source), (target, f"answered by the DNS of {probe.answered_by}", cause)] = (
+                None
+            )
     warnings = {
         f"{probe.source.region} reaches ClusterIP {probe.address} of {probe.target_region}, "
         "although cni.services_routed is false"
@@ -93,8 +97,8 @@ def _judge_services_stay_at_home(plan: Plan, paths: Paths) -> Verdict:
         examined=len(conclusive) or len(probes),
         what="queries to kube-dns ClusterIPs",
         violations=[
-            Finding(f"{listed(sorted(sources))} -> {target}", "a response from the local DNS", observed, cause)
-            for sources, failures in together(failed)
+            Finding(f"{format_list(sorted(sources))} -> {target}", "a response from the local DNS", observed, cause)
+            for sources, failures in group_by_location(failed)
             for target, observed, cause in failures
         ],
         gaps=[
@@ -103,7 +107,7 @@ def _judge_services_stay_at_home(plan: Plan, paths: Paths) -> Verdict:
                 Finding(f"pods of {region}", "an attributable response", reason)
                 for region, reason in sorted(inconclusive)
             ),
-            *unseen_regions(plan, probed, "a DNS response"),
+            *missing_region_gaps(plan, probed, "a DNS response"),
         ],
         warnings=sorted(warnings),
     )

@@ -6,13 +6,13 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
-from analysis.core.formatting import count, listed, qualified, together, unseen_regions
+from analysis.core.formatting import format_list, group_by_location, missing_region_gaps, pluralize, qualify_name
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
-from analysis.facts import Inventory, MeshConfiguration, Node, Peering, Routing, Session
-from analysis.facts.findings import gap_findings, name_nodes, node_gap
+from analysis.facts import BgpPeering, BgpSession, Inventory, MeshConfiguration, Node, Routing
+from analysis.facts.findings import describe_nodes, gap_findings, node_gap
 from analysis.policy.selectors.parser import SelectorError, parse_selector
-from analysis.routing.expected import ExpectedSession, internal_sessions, is_reflector, reflectors
+from analysis.routing.expected import ExpectedSession, expected_ibgp_sessions, is_reflector, list_reflectors
 
 RECOMMENDED_REFLECTORS = 2
 
@@ -32,10 +32,10 @@ _CAUSES = (
     ("timed out", "TCP 179 is blocked, or the peer node is down"),
     ("Neighbor lost", "the peer became unreachable on the underlay"),
 )
-_SILENT = {"Active", "Connect", "OpenSent", "OpenConfirm"}
+_CONNECTING_STATES = {"Active", "Connect", "OpenSent", "OpenConfirm"}
 
 
-def judge_full_mesh_off(plan: Plan, configuration: MeshConfiguration, routing: Routing) -> Verdict:
+def judge_full_mesh_disabled(plan: Plan, configuration: MeshConfiguration, routing: Routing) -> Verdict:
     """Verify that Calico's node-to-node mesh is disabled (NET-ROUTE-002)."""
     identities = {identity.region: identity for identity in configuration.identities}
     meshed = Counter((session.region, session.node) for session in routing.sessions if session.name.startswith("Mesh_"))
@@ -50,13 +50,17 @@ def judge_full_mesh_off(plan: Plan, configuration: MeshConfiguration, routing: R
                 if identity.full_node_mesh
             ),
             *(
-                Finding(f"node {qualified(node)}", "sessions with route reflectors only", count(number, "mesh session"))
+                Finding(
+                    f"node {qualify_name(node)}",
+                    "sessions with route reflectors only",
+                    pluralize(number, "mesh session"),
+                )
                 for node, number in sorted(meshed.items())
             ),
         ],
         gaps=[
             *gap_findings([*configuration.gaps, *routing.gaps]),
-            *_unknown_identities(plan, configuration),
+            *_identity_gaps(plan, configuration),
             *(
                 Finding(f"cluster {region}", "nodeToNodeMeshEnabled to be observed", "its value is unknown")
                 for region, identity in identities.items()
@@ -76,19 +80,19 @@ def judge_reflectors(plan: Plan, inventory: Inventory, configuration: MeshConfig
         nodes = [node for node in inventory.nodes if node.region == region.name]
         reflector_nodes = [node for node in nodes if is_reflector(region, node)]
         if nodes and not reflector_nodes:
-            selector = region.route_reflector_selector or listed(region.route_reflector_nodes)
+            selector = region.route_reflector_selector or format_list(region.route_reflector_nodes)
             violations.append(
                 Finding(
                     f"cluster {region.name}",
                     f"a route reflector ({selector})",
-                    f"none of its {count(len(nodes), 'node')} is a route reflector",
+                    f"none of its {pluralize(len(nodes), 'node')} is a route reflector",
                     "without a reflector the cluster exchanges no routes",
                 )
             )
         for node in reflector_nodes:
             examined += 1
             cluster_id = ids.get((node.region, node.name))
-            subject = f"reflector {qualified((node.region, node.name))}"
+            subject = f"reflector {qualify_name((node.region, node.name))}"
             if cluster_id is None:
                 cause = "a node without a cluster id does not reflect routes"
                 violations.append(Finding(subject, "a route reflector cluster id", "no cluster id", cause))
@@ -98,7 +102,7 @@ def judge_reflectors(plan: Plan, inventory: Inventory, configuration: MeshConfig
                 violations.append(Finding(subject, f"cluster id {region.cluster_id}", f"cluster id {cluster_id}"))
     violations += [
         Finding(
-            listed(sorted(clusters)),
+            format_list(sorted(clusters)),
             "distinct route reflector cluster ids",
             f"share {cluster_id}",
             _shared_id_effect(clusters, configuration),
@@ -111,7 +115,7 @@ def judge_reflectors(plan: Plan, inventory: Inventory, configuration: MeshConfig
         examined=examined,
         what="route reflectors",
         violations=violations,
-        gaps=[*gap_findings(inventory.gaps), *_unknown_nodes(plan, inventory)],
+        gaps=[*gap_findings(inventory.gaps), *_node_gaps(plan, inventory)],
         reference_gaps=gap_findings(configuration.gaps),
     )
 
@@ -129,15 +133,15 @@ def judge_reflector_redundancy(plan: Plan, inventory: Inventory) -> Verdict:
     observed = [region for region in plan.regions if any(node.region == region.name for node in inventory.nodes)]
     violations = []
     for region in observed:
-        ready = sum(node.ready for node in reflectors(plan, inventory, region.name))
+        ready = sum(node.ready for node in list_reflectors(plan, inventory, region.name))
         required = max(RECOMMENDED_REFLECTORS, len(region.route_reflector_nodes))
         if ready < required:
             # The subjects differ so that a waiver for a single reflector does not cover a cluster with none.
             violations.append(
                 Finding(
                     f"single route reflector of {region.name}" if ready == 1 else f"cluster {region.name}",
-                    count(required, "Ready route reflector"),
-                    f"{count(ready, 'route reflector')} Ready, expected {required}",
+                    pluralize(required, "Ready route reflector"),
+                    f"{pluralize(ready, 'route reflector')} Ready, expected {required}",
                     "a cluster that loses its last reflector exchanges no routes",
                 )
             )
@@ -146,73 +150,73 @@ def judge_reflector_redundancy(plan: Plan, inventory: Inventory) -> Verdict:
         examined=len(observed),
         what="clusters",
         violations=violations,
-        gaps=gap_findings(inventory.gaps) + _unknown_nodes(plan, inventory),
+        gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory),
     )
 
 
-def judge_internal_sessions(
+def judge_ibgp_sessions(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing
 ) -> Verdict:
     """Verify the iBGP sessions between each node and its cluster's route reflectors (NET-ROUTE-005)."""
     expected = "every client node has an Established iBGP session with each route reflector of its cluster"
     if all(region.node_count < 2 for region in plan.regions):
         return not_applicable(expected, "every cluster has a single node")
-    index = _View(routing, configuration)
-    sessions = list(internal_sessions(plan, inventory))
-    faults: list[_Fault] = []
+    index = _SessionIndex(routing, configuration)
+    sessions = list(expected_ibgp_sessions(plan, inventory))
+    faults: list[_SessionFault] = []
     unobserved: list[Node] = []
     for session in sessions:
         # Both ends are needed: after a peer fails, the other end stays Established until its hold timer expires.
         reverse = ExpectedSession(session.peer, session.node, session.peer_as)
-        ends = [end for end in (session, reverse) if index.knows(end.node)]
+        ends = [end for end in (session, reverse) if index.is_observed(end.node)]
         unobserved += [end.node for end in (session, reverse) if end not in ends]
-        errors = [fault for end in ends if (fault := index.fault(end))]
+        errors = [fault for end in ends if (fault := index.check(end))]
         # Report a failed session once, preferring the end that indicates a cause.
         faults += sorted(errors, key=lambda fault: fault.cause is None)[:1]
     return conclude(
         expected=expected,
         examined=len(sessions),
         what="iBGP sessions",
-        violations=_findings(faults, inventory),
+        violations=_group_findings(faults, inventory),
         gaps=[
             *gap_findings(inventory.gaps),
             *(node_gap(node, "BGP sessions", routing.gaps) for node in dict.fromkeys(unobserved)),
-            *_without_reflector(plan, inventory),
+            *_reflector_gaps(plan, inventory),
         ],
     )
 
 
-def judge_external_sessions(
+def judge_ebgp_sessions(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing
 ) -> Verdict:
     """Verify that every route reflector has an eBGP session with each remote cluster (NET-ROUTE-006)."""
-    index = _View(routing, configuration)
-    faults: list[_Fault] = []
+    index = _SessionIndex(routing, configuration)
+    faults: list[_SessionFault] = []
     examined = 0
     unobserved: list[Node] = []
     for region in plan.regions:
-        for node in reflectors(plan, inventory, region.name):
-            if not index.knows(node):
+        for node in list_reflectors(plan, inventory, region.name):
+            if not index.is_observed(node):
                 unobserved.append(node)
                 continue
             for remote in plan.others(region.name):
-                peers = reflectors(plan, inventory, remote.name)
+                peers = list_reflectors(plan, inventory, remote.name)
                 if not peers:
                     continue
                 examined += 1
-                errors = [index.fault(ExpectedSession(node, peer, remote.as_number)) for peer in peers]
+                errors = [index.check(ExpectedSession(node, peer, remote.as_number)) for peer in peers]
                 if all(errors):
                     faults += filter(None, errors)
     return conclude(
         expected="every route reflector has an Established eBGP session with each remote cluster's ASN: "
-        + listed((f"{region.name} {region.as_number}" for region in plan.regions), limit=8),
+        + format_list((f"{region.name} {region.as_number}" for region in plan.regions), limit=8),
         examined=examined,
         what="eBGP peerings of a route reflector with a remote cluster",
-        violations=_findings(faults, inventory),
+        violations=_group_findings(faults, inventory),
         gaps=[
             *gap_findings(inventory.gaps),
             *(node_gap(node, "BGP sessions", routing.gaps) for node in unobserved),
-            *_without_reflector(plan, inventory),
+            *_reflector_gaps(plan, inventory),
         ],
     )
 
@@ -244,7 +248,8 @@ def judge_peer_addresses(plan: Plan, inventory: Inventory, configuration: MeshCo
                 Finding(
                     subject,
                     "the InternalIP of a remote route reflector",
-                    f"peerIP {peering.peer_ip} is node {qualified((owner.region, owner.name))}, not a remote reflector",
+                    f"peerIP {peering.peer_ip} is node "
+                    f"{qualify_name((owner.region, owner.name))}, not a remote reflector",
                 )
             )
         else:
@@ -262,30 +267,30 @@ def judge_peer_addresses(plan: Plan, inventory: Inventory, configuration: MeshCo
         examined=examined,
         what="external BGPPeers",
         violations=violations,
-        gaps=gap_findings(configuration.gaps) + _unknown_identities(plan, configuration),
+        gaps=gap_findings(configuration.gaps) + _identity_gaps(plan, configuration),
         reference_gaps=gap_findings(inventory.gaps),
     )
 
 
-def judge_sessions_complete(plan: Plan, inventory: Inventory, routing: Routing) -> Verdict:
+def judge_sessions_established(plan: Plan, inventory: Inventory, routing: Routing) -> Verdict:
     """Verify that every configured BGP session is Established (MESH-CP-015)."""
     planned = {region.name for region in plan.regions}
     sessions = [session for session in routing.sessions if session.region in planned]
     nodes = [node for node in inventory.nodes if node.region in planned]
-    owners = {node.internal_ip: qualified((node.region, node.name)) for node in inventory.nodes if node.internal_ip}
+    owners = {node.internal_ip: qualify_name((node.region, node.name)) for node in inventory.nodes if node.internal_ip}
     observed = {(session.region, session.node) for session in sessions}
     down: defaultdict[tuple[str, str, str | None], list[tuple[str, str]]] = defaultdict(list)
     for session in sessions:
         if not session.established:
             address = session.peer_address
             peer = (owners.get(address) if address else None) or str(address or session.name)
-            down[peer, _state(session), _why_down(session)].append((session.region, session.node))
+            down[peer, _describe_state(session), _down_cause(session)].append((session.region, session.node))
     return conclude(
         expected="every configured BGP session is Established",
         examined=len(sessions),
         what="BGP sessions",
         violations=[
-            Finding(f"{name_nodes(affected, inventory)} -> {peer}", "an Established session", state, cause)
+            Finding(f"{describe_nodes(affected, inventory)} -> {peer}", "an Established session", state, cause)
             for (peer, state, cause), affected in sorted(down.items(), key=lambda item: -len(item[1]))
         ],
         gaps=[
@@ -324,8 +329,10 @@ def judge_declared_peers(
                 _covers(peering, node, peer) for peering in configuration.peerings
             )
         if not declared:
-            peer_name = qualified((peer.region, peer.name)) if peer else "not a mesh node"
-            undeclared.append(((node.region, node.name), (f"{session.peer_address} ({peer_name})", _state(session))))
+            peer_name = qualify_name((peer.region, peer.name)) if peer else "not a mesh node"
+            undeclared.append(
+                ((node.region, node.name), (f"{session.peer_address} ({peer_name})", _describe_state(session)))
+            )
     observed = {(session.region, session.node) for session in sessions}
     unauthenticated: Counter[str] = Counter(
         peering.region for peering in configuration.peerings if not peering.authenticated
@@ -336,17 +343,17 @@ def judge_declared_peers(
         what="BGP sessions",
         violations=[
             Finding(
-                f"{name_nodes(affected, inventory)} -> {peer}",
+                f"{describe_nodes(affected, inventory)} -> {peer}",
                 "only sessions that a BGPPeer declares",
                 f"undeclared session: {state}",
                 "the session was added to BIRD manually, or its BGPPeer was deleted",
             )
-            for affected, peers in together(undeclared)
+            for affected, peers in group_by_location(undeclared)
             for peer, state in peers
         ],
         gaps=[
             *gap_findings([*inventory.gaps, *configuration.gaps]),
-            *_unknown_identities(plan, configuration),
+            *_identity_gaps(plan, configuration),
             *(
                 node_gap(node, "BGP sessions", routing.gaps)
                 for key, node in nodes.items()
@@ -354,7 +361,7 @@ def judge_declared_peers(
             ),
         ],
         warnings=[
-            f"{region}: {count(number, 'peering')} without a password (BGPPeer spec.password)"
+            f"{region}: {pluralize(number, 'peering')} without a password (BGPPeer spec.password)"
             for region, number in sorted(unauthenticated.items())
         ],
         reference_gaps=gap_findings(configuration.gaps),
@@ -362,7 +369,7 @@ def judge_declared_peers(
 
 
 @dataclass(frozen=True)
-class _Fault:
+class _SessionFault:
     """A deviation at one end of a session."""
 
     node: Node
@@ -372,24 +379,24 @@ class _Fault:
     cause: str | None
 
 
-class _View:
+class _SessionIndex:
     """Observed BGP sessions, indexed by node."""
 
     def __init__(self, routing: Routing, configuration: MeshConfiguration) -> None:
         self._peerings = configuration.peerings
-        self._sessions: defaultdict[tuple[str, str], list[Session]] = defaultdict(list)
+        self._sessions: defaultdict[tuple[str, str], list[BgpSession]] = defaultdict(list)
         for session in routing.sessions:
             self._sessions[session.region, session.node].append(session)
         self._with_routes = {(route.region, route.node) for route in routing.routes}
         self._gaps = routing.gaps
 
-    def knows(self, node: Node) -> bool:
+    def is_observed(self, node: Node) -> bool:
         """Return whether the node's sessions were read. A RIB without a gap shows that an empty list is genuine."""
         key = (node.region, node.name)
         queried = key in self._with_routes and not any(node.name in gap.subject for gap in self._gaps)
         return key in self._sessions or queried
 
-    def fault(self, planned: ExpectedSession) -> _Fault | None:
+    def check(self, planned: ExpectedSession) -> _SessionFault | None:
         """Return the deviation at the session's local end; None if it is Established with the planned ASN."""
         node, peer = planned.node, planned.peer
         expected = "an Established session" + (f" with AS {planned.peer_as}" if planned.peer_as else "")
@@ -399,26 +406,28 @@ class _View:
             if peer.internal_ip is not None and session.peer_address == peer.internal_ip
         ]
         if not sessions:
-            return _Fault(node, peer, expected, "session not configured", _why_absent(node, peer, self._peerings))
+            return _SessionFault(
+                node, peer, expected, "session not configured", _missing_cause(node, peer, self._peerings)
+            )
         session = max(sessions, key=lambda candidate: candidate.established)
         if planned.peer_as is not None and session.peer_as not in (None, planned.peer_as):
-            observed = f"configured for AS {session.peer_as}, {_state(session)}"
+            observed = f"configured for AS {session.peer_as}, {_describe_state(session)}"
             cause = f"the peer ASN is {session.peer_as}, but {planned.peer_as} is planned"
-            return _Fault(node, peer, expected, observed, cause)
+            return _SessionFault(node, peer, expected, observed, cause)
         if not session.established:
-            return _Fault(node, peer, expected, _state(session), _why_down(session))
+            return _SessionFault(node, peer, expected, _describe_state(session), _down_cause(session))
         return None
 
 
-def _findings(faults: Iterable[_Fault], inventory: Inventory) -> list[Finding]:
+def _group_findings(faults: Iterable[_SessionFault], inventory: Inventory) -> list[Finding]:
     """Merge identical deviations with the same peer into one finding each, largest group first."""
-    groups: defaultdict[_Fault, list[Node]] = defaultdict(list)
+    groups: defaultdict[_SessionFault, list[Node]] = defaultdict(list)
     for fault in faults:
         groups[replace(fault, node=fault.peer)].append(fault.node)
     return [
         Finding(
-            f"{name_nodes([(node.region, node.name) for node in nodes], inventory)} -> "
-            f"{qualified((fault.peer.region, fault.peer.name))} ({fault.peer.internal_ip})",
+            f"{describe_nodes([(node.region, node.name) for node in nodes], inventory)} -> "
+            f"{qualify_name((fault.peer.region, fault.peer.name))} ({fault.peer.internal_ip})",
             fault.expected,
             fault.observed,
             fault.cause,
@@ -427,28 +436,28 @@ def _findings(faults: Iterable[_Fault], inventory: Inventory) -> list[Finding]:
     ]
 
 
-def _state(session: Session) -> str:
+def _describe_state(session: BgpSession) -> str:
     return session.state + (f" ({session.error})" if session.error else "")
 
 
-def _why_down(session: Session) -> str | None:
+def _down_cause(session: BgpSession) -> str | None:
     for pattern, cause in _CAUSES:
         if pattern in session.error:
             return cause
     if session.state == "Down":
         return "the session is administratively down on this node"
-    if session.state in _SILENT:
+    if session.state in _CONNECTING_STATES:
         return "the peer does not respond: its BIRD is down, or TCP 179 is blocked"
     return None
 
 
-def _why_absent(node: Node, peer: Node, peerings: Sequence[Peering]) -> str | None:
+def _missing_cause(node: Node, peer: Node, peerings: Sequence[BgpPeering]) -> str | None:
     if any(_covers(peering, node, peer) for peering in peerings):
         return "a matching BGPPeer exists, but calico-node has not applied it"
     return f"no BGPPeer of {node.region} selects these two nodes"
 
 
-def _covers(peering: Peering, node: Node, peer: Node) -> bool:
+def _covers(peering: BgpPeering, node: Node, peer: Node) -> bool:
     if peering.region not in (node.region, peer.region):
         return False
     return (_is_local(peering, node) and _is_remote(peering, node, peer)) or (
@@ -457,13 +466,13 @@ def _covers(peering: Peering, node: Node, peer: Node) -> bool:
     )
 
 
-def _is_local(peering: Peering, node: Node) -> bool:
+def _is_local(peering: BgpPeering, node: Node) -> bool:
     if peering.region != node.region:
         return False
     return node.name == peering.node if peering.node else _selects(peering.node_selector or "all()", node)
 
 
-def _is_remote(peering: Peering, node: Node, peer: Node) -> bool:
+def _is_remote(peering: BgpPeering, node: Node, peer: Node) -> bool:
     if peering.peer_ip is not None:
         return peering.peer_ip == peer.internal_ip
     return peering.peer_selector is not None and node.region == peer.region and _selects(peering.peer_selector, peer)
@@ -476,23 +485,25 @@ def _selects(selector: str, node: Node) -> bool:
         return False
 
 
-def _is_external(peering: Peering, local_asn: int | None) -> bool:
+def _is_external(peering: BgpPeering, local_asn: int | None) -> bool:
     """Return whether a BGPPeer has no peerSelector, and an ASN that is foreign or unset."""
     return peering.peer_selector is None and peering.as_number != local_asn
 
 
-def _unknown_identities(plan: Plan, configuration: MeshConfiguration) -> list[Finding]:
-    return unseen_regions(plan, (identity.region for identity in configuration.identities), "its BGP configuration")
+def _identity_gaps(plan: Plan, configuration: MeshConfiguration) -> list[Finding]:
+    return missing_region_gaps(
+        plan, (identity.region for identity in configuration.identities), "its BGP configuration"
+    )
 
 
-def _unknown_nodes(plan: Plan, inventory: Inventory) -> list[Finding]:
-    return unseen_regions(plan, (node.region for node in inventory.nodes), "its nodes")
+def _node_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:
+    return missing_region_gaps(plan, (node.region for node in inventory.nodes), "its nodes")
 
 
-def _without_reflector(plan: Plan, inventory: Inventory) -> list[Finding]:
+def _reflector_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:
     """Return gaps for clusters whose expected sessions are undefined. NET-ROUTE-003 reports the violation."""
     return [
         Finding(f"cluster {region.name}", "a route reflector", "none of its nodes is a route reflector")
         for region in plan.regions
-        if not reflectors(plan, inventory, region.name)
+        if not list_reflectors(plan, inventory, region.name)
     ]

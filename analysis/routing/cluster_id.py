@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from analysis.core.formatting import listed, qualified, unseen_regions
+from analysis.core.formatting import format_list, missing_region_gaps, qualify_name
 from analysis.core.plan import Cni, Plan, RegionPlan, mesh_name
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import ClusterIdentity, MeshConfiguration
@@ -13,7 +13,7 @@ from analysis.facts.findings import gap_findings
 AS, NAME, ID = "AS", "cluster name", "cluster id"
 
 
-def judge_identities(plan: Plan, configuration: MeshConfiguration) -> Verdict:
+def judge_cluster_identities(plan: Plan, configuration: MeshConfiguration) -> Verdict:
     """Verify that every cluster has its planned identifiers and shares none with another (NET-ROUTE-001)."""
     planned = {region.name: region for region in plan.regions}
     # A cluster can appear twice: with its agents' running values, and with those that apply after a restart.
@@ -23,7 +23,7 @@ def judge_identities(plan: Plan, configuration: MeshConfiguration) -> Verdict:
     clusters_by_id: defaultdict[str, set[str]] = defaultdict(set)
     for identity in identities:
         name = identity.region
-        expected, actual = _planned_identity(plan, planned[name]), _present_identity(identity)
+        expected, actual = _planned_identity(plan, planned[name]), _observed_identity(identity)
         for kind, value in actual.items():
             clusters_by_id[f"{kind} {value}"].add(name)
         violations += [
@@ -31,7 +31,7 @@ def judge_identities(plan: Plan, configuration: MeshConfiguration) -> Verdict:
                 f"cluster {name}",
                 f"{kind} {value}",
                 f"{kind} {actual[kind]}" if kind in actual else f"no {kind}",
-                _why_another(planned[name], kind),
+                _mismatch_cause(planned[name], kind),
             )
             for kind, value in expected.items()
             if actual.get(kind) != value
@@ -41,14 +41,14 @@ def judge_identities(plan: Plan, configuration: MeshConfiguration) -> Verdict:
         if cluster and override.as_number is not None and override.as_number != cluster.as_number:
             violations.append(
                 Finding(
-                    f"node {qualified((override.region, override.node))}",
+                    f"node {qualify_name((override.region, override.node))}",
                     f"{AS} {cluster.as_number} of its cluster",
                     f"overridden with {AS} {override.as_number}",
                 )
             )
     violations += [
         Finding(
-            listed(sorted(clusters)),
+            format_list(sorted(clusters)),
             "distinct identifiers",
             f"share {identity}",
             "AS path loop detection drops the routes of the other cluster"
@@ -60,15 +60,15 @@ def judge_identities(plan: Plan, configuration: MeshConfiguration) -> Verdict:
     ]
     return conclude(
         expected="every cluster has unique identifiers: "
-        + listed((_identity_words(plan, region) for region in plan.regions), limit=8),
+        + format_list((_describe_identity(plan, region) for region in plan.regions), limit=8),
         examined=len(observed),
         what="clusters",
         violations=dict.fromkeys(violations),
-        gaps=gap_findings(configuration.gaps) + unseen_regions(plan, observed, "its ASN or cluster name and id"),
+        gaps=gap_findings(configuration.gaps) + missing_region_gaps(plan, observed, "its ASN or cluster name and id"),
     )
 
 
-def _why_another(region: RegionPlan, kind: str) -> str | None:
+def _mismatch_cause(region: RegionPlan, kind: str) -> str | None:
     if kind == AS:
         return None
     if kind == NAME and region.cluster_name is None:
@@ -88,11 +88,11 @@ def _planned_identity(plan: Plan, region: RegionPlan) -> dict[str, object]:
     return identifiers
 
 
-def _present_identity(identity: ClusterIdentity) -> dict[str, object]:
+def _observed_identity(identity: ClusterIdentity) -> dict[str, object]:
     identifiers = {AS: identity.as_number, NAME: identity.cluster_name, ID: identity.cluster_id}
     return {kind: value for kind, value in identifiers.items() if value is not None}
 
 
-def _identity_words(plan: Plan, region: RegionPlan) -> str:
+def _describe_identity(plan: Plan, region: RegionPlan) -> str:
     identifiers = (f"{kind} {value}" for kind, value in _planned_identity(plan, region).items())
     return f"{region.name} {', '.join(identifiers) or 'any'}"

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 
-from analysis.core.formatting import count, listed
+from analysis.core.formatting import format_list, pluralize
 from analysis.core.layer import Layer
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Gap
@@ -18,7 +18,7 @@ from analysis.facts.findings import gap_findings
 
 
 @dataclass(frozen=True)
-class Change:
+class ExpectedChange:
     """An addition or removal on which all observers must converge, or an invariant.
 
     Attributes:
@@ -41,7 +41,7 @@ class Change:
     layer: Layer | None = None
 
     @property
-    def is_watched(self) -> bool:
+    def is_invariant(self) -> bool:
         """Whether the subject must be present in every sample."""
         return not self.budget
 
@@ -59,24 +59,24 @@ class Sample:
 
     observer: str
     subject: str
-    asked: float
+    started: float
     at: float
     present: bool | None
     detail: str = ""
 
 
 @dataclass(frozen=True)
-class History:
+class ConvergenceHistory:
     """The changes and samples of one check. `remarks` become warnings of the verdict."""
 
-    changes: tuple[Change, ...]
+    changes: tuple[ExpectedChange, ...]
     samples: tuple[Sample, ...]
     gaps: tuple[Gap, ...] = ()
     remarks: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
-class Noticed:
+class TimelineEntry:
     """The convergence of one observer on one change.
 
     Attributes:
@@ -88,43 +88,43 @@ class Noticed:
     """
 
     at: float
-    done: str
+    event: str
     observer: str
     after: float | None
     budget: float | None
     remark: str
 
 
-def timeline(history: History) -> tuple[Noticed, ...]:
+def build_timeline(history: ConvergenceHistory) -> tuple[TimelineEntry, ...]:
     """Return one entry per change and observer, in chronological order."""
     series = _by_observer(history)
     start = min((change.at for change in history.changes), default=0.0)
     entries = []
     for change in sorted(history.changes, key=lambda change: change.at):
-        verb = "monitored" if change.is_watched else "added" if change.appears else "removed"
+        verb = "monitored" if change.is_invariant else "added" if change.appears else "removed"
         for observer in change.observers:
             conclusive = [sample for sample in _window(series, observer, change) if sample.present is not None]
-            stable = _settled(conclusive, wanted=change.appears)
+            stable = _first_stable_sample(conclusive, present=change.appears)
             mismatches = [sample for sample in conclusive if sample.present is not change.appears]
-            remark = count(len(conclusive), "sample")
+            remark = pluralize(len(conclusive), "sample")
             if mismatches:
                 remark += f", {len(mismatches)} mismatched" + (
                     f": {mismatches[-1].detail}" if mismatches[-1].detail else ""
                 )
             entries.append(
-                Noticed(
+                TimelineEntry(
                     round(change.at - start, 1),
                     f"{change.subject} {verb}",
                     observer,
                     None if stable is None else round(stable.at - change.at, 1),
-                    None if change.is_watched else change.budget.total_seconds(),
+                    None if change.is_invariant else change.budget.total_seconds(),
                     remark,
                 )
             )
     return tuple(entries)
 
 
-def judge_followed(expected: str, history: History) -> Verdict:
+def judge_convergence(expected: str, history: ConvergenceHistory) -> Verdict:
     """Verify that all observers converged on each change within its budget, and that all invariants held.
 
     The convergence time is an upper bound: it ends with the response to the first of the final run of matching samples.
@@ -139,7 +139,9 @@ def judge_followed(expected: str, history: History) -> Verdict:
         for observer in change.observers:
             window = _window(series, observer, change)
             conclusive = [sample for sample in window if sample.present is not None]
-            observed = _disturbance(change, window) if change.is_watched else _lateness(change, conclusive)
+            observed = (
+                _describe_interruption(change, window) if change.is_invariant else _describe_overrun(change, conclusive)
+            )
             if observed is None:
                 relevant = [sample for sample in window if sample.present is None] or window
                 reason = relevant[-1].detail if relevant else ""
@@ -153,8 +155,8 @@ def judge_followed(expected: str, history: History) -> Verdict:
         deadline = f"{'present' if change.appears else 'absent'} within {change.budget.total_seconds():g} s"
         violations += [
             Finding(
-                f"{change.subject} at {listed(sorted(names))}",
-                "no interruption" if change.is_watched else deadline,
+                f"{change.subject} at {format_list(sorted(names))}",
+                "no interruption" if change.is_invariant else deadline,
                 observed,
                 change.cause,
                 change.layer,
@@ -164,7 +166,7 @@ def judge_followed(expected: str, history: History) -> Verdict:
     return conclude(
         expected=expected,
         examined=examined,
-        measured=_nearest_to_budget(history),
+        measured=_describe_worst_time(history),
         what="sample series",
         violations=violations,
         gaps=gaps,
@@ -172,58 +174,60 @@ def judge_followed(expected: str, history: History) -> Verdict:
     )
 
 
-def _nearest_to_budget(history: History) -> str:
+def _describe_worst_time(history: ConvergenceHistory) -> str:
     """Describe the convergence time that used the largest share of its budget; "" if there is none."""
-    delays = [(entry.after, entry.budget) for entry in timeline(history) if entry.budget and entry.after is not None]
+    delays = [
+        (entry.after, entry.budget) for entry in build_timeline(history) if entry.budget and entry.after is not None
+    ]
     if not delays:
         return ""
     after, budget = max(delays, key=lambda delay: delay[0] / delay[1])
     return f"worst convergence time {after:.1f} s, budget {budget:g} s"
 
 
-def _lateness(change: Change, conclusive: Sequence[Sample]) -> str | None:
+def _describe_overrun(change: ExpectedChange, conclusive: Sequence[Sample]) -> str | None:
     """Describe a budget overrun; "" if there was none, None if the samples are inconclusive."""
     budget = change.budget.total_seconds()
-    stable = _settled(conclusive, wanted=change.appears)
+    stable = _first_stable_sample(conclusive, present=change.appears)
     if stable is not None:
         delay = stable.at - change.at
         return f"{'appeared' if change.appears else 'disappeared'} after {delay:.1f} s" if delay > budget else ""
-    if conclusive and conclusive[-1].asked - change.at >= budget:
+    if conclusive and conclusive[-1].started - change.at >= budget:
         last = conclusive[-1]
         detail = f" ({last.detail})" if last.detail else ""
-        return f"still {'absent' if change.appears else 'present'} after {last.asked - change.at:.1f} s{detail}"
+        return f"still {'absent' if change.appears else 'present'} after {last.started - change.at:.1f} s{detail}"
     return None
 
 
-def _disturbance(change: Change, window: Sequence[Sample]) -> str | None:
+def _describe_interruption(change: ExpectedChange, window: Sequence[Sample]) -> str | None:
     """Describe the failures of an invariant; "" if there were none, None if the samples are incomplete."""
     conclusive = [sample for sample in window if sample.present is not None]
     failed = [sample for sample in conclusive if not sample.present]
     if failed:
         detail = f" ({failed[0].detail})" if failed[0].detail else ""
-        first = f"first after {failed[0].asked - change.at:.1f} s{detail}"
+        first = f"first after {failed[0].started - change.at:.1f} s{detail}"
         return f"{len(failed)}/{len(conclusive)} samples failed, {first}"
     return "" if conclusive and len(conclusive) == len(window) else None
 
 
-def _by_observer(history: History) -> Mapping[tuple[str, str], list[Sample]]:
+def _by_observer(history: ConvergenceHistory) -> Mapping[tuple[str, str], list[Sample]]:
     """Group samples by (observer, subject), in request order."""
     series: defaultdict[tuple[str, str], list[Sample]] = defaultdict(list)
-    for sample in sorted(history.samples, key=lambda sample: sample.asked):
+    for sample in sorted(history.samples, key=lambda sample: sample.started):
         series[sample.observer, sample.subject].append(sample)
     return series
 
 
-def _window(series: Mapping[tuple[str, str], list[Sample]], observer: str, change: Change) -> list[Sample]:
+def _window(series: Mapping[tuple[str, str], list[Sample]], observer: str, change: ExpectedChange) -> list[Sample]:
     samples = series.get((observer, change.subject), [])
-    return [sample for sample in samples if change.at <= sample.asked and sample.at <= change.until]
+    return [sample for sample in samples if change.at <= sample.started and sample.at <= change.until]
 
 
-def _settled(samples: Sequence[Sample], *, wanted: bool) -> Sample | None:
+def _first_stable_sample(samples: Sequence[Sample], *, present: bool) -> Sample | None:
     """Return the first sample of the final run of matching samples; None if the last sample does not match."""
     stable = None
     for sample in reversed(samples):
-        if sample.present is not wanted:
+        if sample.present is not present:
             break
         stable = sample
     return stable

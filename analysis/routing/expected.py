@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 from itertools import combinations, product
 
-from analysis.core.cidr import read_address
+from analysis.core.cidr import parse_ipv4
 from analysis.core.plan import Cni, Plan, RegionPlan
 from analysis.facts import Addressing, Inventory, Node
 
@@ -54,19 +54,19 @@ def is_reflector(region: RegionPlan, node: Node) -> bool:
     return label is not None and (not equals or label == value)
 
 
-def reflectors(plan: Plan, inventory: Inventory, region: str) -> tuple[Node, ...]:
+def list_reflectors(plan: Plan, inventory: Inventory, region: str) -> tuple[Node, ...]:
     """Return the route reflectors of a cluster."""
     planned = plan.region(region)
     return tuple(node for node in inventory.nodes if node.region == region and is_reflector(planned, node))
 
 
-def internal_sessions(plan: Plan, inventory: Inventory) -> Iterator[ExpectedSession]:
+def expected_ibgp_sessions(plan: Plan, inventory: Inventory) -> Iterator[ExpectedSession]:
     """Yield the iBGP session from each client to each route reflector of its cluster.
 
     Where every node of a cluster is a reflector, they must be fully meshed instead (RFC 4456, section 6).
     """
     for region in plan.regions:
-        local = reflectors(plan, inventory, region.name)
+        local = list_reflectors(plan, inventory, region.name)
         clients = [node for node in inventory.nodes if node.region == region.name and node not in local]
         for node, reflector in product(clients, local) if clients else combinations(local, 2):
             yield ExpectedSession(node, reflector, region.as_number)
@@ -90,7 +90,7 @@ def remote_blocks(plan: Plan, inventory: Inventory, addressing: Addressing) -> d
     return {planned: [block for block in blocks if block.region != planned] for planned in pod_cidrs}
 
 
-def natively_routed(plan: Plan, region: RegionPlan) -> tuple[IPv4Network, ...]:
+def natively_routed_cidrs(plan: Plan, region: RegionPlan) -> tuple[IPv4Network, ...]:
     """Return the region's pod and service CIDRs that the VPCs must route; empty unless `cni.kind` is native."""
     if plan.cni is not Cni.NATIVE:
         return ()
@@ -103,7 +103,7 @@ def address_hosts(plan: Plan, inventory: Inventory) -> dict[IPv4Network, set[IPv
     nodes = {(node.region, node.name): node.internal_ip for node in planned_nodes(plan, inventory)}
     used = [(pod.region, pod.node or "", pod.ip) for pod in inventory.pods]
     used += [
-        (node.region, node.name, read_address(value))
+        (node.region, node.name, parse_ipv4(value))
         for node in inventory.nodes
         for key, value in node.annotations
         if key in TUNNEL_ADDRESS_ANNOTATIONS

@@ -5,11 +5,19 @@ from __future__ import annotations
 from collections import defaultdict
 from ipaddress import IPv4Network, collapse_addresses
 
-from analysis.core.formatting import NodeKey, listed, qualified, together, unseen_regions
+from analysis.core.formatting import NodeKey, format_list, group_by_location, missing_region_gaps, qualify_name
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni, Encapsulation, Plan, RegionPlan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
-from analysis.facts import Addressing, Components, Forwarding, Inventory, MeshConfiguration, Pool, ReachabilityMatrix
+from analysis.facts import (
+    Addressing,
+    AddressPool,
+    Components,
+    Forwarding,
+    Inventory,
+    MeshConfiguration,
+    ReachabilityMatrix,
+)
 from analysis.facts.findings import gap_findings, node_gap
 from analysis.routing.expected import planned_nodes
 
@@ -24,7 +32,7 @@ def judge_remote_pools(plan: Plan, addressing: Addressing) -> Verdict:
     """Verify that each remote CIDR has a disabled IPPool with matching encapsulation and no SNAT (NET-ROUTE-013)."""
     violations: list[Finding] = []
     examined = 0
-    pools: defaultdict[str, list[Pool]] = defaultdict(list)
+    pools: defaultdict[str, list[AddressPool]] = defaultdict(list)
     for pool in addressing.pools:
         pools[pool.region].append(pool)
     for region in plan.regions:
@@ -53,7 +61,7 @@ def judge_remote_pools(plan: Plan, addressing: Addressing) -> Verdict:
             violations += [
                 Finding(f"{subject} ({pool.name})", expected, observed, cause, layer)
                 for pool in matching
-                for layer, expected, observed, cause in _deviations(pool, _encapsulation(plan, other, addressing))
+                for layer, expected, observed, cause in _pool_deviations(pool, _encapsulation(plan, other, addressing))
             ]
         violations += [
             Finding(
@@ -70,7 +78,7 @@ def judge_remote_pools(plan: Plan, addressing: Addressing) -> Verdict:
         examined=examined,
         what="IPPools for remote CIDRs",
         violations=violations,
-        gaps=gap_findings(addressing.gaps) + _unknown_pools(plan, addressing),
+        gaps=gap_findings(addressing.gaps) + _pool_gaps(plan, addressing),
     )
 
 
@@ -95,7 +103,7 @@ def judge_outgoing_nat(plan: Plan, addressing: Addressing) -> Verdict:
             if pool.nat_outgoing and not pool.cidr.subnet_of(pod_cidrs[pool.region])
         ]
         + _masqueraded_pod_cidrs(plan, addressing),
-        gaps=gap_findings(addressing.gaps) + _unknown_pools(plan, addressing),
+        gaps=gap_findings(addressing.gaps) + _pool_gaps(plan, addressing),
     )
 
 
@@ -116,7 +124,7 @@ def judge_masquerading(plan: Plan, components: Components, matrix: ReachabilityM
     nodes = {(datapath.region, datapath.node): datapath for datapath in components.datapaths}
     probed: set[tuple[NodeKey, str]] = set()
     snat: dict[tuple[NodeKey, tuple[str, str]], None] = {}
-    for source, region, address in matrix.senders_seen:
+    for source, region, address in matrix.observed_sources:
         sender = matrix.endpoints[source]
         key = sender.region, sender.node
         probed.add((key, region))
@@ -133,13 +141,13 @@ def judge_masquerading(plan: Plan, components: Components, matrix: ReachabilityM
             target = f"{other.pod_cidr}, pods of {other.name}"
             # Tunneled packets bypass masquerading, so they need no configured exemption.
             if datapath.masquerades and datapath.routing != "tunnel" and not is_exempt:
-                exempt = listed(datapath.not_masqueraded) or "none"
+                exempt = format_list(datapath.not_masqueraded) or "none"
                 deviations.append(
                     (key, (target, f"SNAT exemptions: {exempt}", "ipv4-native-routing-cidr is too narrow"))
                 )
             elif (key, other.name) not in probed and not is_exempt and datapath.masquerades is not False:
                 gaps.append(
-                    Finding(f"{qualified(key)} -> {other.name}", "a source address", "no listener reported one")
+                    Finding(f"{qualify_name(key)} -> {other.name}", "a source address", "no listener reported one")
                 )
     return conclude(
         expected="no SNAT applies to cross-cluster pod traffic",
@@ -147,22 +155,22 @@ def judge_masquerading(plan: Plan, components: Components, matrix: ReachabilityM
         what="pairs of a node and a remote pod CIDR",
         violations=[
             *(
-                Finding(f"{listed(sorted(map(qualified, affected)))} -> {cidr}", "no SNAT", observed, cause)
-                for affected, details in together(deviations)
+                Finding(f"{format_list(sorted(map(qualify_name, affected)))} -> {cidr}", "no SNAT", observed, cause)
+                for affected, details in group_by_location(deviations)
                 for cidr, observed, cause in details
             ),
             *(
                 Finding(
-                    f"{listed(sorted(map(qualified, affected)))} -> pods of {region}",
+                    f"{format_list(sorted(map(qualify_name, affected)))} -> pods of {region}",
                     "the pod IP as source address",
                     f"SNAT to {address}",
                     "the node masquerades packets before they enter the tunnel",
                 )
-                for affected, details in together(snat)
+                for affected, details in group_by_location(snat)
                 for region, address in details
             ),
         ],
-        gaps=gaps + unseen_regions(plan, (region for region, _ in nodes), "its masquerading settings"),
+        gaps=gaps + missing_region_gaps(plan, (region for region, _ in nodes), "its masquerading settings"),
     )
 
 
@@ -183,7 +191,7 @@ def judge_tunnel_sources(
         accepted = identity.accepted_tunnel_sources
         subnets = {other.node_cidr: other.name for other in plan.others(identity.region)}
         violations += _source_deviations(
-            f"cluster {identity.region}", accepted, subnets, own=planned[identity.region].node_cidr
+            f"cluster {identity.region}", accepted, subnets, local_cidr=planned[identity.region].node_cidr
         )
     observed_nodes: set[NodeKey] = set()
     names = TUNNEL_SOURCE_SETS.get(plan.encapsulation, frozenset())
@@ -194,10 +202,10 @@ def judge_tunnel_sources(
         observed_nodes.add((ip_set.region, ip_set.node))
         subnets = {other.node_cidr: other.name for other in plan.others(ip_set.region)}
         local_cidr = planned[ip_set.region].node_cidr
-        for finding in _source_deviations("", ip_set.members, subnets, own=local_cidr):
+        for finding in _source_deviations("", ip_set.members, subnets, local_cidr=local_cidr):
             by_deviation[finding.expected, finding.observed, finding.cause].append((ip_set.region, ip_set.node))
     violations += [
-        Finding(f"the packet filter of {listed(sorted(map(qualified, nodes)))}", expected, observed, cause)
+        Finding(f"the packet filter of {format_list(sorted(map(qualify_name, nodes)))}", expected, observed, cause)
         for (expected, observed, cause), nodes in by_deviation.items()
     ]
     return conclude(
@@ -207,9 +215,9 @@ def judge_tunnel_sources(
         violations=violations,
         gaps=[
             *gap_findings([*inventory.gaps, *configuration.gaps]),
-            *unseen_regions(plan, observed_regions, "its accepted tunnel sources"),
+            *missing_region_gaps(plan, observed_regions, "its accepted tunnel sources"),
             *(
-                node_gap(node, f"the IP set {listed(names)}", forwarding.gaps)
+                node_gap(node, f"the IP set {format_list(names)}", forwarding.gaps)
                 for node in planned_nodes(plan, inventory)
                 if (node.region, node.name) not in observed_nodes
             ),
@@ -217,7 +225,7 @@ def judge_tunnel_sources(
     )
 
 
-def _deviations(pool: Pool, encapsulation: tuple[str, str]) -> list[tuple[Layer, str, str, str]]:
+def _pool_deviations(pool: AddressPool, encapsulation: tuple[str, str]) -> list[tuple[Layer, str, str, str]]:
     """Return (layer, expected, observed, cause) for each incorrect setting of a remote CIDR's pool."""
     deviations = []
     if not pool.disabled:
@@ -247,13 +255,13 @@ def _encapsulation(plan: Plan, region: RegionPlan, addressing: Addressing) -> tu
 
 
 def _source_deviations(
-    subject: str, accepted: tuple[IPv4Network, ...], remote_cidrs: dict[IPv4Network, str], *, own: IPv4Network
+    subject: str, accepted: tuple[IPv4Network, ...], remote_cidrs: dict[IPv4Network, str], *, local_cidr: IPv4Network
 ) -> list[Finding]:
     missing = [
         Finding(
             subject,
             f"tunnel packets allowed from {subnet}, the node subnet of {name}",
-            f"allowed tunnel sources: {listed(accepted) or 'none'}",
+            f"allowed tunnel sources: {format_list(accepted) or 'none'}",
             f"all tunnel packets from {name} are dropped on ingress",
         )
         for subnet, name in remote_cidrs.items()
@@ -267,10 +275,10 @@ def _source_deviations(
             "hosts outside the mesh can inject packets into the pod network",
         )
         for source in accepted
-        if not any(source.subnet_of(subnet) for subnet in (*remote_cidrs, own))
+        if not any(source.subnet_of(subnet) for subnet in (*remote_cidrs, local_cidr))
     ]
     return missing + excess
 
 
-def _unknown_pools(plan: Plan, addressing: Addressing) -> list[Finding]:
-    return unseen_regions(plan, (pool.region for pool in addressing.pools), "its pools")
+def _pool_gaps(plan: Plan, addressing: Addressing) -> list[Finding]:
+    return missing_region_gaps(plan, (pool.region for pool in addressing.pools), "its pools")

@@ -6,12 +6,12 @@ from collections import defaultdict
 from collections.abc import Iterator
 from ipaddress import IPv4Network
 
-from analysis.core.formatting import listed, together, unseen_regions
+from analysis.core.formatting import format_list, group_by_location, missing_region_gaps
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.facts import FibRoute, Forwarding, Inventory, ProbeProtocol, ReachabilityMatrix, Scope, Underlay
-from analysis.facts.findings import gap_findings, name_nodes, node_gap
-from analysis.reachability.matrix import STRAIGHT_TTL
+from analysis.facts import FibRoute, Forwarding, Inventory, ProbeProtocol, ProbeScope, ReachabilityMatrix, Underlay
+from analysis.facts.findings import describe_nodes, gap_findings, node_gap
+from analysis.reachability.matrix import DIRECT_PATH_TTL
 from analysis.routing.expected import planned_nodes
 
 
@@ -34,13 +34,13 @@ def judge_node_routes(plan: Plan, inventory: Inventory, forwarding: Forwarding, 
         examined=len(required),
         what=f"routes to remote {kind} CIDRs",
         violations=[
-            Finding(f"{name_nodes(affected, inventory)} -> {cidr}", "a route to a gateway", problem)
-            for affected, details in together(problems)
+            Finding(f"{describe_nodes(affected, inventory)} -> {cidr}", "a route to a gateway", problem)
+            for affected, details in group_by_location(problems)
             for cidr, problem in details
         ],
         gaps=[
             *gap_findings(inventory.gaps),
-            *unseen_regions(plan, (node.region for node in nodes), "nodes"),
+            *missing_region_gaps(plan, (node.region for node in nodes), "nodes"),
             *(node_gap(node, "routes", forwarding.gaps) for node in nodes if (node.region, node.name) not in tables),
         ],
     )
@@ -54,7 +54,7 @@ def _not_forwarded(routes: list[FibRoute], cidr: IPv4Network) -> Iterator[str]:
         yield "no route"
     for prefix, route in best.items():
         if (prefix == covering or prefix.subnet_of(cidr)) and not any(gateway for gateway, _ in route.gateways):
-            devices = listed(device for _, device in route.gateways)
+            devices = format_list(device for _, device in route.gateways)
             yield f"{prefix} is on-link at {devices}" if devices else f"{route.kind} {prefix}"
 
 
@@ -63,9 +63,9 @@ def judge_hop_count(matrix: ReachabilityMatrix, underlay: Underlay) -> Verdict:
     expected: defaultdict[frozenset[str], set[int]] = defaultdict(set)
     for trace in underlay.traces:
         if trace.reached:
-            expected[frozenset((trace.source.region, trace.target.region))].add(STRAIGHT_TTL - len(trace.hops) + 1)
+            expected[frozenset((trace.source.region, trace.target.region))].add(DIRECT_PATH_TTL - len(trace.hops) + 1)
     observed: defaultdict[frozenset[str], set[int]] = defaultdict(set)
-    echoes = matrix.among(Scope.BETWEEN_CLUSTERS, ProbeProtocol.ICMP)
+    echoes = matrix.select(ProbeScope.BETWEEN_CLUSTERS, ProbeProtocol.ICMP)
     for source, target, ttl in zip(echoes.source, echoes.target, echoes.ttl, strict=True):
         pair = frozenset((matrix.endpoints[source].region, matrix.endpoints[target].region))
         observed[pair] |= {ttl} if ttl is not None else set()
@@ -76,7 +76,7 @@ def judge_hop_count(matrix: ReachabilityMatrix, underlay: Underlay) -> Verdict:
         what="region pairs",
         violations=[
             Finding(
-                f"pods of {listed(sorted(pair))}",
+                f"pods of {format_list(sorted(pair))}",
                 f"echo replies with TTL {min(expected[pair])} or more",
                 f"TTL {min(observed[pair])}",
                 "a VPC route sends the pod CIDR through a gateway or another node",
@@ -87,7 +87,7 @@ def judge_hop_count(matrix: ReachabilityMatrix, underlay: Underlay) -> Verdict:
         gaps=[
             *gap_findings(matrix.gaps),
             *(
-                Finding(listed(sorted(pair)), "an echo between pods and a traceroute between nodes", "no reply")
+                Finding(format_list(sorted(pair)), "an echo between pods and a traceroute between nodes", "no reply")
                 for pair in observed
                 if pair not in measured
             ),

@@ -9,12 +9,22 @@ from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network
 
 from analysis.core.cidr import ADDRESS_BITS, PrefixTable
-from analysis.core.formatting import NodeKey, listed, qualified, together, unseen_regions
+from analysis.core.formatting import NodeKey, format_list, group_by_location, missing_region_gaps, qualify_name
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni, Encapsulation, Plan, RegionPlan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
-from analysis.facts import Addressing, FibRoute, Forwarding, Inventory, MeshConfiguration, Node, Pool, RibRoute, Routing
-from analysis.facts.findings import gap_findings, name_nodes, node_gap
+from analysis.facts import (
+    Addressing,
+    AddressPool,
+    FibRoute,
+    Forwarding,
+    Inventory,
+    MeshConfiguration,
+    Node,
+    RibRoute,
+    Routing,
+)
+from analysis.facts.findings import describe_nodes, gap_findings, node_gap
 from analysis.facts.forwarding import FROM_CILIUM_MAPS
 from analysis.routing.expected import RemoteBlock, address_hosts, is_reflector, remote_blocks
 from analysis.routing.native import judge_node_routes
@@ -42,12 +52,12 @@ def judge_remote_routes(
             continue
         discarding = [route for route in (covering, *more_specific) if route.kind != "unicast"]
         if discarding:
-            deviations.append((node, (block, _article(discarding[0]))))
+            deviations.append((node, (block, _describe_kind(discarding[0]))))
     return conclude(
         expected="every node has a route to every remote IPAM block",
         examined=fib.pairs,
         what="routes from a node to a remote block",
-        violations=fib.findings(deviations, "a unicast route", fib.why_missing, fib.lacking),
+        violations=fib.findings(deviations, "a unicast route", fib.missing_route_cause, fib.missing_route_layer),
         gaps=fib.gaps,
     )
 
@@ -71,27 +81,32 @@ def judge_next_hops(
         if unexpected and (block.endpoints or any(address not in fib.hosts for address in unexpected)):
             covers_block = route.prefix.prefixlen <= block.cidr.prefixlen
             qualifier = "" if covers_block else f"more specific route {route.prefix} has "
-            deviations.append((node, (block, f"{qualifier}next hop {listed(map(fib.name_host, unexpected))}")))
+            deviations.append((node, (block, f"{qualifier}next hop {format_list(map(fib.describe_host, unexpected))}")))
         elif not block.endpoints or (None in endpoints and route.prefix.prefixlen <= block.cidr.prefixlen):
             unknown.append((node, block))
-    stale = [(node, (block, f"next hop {listed(map(fib.name_host, hops))}")) for node, block, hops in fib.stale()]
+    stale = [
+        (node, (block, f"next hop {format_list(map(fib.describe_host, hops))}"))
+        for node, block, hops in fib.stale_routes()
+    ]
     return conclude(
         expected="the next hop of every remote block is the node that owns it",
         examined=examined,
         what="routes to remote blocks",
         violations=[
-            *fib.findings(deviations, "the block's owner as next hop", fib.why_elsewhere, fib.misled),
-            *fib.findings(stale, "no route to an unallocated block", lambda *_: "the route is stale", fib.misled),
+            *fib.findings(deviations, "the block's owner as next hop", fib.next_hop_cause, fib.next_hop_layer),
+            *fib.findings(
+                stale, "no route to an unallocated block", lambda *_: "the route is stale", fib.next_hop_layer
+            ),
         ],
         gaps=[
             *fib.gaps,
             *(
                 Finding(
-                    f"{name_nodes(nodes, inventory)} -> {fib.name_blocks(blocks)}",
+                    f"{describe_nodes(nodes, inventory)} -> {fib.describe_blocks(blocks)}",
                     "the next hop to be observed",
                     "the tunnel endpoint, the BGP next hop or the owner of the block is unknown",
                 )
-                for nodes, blocks in together(unknown)
+                for nodes, blocks in group_by_location(unknown)
             ),
         ],
         reference_gaps=gap_findings([*inventory.gaps, *addressing.gaps]),
@@ -128,7 +143,7 @@ def judge_tunnel_devices(plan: Plan, inventory: Inventory, addressing: Addressin
         gaps=[
             *fib.gaps,
             *(
-                Finding(f"device {device} of {qualified((region, node))}", "a known type", "not in the device list")
+                Finding(f"device {device} of {qualify_name((region, node))}", "a known type", "not in the device list")
                 for region, node, device in unknown
             ),
         ],
@@ -149,7 +164,7 @@ def judge_service_routes(
         Finding(
             f"cluster {region.name}",
             f"to advertise {region.service_cidr}",
-            f"advertises {listed(advertised[region.name]) or 'no service CIDR'}",
+            f"advertises {format_list(advertised[region.name]) or 'no service CIDR'}",
             layer=Layer.RIB,
         )
         for region in plan.regions
@@ -167,11 +182,11 @@ def judge_service_routes(
             continue
         for region in plan.others(node.region):
             examined += 1
-            route = _preferred(tables[key].longest(region.service_cidr))
+            route = _lowest_metric(tables[key].longest(region.service_cidr))
             if route is None:
                 deviations.append((key, (region.name, "no route")))
             elif route.kind != "unicast":
-                deviations.append((key, (region.name, _article(route))))
+                deviations.append((key, (region.name, _describe_kind(route))))
             else:
                 hops = fib.next_hops(route)
                 if None in hops:
@@ -180,13 +195,13 @@ def judge_service_routes(
                     hop for hop in hops if hop and (hop not in fib.hosts or fib.hosts[hop].region != region.name)
                 ]
                 if misrouted:
-                    deviations.append((key, (region.name, f"next hop {listed(misrouted)}, outside {region.name}")))
-    for nodes, details in together(deviations):
+                    deviations.append((key, (region.name, f"next hop {format_list(misrouted)}, outside {region.name}")))
+    for nodes, details in group_by_location(deviations):
         for region_name, problem in details:
             planned = plan.region(region_name)
             violations.append(
                 Finding(
-                    f"{name_nodes(nodes, inventory)} -> {planned.service_cidr}, service CIDR of {region_name}",
+                    f"{describe_nodes(nodes, inventory)} -> {planned.service_cidr}, service CIDR of {region_name}",
                     f"a route to a node of {region_name}",
                     problem,
                     layer=Layer.RIB if planned.service_cidr not in advertised.get(region_name, ()) else None,
@@ -220,14 +235,14 @@ def _judge_no_service_routes(
             inside = route.prefix.subnet_of(cidr)
             covers = cidr.subnet_of(route.prefix) and any(route.tunnel_endpoints)
             if (inside or covers) and owners != [route.region]:
-                hops = listed(hop for hop in _endpoints(route) if hop is not None)
+                hops = format_list(hop for hop in _endpoints(route) if hop is not None)
                 description = (
-                    f"a route via {hops}" if hops else f"a route on {listed(name for _, name in route.gateways)}"
+                    f"a route via {hops}" if hops else f"a route on {format_list(name for _, name in route.gateways)}"
                 )
                 deviations.append(
                     (
                         (route.region, route.node),
-                        (f"{route.prefix}, in the service CIDR of {listed(owners)}", description),
+                        (f"{route.prefix}, in the service CIDR of {format_list(owners)}", description),
                     )
                 )
     return conclude(
@@ -239,19 +254,19 @@ def _judge_no_service_routes(
                 Finding(
                     f"cluster {identity.region}",
                     "to advertise no service CIDR",
-                    f"advertises {listed(identity.advertised_service_cidrs)}",
+                    f"advertises {format_list(identity.advertised_service_cidrs)}",
                 )
                 for identity in configuration.identities
                 if identity.region in planned and identity.advertised_service_cidrs
             ),
             *(
                 Finding(
-                    f"{name_nodes(affected, inventory)} -> {target}",
+                    f"{describe_nodes(affected, inventory)} -> {target}",
                     "no route: each node translates ClusterIPs locally",
                     description,
                     "the route can divert traffic for a local Service to another cluster",
                 )
-                for affected, details in together(deviations)
+                for affected, details in group_by_location(deviations)
                 for target, description in details
             ),
         ],
@@ -262,7 +277,7 @@ def _judge_no_service_routes(
     )
 
 
-def judge_own_services_kept_out(plan: Plan, inventory: Inventory, forwarding: Forwarding) -> Verdict:
+def judge_no_local_service_routes(plan: Plan, inventory: Inventory, forwarding: Forwarding) -> Verdict:
     """Verify that no node installs a BGP route to its own cluster's service CIDR (NET-ROUTE-012)."""
     cidrs = {region.name: region.service_cidr for region in plan.regions}
     observed = _tables(forwarding)
@@ -281,12 +296,12 @@ def judge_own_services_kept_out(plan: Plan, inventory: Inventory, forwarding: Fo
         what="node routing tables",
         violations=[
             Finding(
-                f"{name_nodes(affected, inventory)} -> {prefix}",
+                f"{describe_nodes(affected, inventory)} -> {prefix}",
                 "no route from BGP",
                 f"{kind} route installed by the BGP daemon",
                 "BIRD exports the local service CIDR to the kernel, although each node translates ClusterIPs locally",
             )
-            for affected, details in together(deviations)
+            for affected, details in group_by_location(deviations)
             for prefix, kind in details
         ],
         gaps=[
@@ -300,14 +315,14 @@ def judge_exchanged_prefixes(plan: Plan, inventory: Inventory, addressing: Addre
     """Verify that BGP carries only planned pod and service prefixes, each from its own AS (NET-ROUTE-016)."""
     prefixes = _PlannedPrefixes(plan, inventory, addressing)
     as_numbers = {region.name: region.as_number for region in plan.regions}
-    names = {node.internal_ip: qualified((node.region, node.name)) for node in inventory.nodes}
-    redistributed = _by_hand(routing)
+    names = {node.internal_ip: qualify_name((node.region, node.name)) for node in inventory.nodes}
+    redistributed = _kernel_imports(routing)
     deviations: list[tuple[NodeKey, tuple[IPv4Network, str, str]]] = []
     sources: defaultdict[IPv4Network, set[IPv4Address]] = defaultdict(set)
     learned = [route for route in routing.routes if route.from_bgp and route.region in as_numbers]
     for route in learned:
         origin = route.as_path[-1] if route.as_path else as_numbers[route.region]
-        reason = prefixes.complaint(route, origin)
+        reason = prefixes.validate(route, origin)
         if reason:
             deviations.append(((route.region, route.node), (route.prefix, f"from AS {origin}", reason)))
             if route.learned_from:
@@ -318,19 +333,22 @@ def judge_exchanged_prefixes(plan: Plan, inventory: Inventory, addressing: Addre
         what="routes learned by BGP",
         violations=[
             Finding(
-                f"{prefix} on {name_nodes(nodes, inventory)}",
+                f"{prefix} on {describe_nodes(nodes, inventory)}",
                 "not advertised",
                 f"{reason}; {origin}, learned from "
-                + (listed(names.get(source, str(source)) for source in sorted(sources[prefix])) or "an unknown peer"),
-                _put_there(redistributed[prefix])
+                + (
+                    format_list(names.get(source, str(source)) for source in sorted(sources[prefix]))
+                    or "an unknown peer"
+                ),
+                _redistribution_cause(redistributed[prefix])
                 if prefix in redistributed
                 else "an export filter is missing, or a node advertises a prefix that it does not own",
                 Layer.FIB if prefix in redistributed else None,
             )
-            for nodes, details in together(deviations)
+            for nodes, details in group_by_location(deviations)
             for prefix, origin, reason in sorted(details)
         ],
-        gaps=_unread_ribs(inventory, routing),
+        gaps=_rib_gaps(inventory, routing),
         reference_gaps=gap_findings([*inventory.gaps, *addressing.gaps]),
     )
 
@@ -348,7 +366,7 @@ def judge_direct_paths(plan: Plan, inventory: Inventory, addressing: Addressing,
         (block.cidr, block.region) for blocks in remote_blocks(plan, inventory, addressing).values() for block in blocks
     )
     services = {region.service_cidr: region.name for region in plan.regions}
-    redistributed = _by_hand(routing)
+    redistributed = _kernel_imports(routing)
     deviations: list[tuple[NodeKey, tuple[str, tuple[int, ...], IPv4Network]]] = []
     examined = 0
     for route in routing.routes:
@@ -361,13 +379,13 @@ def judge_direct_paths(plan: Plan, inventory: Inventory, addressing: Addressing,
         if len(route.as_path) != 1:
             deviations.append(((route.region, route.node), (owner, route.as_path, route.prefix)))
     violations = []
-    for nodes, details in together(deviations):
+    for nodes, details in group_by_location(deviations):
         by_path: defaultdict[tuple[str, tuple[int, ...]], list[IPv4Network]] = defaultdict(list)
         for owner, path, prefix in details:
             by_path[owner, path].append(prefix)
         violations += [
             Finding(
-                f"{name_nodes(nodes, inventory)} -> {listed(sorted(prefixes))}, {owner}",
+                f"{describe_nodes(nodes, inventory)} -> {format_list(sorted(prefixes))}, {owner}",
                 "an AS path of length 1",
                 f"AS path {' '.join(map(str, path)) or 'empty'}",
                 "the direct session is Established, but its route is filtered or less preferred than the transit path",
@@ -380,7 +398,7 @@ def judge_direct_paths(plan: Plan, inventory: Inventory, addressing: Addressing,
         examined=examined,
         what="best paths to remote prefixes",
         violations=violations,
-        gaps=[*gap_findings([*inventory.gaps, *addressing.gaps]), *_unread_ribs(inventory, routing)],
+        gaps=[*gap_findings([*inventory.gaps, *addressing.gaps]), *_rib_gaps(inventory, routing)],
     )
 
 
@@ -451,7 +469,7 @@ class _Fib:
         return [key for key in keys if key in self._tables]
 
     @cached_property
-    def _finer_routes(self) -> tuple[dict[tuple[NodeKey, IPv4Network], list[FibRoute]], list[FibRoute]]:
+    def _specific_routes(self) -> tuple[dict[tuple[NodeKey, IPv4Network], list[FibRoute]], list[FibRoute]]:
         """More specific routes by (node, remote block), and routes in remote pod CIDRs that match no block."""
         block_tables = {
             region: PrefixTable((block.cidr, block) for block in blocks) for region, blocks in self.blocks.items()
@@ -477,12 +495,12 @@ class _Fib:
     def block_routes(self) -> Iterator[tuple[NodeKey, RemoteBlock, FibRoute | None, Sequence[FibRoute]]]:
         """Yield (node, remote block, longest covering route or None, more specific routes)."""
         self.pairs = 0
-        more_specific, _ = self._finer_routes
+        more_specific, _ = self._specific_routes
         for key in self._nodes:
             table = self._tables[key]
             for block in self.blocks[key[0]]:
                 self.pairs += 1
-                yield key, block, _preferred(table.longest(block.cidr)), more_specific.get((key, block.cidr), ())
+                yield key, block, _lowest_metric(table.longest(block.cidr)), more_specific.get((key, block.cidr), ())
 
     def forwarding_routes(self) -> Iterator[tuple[NodeKey, RemoteBlock, FibRoute]]:
         """Yield the unicast routes to all or part of each remote block."""
@@ -491,10 +509,10 @@ class _Fib:
                 if route is not None and route.kind == "unicast":
                     yield key, block, route
 
-    def stale(self) -> Iterator[tuple[NodeKey, RemoteBlock, list[IPv4Address]]]:
+    def stale_routes(self) -> Iterator[tuple[NodeKey, RemoteBlock, list[IPv4Address]]]:
         """Yield (node, placeholder block, next hops) for unicast routes to unallocated parts of remote pod CIDRs."""
         unowned = {block.cidr for block in self.addressing.blocks if block.node is None}
-        _, unmatched = self._finer_routes
+        _, unmatched = self._specific_routes
         for route in unmatched:
             if route.kind == "unicast" and route.prefix not in unowned:
                 region = next(other.name for other in self.plan.regions if route.prefix.subnet_of(other.pod_cidr))
@@ -508,7 +526,7 @@ class _Fib:
         """Gap findings for unobserved FIBs and IPAM blocks."""
         return [
             *gap_findings([*self.inventory.gaps, *self.addressing.gaps]),
-            *unseen_regions(self.plan, (block.region for block in self.addressing.blocks), "its blocks"),
+            *missing_region_gaps(self.plan, (block.region for block in self.addressing.blocks), "its blocks"),
             *(
                 node_gap(node, "routes", self.forwarding.gaps)
                 for node in self.inventory.nodes
@@ -516,14 +534,14 @@ class _Fib:
             ),
         ]
 
-    def lacking(self, node: NodeKey, block: RemoteBlock) -> Layer | None:
+    def missing_route_layer(self, node: NodeKey, block: RemoteBlock) -> Layer | None:
         """Return the RIB layer if the node's RIB also lacks the block."""
         prefixes = self._rib.get(node)
         return Layer.RIB if prefixes is not None and block.cidr not in prefixes else None
 
-    def misled(self, node: NodeKey, block: RemoteBlock) -> Layer | None:
+    def next_hop_layer(self, node: NodeKey, block: RemoteBlock) -> Layer | None:
         """Return the FIB layer for a redistributed kernel route, and the RIB layer for another BGP route."""
-        if block.cidr in self._by_hand:
+        if block.cidr in self._kernel_imports:
             return Layer.FIB
         routes = self._tables[node].longest(block.cidr)
         return Layer.RIB if routes and all(route.protocol in BGP_PROTOCOLS for route in routes) else None
@@ -536,8 +554,8 @@ class _Fib:
         return dict(prefixes)
 
     @cached_property
-    def _by_hand(self) -> dict[IPv4Network, list[NodeKey]]:
-        return _by_hand(self.routing)
+    def _kernel_imports(self) -> dict[IPv4Network, list[NodeKey]]:
+        return _kernel_imports(self.routing)
 
     def findings(
         self,
@@ -548,7 +566,7 @@ class _Fib:
     ) -> list[Finding]:
         """Merge identical deviations across nodes and blocks into one finding each."""
         findings = []
-        for nodes, details in together(deviations):
+        for nodes, details in group_by_location(deviations):
             groups: defaultdict[tuple[str, str], list[RemoteBlock]] = defaultdict(list)
             for block, problem in details:
                 groups[block.region, problem].append(block)
@@ -556,7 +574,7 @@ class _Fib:
                 layers = {locate(node, block) for node in nodes for block in blocks}
                 findings.append(
                     Finding(
-                        f"{name_nodes(nodes, self.inventory)} -> {self.name_blocks(blocks)}",
+                        f"{describe_nodes(nodes, self.inventory)} -> {self.describe_blocks(blocks)}",
                         expected,
                         problem,
                         explain(nodes, blocks, problem),
@@ -565,31 +583,31 @@ class _Fib:
                 )
         return findings
 
-    def name_blocks(self, blocks: Sequence[RemoteBlock]) -> str:
+    def describe_blocks(self, blocks: Sequence[RemoteBlock]) -> str:
         """Describe blocks of one cluster as "all N blocks of REGION", or individually with their owners."""
         region = blocks[0].region
         all_cidrs = {
             block.cidr for block in self.addressing.blocks if block.region == region and block.node is not None
         }
         if len(blocks) > 1 and {block.cidr for block in blocks} >= all_cidrs:
-            return f"all {len(blocks)} blocks of {region} ({listed(sorted(block.cidr for block in blocks))})"
-        return listed(f"{block.cidr} ({listed(block.owners)})" for block in blocks)
+            return f"all {len(blocks)} blocks of {region} ({format_list(sorted(block.cidr for block in blocks))})"
+        return format_list(f"{block.cidr} ({format_list(block.owners)})" for block in blocks)
 
-    def name_host(self, address: IPv4Address) -> str:
+    def describe_host(self, address: IPv4Address) -> str:
         """Format an underlay address with its node name."""
         node = self.hosts.get(address)
-        return f"{qualified((node.region, node.name))} ({address})" if node else f"{address} (not a node)"
+        return f"{qualify_name((node.region, node.name))} ({address})" if node else f"{address} (not a node)"
 
-    def why_missing(self, nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock], problem: str) -> str | None:
+    def missing_route_cause(self, nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock], problem: str) -> str | None:
         """Return the likely cause of missing routes. The advertiser is suspected only if no affected RIB has them."""
         if problem != "no route":
             return "the routing agent cannot resolve the route's next hop" if "unreachable" in problem else None
         learned = {(node[0], block.cidr) for node in nodes for block in blocks if (node, block.cidr) in self._learned}
         if not learned:
-            return _why_not_learned(nodes, blocks)
+            return _not_learned_cause(nodes, blocks)
         if any(
             region == pool.region and cidr.subnet_of(pool.cidr)
-            for pool in self._left_to_felix
+            for pool in self._felix_only_pools
             for region, cidr in learned
         ):
             return (
@@ -599,7 +617,7 @@ class _Fib:
         return "the routes are in BIRD's RIB but not in the FIB: check BIRD's kernel protocol and its export filter"
 
     @cached_property
-    def _left_to_felix(self) -> list[Pool]:
+    def _felix_only_pools(self) -> list[AddressPool]:
         """VXLAN pools into which BIRD has installed no route on any node of their cluster."""
         installed = {
             (route.region, route.prefix) for route in self.forwarding.routes if route.protocol in BGP_PROTOCOLS
@@ -611,7 +629,7 @@ class _Fib:
             and not any(region == pool.region and prefix.subnet_of(pool.cidr) for region, prefix in installed)
         ]
 
-    def why_elsewhere(self, nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock], problem: str) -> str | None:
+    def next_hop_cause(self, nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock], problem: str) -> str | None:
         """Return the likely cause of an incorrect next hop."""
         if problem.startswith("more specific route"):
             return "longest prefix match overrides the route to the block"
@@ -632,15 +650,15 @@ class _PlannedPrefixes:
         self._nodes = {(node.region, node.name): node.internal_ip for node in inventory.nodes}
         self._address_hosts = address_hosts(plan, inventory)
 
-    def complaint(self, route: RibRoute, origin: int | None) -> str | None:
+    def validate(self, route: RibRoute, origin: int | None) -> str | None:
         """Return the reason why the route must not be advertised; None if it is valid."""
         owners = {block.region for block in self._owned.exact(route.prefix)} or {
             region.name for region in self._plan.regions if self._may_advertise(region, route)
         }
         if not owners:
-            return self._complaint(route.prefix)
+            return self._describe_unplanned(route.prefix)
         expected = {self._as_numbers.get(region) for region in owners}
-        return None if origin in expected or None in expected else f"belongs to {listed(sorted(owners))}"
+        return None if origin in expected or None in expected else f"belongs to {format_list(sorted(owners))}"
 
     def _may_advertise(self, region: RegionPlan, route: RibRoute) -> bool:
         """Return whether the prefix is the region's service CIDR, a pod aggregate or a valid host route."""
@@ -655,7 +673,7 @@ class _PlannedPrefixes:
         hosts = self._address_hosts.get(prefix) or owners
         return bool(hosts) and (route.next_hop is None or route.next_hop in hosts)
 
-    def _complaint(self, prefix: IPv4Network) -> str:
+    def _describe_unplanned(self, prefix: IPv4Network) -> str:
         if prefix == DEFAULT_ROUTE:
             return "the default route"
         covering = self._owned.longest(prefix)
@@ -682,11 +700,11 @@ def _tables(forwarding: Forwarding) -> dict[NodeKey, PrefixTable[FibRoute]]:
     return {node: PrefixTable(entries) for node, entries in routes.items()}
 
 
-def _preferred(routes: Sequence[FibRoute]) -> FibRoute | None:
+def _lowest_metric(routes: Sequence[FibRoute]) -> FibRoute | None:
     return min(routes, key=lambda route: route.metric or 0, default=None)
 
 
-def _article(route: FibRoute) -> str:
+def _describe_kind(route: FibRoute) -> str:
     return f"{'an' if route.kind[0] in 'aeiou' else 'a'} {route.kind} route"
 
 
@@ -694,18 +712,18 @@ def _endpoints(route: FibRoute) -> Sequence[IPv4Address | None]:
     return route.tunnel_endpoints or [gateway for gateway, _ in route.gateways if gateway is not None]
 
 
-def _why_not_learned(nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock]) -> str:
+def _not_learned_cause(nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock]) -> str:
     regions, owners = {region for region, _ in nodes}, {block.owners for block in blocks}
     if len(nodes) == 1:
         return "only this node is affected: its routing agent missed the update, or the route was deleted from the FIB"
     if len(owners) == 1:
-        return f"{listed(blocks[0].owners)} does not advertise the block"
+        return f"{format_list(blocks[0].owners)} does not advertise the block"
     if len(regions) == 1:
         return f"{next(iter(regions))} receives no routes from {blocks[0].region}: check the peering between them"
     return f"{blocks[0].region} advertises no routes: check its peerings"
 
 
-def _by_hand(routing: Routing) -> dict[IPv4Network, list[NodeKey]]:
+def _kernel_imports(routing: Routing) -> dict[IPv4Network, list[NodeKey]]:
     """Map each prefix that BIRD imported from a kernel to the nodes that imported it."""
     importers: defaultdict[IPv4Network, list[NodeKey]] = defaultdict(list)
     for route in routing.routes:
@@ -714,11 +732,11 @@ def _by_hand(routing: Routing) -> dict[IPv4Network, list[NodeKey]]:
     return dict(importers)
 
 
-def _put_there(nodes: Sequence[NodeKey]) -> str:
-    return f"BIRD redistributes a kernel route that was added on {listed(map(qualified, nodes))}"
+def _redistribution_cause(nodes: Sequence[NodeKey]) -> str:
+    return f"BIRD redistributes a kernel route that was added on {format_list(map(qualify_name, nodes))}"
 
 
-def _unread_ribs(inventory: Inventory, routing: Routing) -> list[Finding]:
+def _rib_gaps(inventory: Inventory, routing: Routing) -> list[Finding]:
     observed = {(route.region, route.node) for route in routing.routes}
     return [
         node_gap(node, "the RIB", routing.gaps) for node in inventory.nodes if (node.region, node.name) not in observed

@@ -10,18 +10,18 @@ from dataclasses import dataclass
 from enum import Enum
 from itertools import pairwise
 
-from analysis.core.formatting import count, listed
-from analysis.facts.outage import Moment, Outage
-from analysis.history.operation import READS, Operation, Result
+from analysis.core.formatting import format_list, pluralize
+from analysis.facts.outage import Milestone, Outage
+from analysis.history.operation import READS, Operation, OperationResult
 
-LULL_S = 2.0
+JITTER_S = 2.0
 """An interval between acknowledgements up to this length (s) may be scheduling jitter on a busy runner."""
 
-ENOUGH = 5
+MIN_ACKS = 5
 """The acknowledgements needed to show availability. One or two may come from a connection not yet affected."""
 
 
-class Work(str, Enum):
+class AccessType(str, Enum):
     """Reads and writes are measured separately because an outage can stop either alone."""
 
     READS = "reads"
@@ -29,7 +29,7 @@ class Work(str, Enum):
 
 
 @dataclass(frozen=True)
-class Service:
+class Availability:
     """The availability of reads or writes in one region.
 
     Attributes:
@@ -45,19 +45,19 @@ class Service:
     """
 
     region: str
-    work: Work
-    before: int
-    usual: float
+    work: AccessType
+    baseline_acks: int
+    baseline_interval: float
     since: float
     until: float
     resumed: bool
-    meanwhile: int
-    tried: bool
-    afterwards: int
-    returned: float
+    outage_acks: int
+    attempted: bool
+    healed_acks: int
+    rejoin_downtime: float
 
     @property
-    def gap(self) -> float:
+    def downtime(self) -> float:
         """The measured RTO (s); a lower bound unless service resumed."""
         return self.until - self.since
 
@@ -67,102 +67,108 @@ class Service:
         return f"{self.work.value} in {self.region}"
 
 
-def operations_of(operations: Iterable[Operation], region: str, work: Work) -> list[Operation]:
+def select_operations(operations: Iterable[Operation], region: str, work: AccessType) -> list[Operation]:
     """Return a region's writes or non-stale reads, sorted by completion."""
     selected = [
         operation
         for operation in operations
-        if operation.region == region and (operation.op_type in READS) is (work is Work.READS) and not operation.stale
+        if operation.region == region
+        and (operation.op_type in READS) is (work is AccessType.READS)
+        and not operation.stale
     ]
     return sorted(selected, key=lambda operation: operation.completed)
 
 
-def service(outage: Outage, region: str, work: Work, until: Moment = Moment.HEALING) -> Service | None:
+def measure_availability(
+    outage: Outage, region: str, work: AccessType, until: Milestone = Milestone.HEALING
+) -> Availability | None:
     """Measure a region's availability from injection to `until`; return None if either milestone is missing.
 
     Downtime is the longest interval between acknowledgements, not the first, because nodes that the fault has not
     reached yet may still respond.
     """
-    injected, healing = outage.at(Moment.BEGUN), outage.at(until)
+    injected, healing = outage.at(Milestone.INJECTING), outage.at(until)
     if injected is None or healing is None:
         return None
-    operations = operations_of(outage.operations, region, work)
-    acknowledged = [operation.completed for operation in operations if operation.result is Result.OK]
-    steady = outage.at(Moment.STEADY)
+    operations = select_operations(outage.operations, region, work)
+    acknowledged = [operation.completed for operation in operations if operation.result is OperationResult.OK]
+    steady = outage.at(Milestone.STEADY)
     first = 0 if steady is None else bisect_left(acknowledged, steady)
     split, end = bisect_left(acknowledged, injected), bisect_left(acknowledged, healing)
     last = acknowledged[split - 1] if split else injected
-    baseline_interval = _longest(acknowledged[first:split])
+    baseline_interval = _longest_interval(acknowledged[first:split])
     pauses = [*pairwise([last, *acknowledged[split:end]]), (acknowledged[end - 1] if end > split else last, healing)]
     start, stop = max(pauses, key=_length)
-    if stop == healing and len(pauses) > 1 and _length(pauses[-1]) <= max(LULL_S, 2 * baseline_interval):
+    if stop == healing and len(pauses) > 1 and _length(pauses[-1]) <= max(JITTER_S, 2 * baseline_interval):
         start, stop = max(pauses[:-1], key=_length)  # healing merely started between two acknowledgements
     resumed = stop < healing
-    paused = stop - start > max(LULL_S, baseline_interval)
-    healed, ended = outage.at(Moment.HEALED), outage.at(Moment.ENDED)
+    paused = stop - start > max(JITTER_S, baseline_interval)
+    healed, ended = outage.at(Milestone.HEALED), outage.at(Milestone.ENDED)
     final = acknowledged[end:]
-    return Service(
+    return Availability(
         region,
         work,
-        before=split - first,
-        usual=baseline_interval,
+        baseline_acks=split - first,
+        baseline_interval=baseline_interval,
         since=start,
         until=stop,
         resumed=resumed,
-        meanwhile=end - (bisect_left(acknowledged, stop) if paused else split) if resumed else 0,
-        tried=any(operation.completed > start and operation.invoked < stop for operation in operations),
-        afterwards=0 if healed is None else len(acknowledged) - bisect_left(acknowledged, healed),
-        returned=_longest([healing, *final, *([ended] if ended is not None and not final else [])]),
+        outage_acks=end - (bisect_left(acknowledged, stop) if paused else split) if resumed else 0,
+        attempted=any(operation.completed > start and operation.invoked < stop for operation in operations),
+        healed_acks=0 if healed is None else len(acknowledged) - bisect_left(acknowledged, healed),
+        rejoin_downtime=_longest_interval([healing, *final, *([ended] if ended is not None and not final else [])]),
     )
 
 
-def services(outage: Outage, regions: Iterable[str], until: Moment = Moment.HEALING) -> list[Service]:
+def measure_regions(outage: Outage, regions: Iterable[str], until: Milestone = Milestone.HEALING) -> list[Availability]:
     """Measure reads and writes in each region."""
-    measurements = (service(outage, region, work, until) for region in regions for work in Work)
+    measurements = (measure_availability(outage, region, work, until) for region in regions for work in AccessType)
     return [availability for availability in measurements if availability]
 
 
-def errors(operations: Iterable[Operation]) -> str:
+def format_errors(operations: Iterable[Operation]) -> str:
     """Format error counts by category: "57P01 8, connection refused 6", or "none"."""
-    kinds = Counter(_error(operation) for operation in operations if went_wrong(operation))
-    return listed((f"{kind} {number}" for kind, number in kinds.most_common()), limit=5) or "none"
+    kinds = Counter(_error_category(operation) for operation in operations if is_error(operation))
+    return format_list((f"{kind} {number}" for kind, number in kinds.most_common()), limit=5) or "none"
 
 
-def product(outages: Sequence[Outage]) -> str:
+def format_engine(outages: Sequence[Outage]) -> str:
     """Format the database engine and version: "postgresql 18.1"."""
-    return listed(dict.fromkeys(f"{outage.engine} {outage.version}".strip() for outage in outages)) or "no database"
+    return (
+        format_list(dict.fromkeys(f"{outage.engine} {outage.version}".strip() for outage in outages)) or "no database"
+    )
 
 
-def remark(outages: Sequence[Outage]) -> str:
+def format_context(outages: Sequence[Outage]) -> str:
     """Format the database version and client errors, which every outage verdict ends with."""
-    failed = [operation for outage in outages for operation in outage.operations if went_wrong(operation)]
-    summary = f"{count(len(failed), 'client error')}: {errors(failed)}" if failed else "no client errors"
-    return f"{product(outages)}; {summary}"
+    failed = [operation for outage in outages for operation in outage.operations if is_error(operation)]
+    summary = f"{pluralize(len(failed), 'client error')}: {format_errors(failed)}" if failed else "no client errors"
+    return f"{format_engine(outages)}; {summary}"
 
 
-def went_wrong(operation: Operation) -> bool:
+def is_error(operation: Operation) -> bool:
     """Return whether an operation is indeterminate, or failed other than on its precondition."""
-    return operation.result is not Result.OK and not operation.declined
+    return operation.result is not OperationResult.OK and not operation.declined
 
 
 def _length(pause: tuple[float, float]) -> float:
     return pause[1] - pause[0]
 
 
-def _longest(times: Sequence[float]) -> float:
+def _longest_interval(times: Sequence[float]) -> float:
     return max((later - earlier for earlier, later in pairwise(times)), default=0.0)
 
 
-def _error(operation: Operation) -> str:
+def _error_category(operation: Operation) -> str:
     if operation.code:
         return operation.code
-    for kind, pattern in _CONNECTIONS.items():
+    for kind, pattern in _CONNECTION_ERRORS.items():
         if pattern.search(operation.message):
             return kind
     return " ".join(operation.message.split()[:4]) or "no response"
 
 
-_CONNECTIONS = {
+_CONNECTION_ERRORS = {
     "read-only session": re.compile(r"read-only"),
     "query timeout": re.compile(r"no (answer|response)"),
     "connection lost": re.compile(r"closed|unexpected eof|reset|broken pipe|terminat", re.I),

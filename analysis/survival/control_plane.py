@@ -7,33 +7,46 @@ from collections.abc import Sequence
 from itertools import pairwise
 
 from analysis.core.fleet import OutageMode
-from analysis.core.formatting import count, listed, qualified
+from analysis.core.formatting import format_list, pluralize, qualify_name
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict
-from analysis.facts.outage import Moment, Outage
+from analysis.facts.outage import Milestone, Outage
 from analysis.facts.workloads import DatabasePod
-from analysis.history.operation import Operation, Result
-from analysis.survival.availability import Service, Work, errors, operations_of, services, went_wrong
-from analysis.survival.outages import known_of, of_modes, surviving, told, too_little
-from analysis.survival.recovery import LOSSES
-from analysis.survival.stalls import longest_silence, longest_wait
+from analysis.history.operation import Operation, OperationResult
+from analysis.survival.availability import (
+    AccessType,
+    Availability,
+    format_errors,
+    is_error,
+    measure_regions,
+    select_operations,
+)
+from analysis.survival.outages import (
+    complete_outages,
+    conclude_outages,
+    sample_size_gaps,
+    select_outages,
+    surviving_regions,
+)
+from analysis.survival.recovery import REGION_LOSS_MODES
+from analysis.survival.stalls import longest_idle, longest_stall
 
-BROKEN = ("08", "57")
+DISCONNECT_CLASSES = ("08", "57")
 """The SQLSTATE classes that end a session: connection exception and operator intervention."""
 
 
 def judge_control_plane(plan: Plan, outages: Sequence[Outage]) -> Verdict:
     """DB-SURV-008: verify that the loss of a Kubernetes control plane does not affect clients in other regions."""
-    relevant = of_modes(outages, (OutageMode.CONTROL_PLANE,))
+    relevant = select_outages(outages, (OutageMode.CONTROL_PLANE,))
     return _judge(
         plan, relevant, "The loss of one Kubernetes control plane does not affect SQL clients in other regions",
-        {outage.name: surviving(plan, outage) for outage in relevant},
+        {outage.name: surviving_regions(plan, outage) for outage in relevant},
     )  # fmt: skip
 
 
 def judge_routing(plan: Plan, outages: Sequence[Outage]) -> Verdict:
     """DB-SURV-009: verify that a restart of a routing control plane does not interrupt cross-region traffic."""
-    relevant = of_modes(outages, (OutageMode.ROUTING,))
+    relevant = select_outages(outages, (OutageMode.ROUTING,))
     all_regions = [region.name for region in plan.regions]
     return _judge(
         plan, relevant, "A restart of one region's routing control plane does not affect cross-region traffic",
@@ -43,14 +56,14 @@ def judge_routing(plan: Plan, outages: Sequence[Outage]) -> Verdict:
 
 def judge_no_restarts(plan: Plan, outages: Sequence[Outage]) -> Verdict:
     """DB-SURV-010: verify that database pods in healthy regions do not restart during an outage."""
-    relevant = of_modes(outages, (*LOSSES, OutageMode.CONTROL_PLANE, OutageMode.ROUTING))
+    relevant = select_outages(outages, (*REGION_LOSS_MODES, OutageMode.CONTROL_PLANE, OutageMode.ROUTING))
     violations: list[Finding] = []
     gaps: list[Finding] = []
     examined = 0
-    for outage in known_of(relevant, gaps, "before", "after"):
+    for outage in complete_outages(relevant, gaps, "before", "after"):
         after = {(pod.region, pod.name): pod for pod in outage.after}
         regions_after = {pod.region for pod in outage.after}
-        for region in surviving(plan, outage):
+        for region in surviving_regions(plan, outage):
             before = [pod for pod in outage.before if pod.region == region]
             if not before or region not in regions_after:
                 when = "before" if not before else "after"
@@ -59,19 +72,19 @@ def judge_no_restarts(plan: Plan, outages: Sequence[Outage]) -> Verdict:
                 continue
             for pod in before:
                 examined += 1
-                changed = _changed(pod, after.get((pod.region, pod.name)))
+                changed = _describe_restart(pod, after.get((pod.region, pod.name)))
                 if changed:
-                    subject = f"{outage.name}: pod {qualified((region, pod.name))}"
+                    subject = f"{outage.name}: pod {qualify_name((region, pod.name))}"
                     cause = "the pod's liveness depends on other regions"
                     violations.append(Finding(subject, "no restart", changed, cause))
-    return told(
+    return conclude_outages(
         expected="Database pods in healthy regions do not restart during an outage of another region",
         outages=relevant,
         examined=examined,
         violations=violations,
         gaps=gaps,
         what="database pods in healthy regions",
-        summary=f"no pod restarted in healthy regions during {count(len(relevant), 'outage')}",
+        summary=f"no pod restarted in healthy regions during {pluralize(len(relevant), 'outage')}",
     )
 
 
@@ -81,17 +94,17 @@ def _judge(plan: Plan, relevant: Sequence[Outage], expected: str, regions: dict[
     violations: list[Finding] = []
     gaps: list[Finding] = []
     stalls: list[float] = []
-    for outage in known_of(relevant, gaps, "operations", "paths"):
-        for availability in services(outage, regions[outage.name]):
-            stall, new_gaps = _waited(outage, availability, limit)
+    for outage in complete_outages(relevant, gaps, "operations", "paths"):
+        for availability in measure_regions(outage, regions[outage.name]):
+            stall, new_gaps = _measure_stall(outage, availability, limit)
             stalls.append(stall)
-            violations += [] if new_gaps or stall <= limit else [_late(outage, availability, limit, stall)]
-            gaps += new_gaps or ([] if stall > limit else too_little(outage, availability))
-        broken, new_gaps = _sessions(outage, regions[outage.name])
-        violations += broken + _paths(outage, limit)
+            violations += [] if new_gaps or stall <= limit else [_stall_finding(outage, availability, limit, stall)]
+            gaps += new_gaps or ([] if stall > limit else sample_size_gaps(outage, availability))
+        broken, new_gaps = _check_sessions(outage, regions[outage.name])
+        violations += broken + _check_paths(outage, limit)
         gaps += new_gaps
     longest = max(stalls, default=0.0)
-    return told(
+    return conclude_outages(
         expected=f"{expected}: no stall above {limit:g} s, no session broken",
         outages=relevant,
         examined=len(stalls),
@@ -102,16 +115,16 @@ def _judge(plan: Plan, relevant: Sequence[Outage], expected: str, regions: dict[
     )
 
 
-def _sessions(outage: Outage, regions: Sequence[str]) -> tuple[list[Finding], list[Finding]]:
+def _check_sessions(outage: Outage, regions: Sequence[str]) -> tuple[list[Finding], list[Finding]]:
     """Return (violations, gaps) for sessions that broke during the fault; gaps if some also broke before it."""
-    injected, healing = outage.at(Moment.BEGUN), outage.at(Moment.HEALING)
+    injected, healing = outage.at(Milestone.INJECTING), outage.at(Milestone.HEALING)
     violations: list[Finding] = []
     gaps: list[Finding] = []
     for region in regions:
         broken = [
             operation
-            for work in Work
-            for operation in operations_of(outage.operations, region, work)
+            for work in AccessType
+            for operation in select_operations(outage.operations, region, work)
             if _is_broken(operation)
         ]
         before = [operation for operation in broken if injected is None or operation.completed < injected]
@@ -121,7 +134,7 @@ def _sessions(outage: Outage, regions: Sequence[str]) -> tuple[list[Finding], li
             if injected is not None and healing is not None and injected <= operation.completed < healing
         ]
         if during:
-            observed = f"{count(len(during), 'operation')} disconnected or timed out ({errors(during)})"
+            observed = f"{pluralize(len(during), 'operation')} disconnected or timed out ({format_errors(during)})"
             finding = Finding(f"{outage.name}: sessions in {region}", "no broken session", observed)
             (gaps if before else violations).append(finding)
     return violations, gaps
@@ -129,14 +142,14 @@ def _sessions(outage: Outage, regions: Sequence[str]) -> tuple[list[Finding], li
 
 def _is_broken(operation: Operation) -> bool:
     """Return whether the connection or response was lost. An error without SQLSTATE is client-side."""
-    return went_wrong(operation) and (
-        operation.result is Result.UNKNOWN or not operation.code or operation.code[:2] in BROKEN
+    return is_error(operation) and (
+        operation.result is OperationResult.UNKNOWN or not operation.code or operation.code[:2] in DISCONNECT_CLASSES
     )
 
 
-def _paths(outage: Outage, limit: float) -> list[Finding]:
+def _check_paths(outage: Outage, limit: float) -> list[Finding]:
     """Report region pairs that were reachable before the fault and then unreachable for over `limit` seconds."""
-    injected, healing = outage.at(Moment.BEGUN), outage.at(Moment.HEALING)
+    injected, healing = outage.at(Milestone.INJECTING), outage.at(Milestone.HEALING)
     if injected is None or healing is None:
         return []
     successes: defaultdict[tuple[str, str], list[float]] = defaultdict(list)
@@ -163,37 +176,39 @@ def _paths(outage: Outage, limit: float) -> list[Finding]:
     ]
 
 
-def _changed(before: DatabasePod, after: DatabasePod | None) -> str:
+def _describe_restart(before: DatabasePod, after: DatabasePod | None) -> str:
     """Describe how a pod was restarted or replaced; return "" if it was not."""
     if after is None:
         return "pod deleted"
     differences = [
         "pod recreated" if after.uid != before.uid else "",
-        count(after.restarts - before.restarts, "container restart") if after.restarts > before.restarts else "",
+        pluralize(after.restarts - before.restarts, "container restart") if after.restarts > before.restarts else "",
         f"container started at {after.started}" if after.started != before.started else "",
     ]
-    return listed(filter(None, differences))
+    return format_list(filter(None, differences))
 
 
-def _waited(outage: Outage, availability: Service, limit: float) -> tuple[float, list[Finding]]:
+def _measure_stall(outage: Outage, availability: Availability, limit: float) -> tuple[float, list[Finding]]:
     """Return the longest stall during the fault (s), and the gaps that invalidate the measurement."""
-    steady, injected, healing = (outage.at(milestone) for milestone in (Moment.STEADY, Moment.BEGUN, Moment.HEALING))
+    steady, injected, healing = (
+        outage.at(milestone) for milestone in (Milestone.STEADY, Milestone.INJECTING, Milestone.HEALING)
+    )
     assert steady is not None
     assert injected is not None
     assert healing is not None
-    operations = operations_of(outage.operations, availability.region, availability.work)
-    stall = longest_wait(operations, injected, healing)
+    operations = select_operations(outage.operations, availability.region, availability.work)
+    stall = longest_stall(operations, injected, healing)
     subject, expected = f"{outage.name}: {availability.subject}", f"no stall above {limit:g} s"
-    before = longest_wait(operations, steady, injected)
+    before = longest_stall(operations, steady, injected)
     if before > limit:
         return stall, [Finding(subject, expected, f"stalled for {before:.1f} s before the fault")]
-    idle = longest_silence(operations, steady, healing)
+    idle = longest_idle(operations, steady, healing)
     if stall <= limit < idle:
         observed = f"clients were idle for {idle:.1f} s, which could hide a stall; the runner was overloaded"
         return stall, [Finding(subject, "a continuous workload", observed)]
     return stall, []
 
 
-def _late(outage: Outage, availability: Service, limit: float, stall: float) -> Finding:
+def _stall_finding(outage: Outage, availability: Availability, limit: float, stall: float) -> Finding:
     expected = f"no stall above {limit:g} s"
     return Finding(f"{outage.name}: {availability.subject}", expected, f"stalled for {stall:.1f} s")

@@ -6,16 +6,16 @@ from dataclasses import dataclass
 
 from analysis.core.fleet import OutageMode
 from analysis.core.plan import Plan
-from analysis.facts.outage import Moment, Outage
-from analysis.survival.availability import Work, errors, operations_of, service
-from analysis.survival.stalls import longest_wait
+from analysis.facts.outage import Milestone, Outage
+from analysis.survival.availability import AccessType, format_errors, measure_availability, select_operations
+from analysis.survival.stalls import longest_stall
 
-UNNOTICED = (OutageMode.CONTROL_PLANE, OutageMode.ROUTING)
+HITLESS_MODES = (OutageMode.CONTROL_PLANE, OutageMode.ROUTING)
 """The modes to which `budgets.stall` applies instead of `budgets.rto`."""
 
 
 @dataclass(frozen=True)
-class Row:
+class DowntimeRow:
     """The downtime of reads or writes in one region. Durations are in seconds.
 
     Attributes:
@@ -29,57 +29,59 @@ class Row:
     """
 
     region: str
-    work: Work
-    gap: float
-    waited: float
+    work: AccessType
+    downtime: float
+    budgeted_downtime: float
     budget: float | None
-    served: bool
-    returned: float
-    rejoined: float | None
+    resumed: bool
+    rejoin_downtime: float
+    rejoin_time: float | None
     errors: str
 
     @property
-    def kept(self) -> bool:
+    def within_budget(self) -> bool:
         """Whether service resumed within the budget; true without a budget."""
-        return self.budget is None or (self.served and self.waited <= self.budget)
+        return self.budget is None or (self.resumed and self.budgeted_downtime <= self.budget)
 
 
-def overdue(plan: Plan, outage: Outage) -> bool:
+def exceeds_budget(plan: Plan, outage: Outage) -> bool:
     """Return whether failover or recovery exceeded its budget."""
     rejoin, rto = plan.budgets.rejoin.total_seconds(), plan.budgets.rto.total_seconds()
-    healed, recovered = outage.at(Moment.HEALED), outage.at(Moment.WHOLE)
+    healed, recovered = outage.at(Milestone.HEALED), outage.at(Milestone.RECOVERED)
     if healed is None or recovered is None or recovered - healed > rejoin:
         return True
     return any(
-        not row.kept
-        or row.returned > (rejoin if row.budget is None else rto)
-        or (outage.mode is OutageMode.POD_EACH and not row.served)
-        for row in timetable(plan, outage)
+        not row.within_budget
+        or row.rejoin_downtime > (rejoin if row.budget is None else rto)
+        or (outage.mode is OutageMode.POD_EACH and not row.resumed)
+        for row in downtime_rows(plan, outage)
     )
 
 
-def timetable(plan: Plan, outage: Outage) -> tuple[Row, ...]:
+def downtime_rows(plan: Plan, outage: Outage) -> tuple[DowntimeRow, ...]:
     """Return a read row and a write row per region, or no rows if injection or healing was not recorded."""
-    injected, healed, recovered = (outage.at(milestone) for milestone in (Moment.BEGUN, Moment.HEALED, Moment.WHOLE))
+    injected, healed, recovered = (
+        outage.at(milestone) for milestone in (Milestone.INJECTING, Milestone.HEALED, Milestone.RECOVERED)
+    )
     rows = []
     for region in (region.name for region in plan.regions):
-        for work in Work:
-            availability = service(outage, region, work)
+        for work in AccessType:
+            availability = measure_availability(outage, region, work)
             if availability is None or injected is None:
                 continue
-            operations = operations_of(outage.operations, region, work)
-            stall = longest_wait(operations, injected, outage.at(Moment.HEALING) or injected)
+            operations = select_operations(outage.operations, region, work)
+            stall = longest_stall(operations, injected, outage.at(Milestone.HEALING) or injected)
             rows.append(
-                Row(
+                DowntimeRow(
                     region=region,
                     work=work,
-                    gap=availability.gap,
-                    waited=stall if outage.mode in UNNOTICED else availability.gap,
+                    downtime=availability.downtime,
+                    budgeted_downtime=stall if outage.mode in HITLESS_MODES else availability.downtime,
                     budget=_budget(plan, outage, region),
-                    served=availability.resumed,
-                    returned=availability.returned,
-                    rejoined=None if healed is None or recovered is None else recovered - healed,
-                    errors=errors(operations),
+                    resumed=availability.resumed,
+                    rejoin_downtime=availability.rejoin_downtime,
+                    rejoin_time=None if healed is None or recovered is None else recovered - healed,
+                    errors=format_errors(operations),
                 )
             )
     return tuple(rows)
@@ -90,4 +92,4 @@ def _budget(plan: Plan, outage: Outage, region: str) -> float | None:
         region in outage.regions or 2 * len(outage.regions) >= len(plan.regions)
     ):
         return None
-    return (plan.budgets.stall if outage.mode in UNNOTICED else plan.budgets.rto).total_seconds()
+    return (plan.budgets.stall if outage.mode in HITLESS_MODES else plan.budgets.rto).total_seconds()

@@ -5,50 +5,58 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from analysis.core.fleet import OutageMode
-from analysis.core.formatting import count, listed
+from analysis.core.formatting import format_list, pluralize
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, not_applicable, not_tested
 from analysis.facts.database import Database, Placement
 from analysis.facts.findings import gap_findings
-from analysis.facts.outage import Moment, Outage
+from analysis.facts.outage import Milestone, Outage
 from analysis.formation.members import has_primary
-from analysis.history.operation import Result
-from analysis.survival.availability import ENOUGH, Service, Work, errors, operations_of, services
-from analysis.survival.outages import known_of, of_modes, told, too_little, unknown_of
+from analysis.history.operation import OperationResult
+from analysis.survival.availability import (
+    MIN_ACKS,
+    AccessType,
+    Availability,
+    format_errors,
+    measure_regions,
+    select_operations,
+)
+from analysis.survival.outages import complete_outages, conclude_outages, outage_gaps, sample_size_gaps, select_outages
 from analysis.survival.recovery import history_findings
 
-TRIED = 3
+MIN_WRITE_ATTEMPTS = 3
 """The unacknowledged write attempts needed to conclude that a region accepts none."""
 
-WHOLE_REGIONS = (OutageMode.POWER, OutageMode.PODS, OutageMode.ISOLATION, OutageMode.HANG)
+REGION_FAILURES = (OutageMode.POWER, OutageMode.PODS, OutageMode.ISOLATION, OutageMode.HANG)
 
-_UNPLACED = Finding("the database", "replica placement", "placement unknown, so quorum cannot be determined")
-_SPLIT = "split brain: a minority accepts writes, which are lost when the regions reconnect"
+_PLACEMENT_UNKNOWN = Finding("the database", "replica placement", "placement unknown, so quorum cannot be determined")
+_SPLIT_BRAIN = "split brain: a minority accepts writes, which are lost when the regions reconnect"
 
 
 def judge_no_split_brain(plan: Plan, outages: Sequence[Outage]) -> Verdict:
     """DB-SURV-003: verify that an isolated region acknowledges no write and fails its readiness checks."""
-    isolations = of_modes(outages, (OutageMode.ISOLATION,), regions=1)
+    isolations = select_outages(outages, (OutageMode.ISOLATION,), regions=1)
     violations: list[Finding] = []
     gaps: list[Finding] = []
     examined = 0
-    for outage in known_of(isolations, gaps, "operations", "readiness"):
+    for outage in complete_outages(isolations, gaps, "operations", "readiness"):
         examined += 1
         for region in outage.regions:
-            acknowledged, missing = _acknowledged_alone(outage, region)
+            acknowledged, missing = _check_minority_writes(outage, region)
             violations += acknowledged
             gaps += missing
-            still_ready, readiness_gaps = _readiness(outage, region)
+            still_ready, readiness_gaps = _check_readiness(outage, region)
             violations += still_ready
             gaps += readiness_gaps
-    return told(
+    return conclude_outages(
         expected="An isolated region acknowledges no write, and its database pods fail their readiness check",
         outages=isolations,
         examined=examined,
         violations=violations,
         gaps=gaps,
         what="isolated regions",
-        summary=f"no write was acknowledged in {listed(region for outage in isolations for region in outage.regions)} "
+        summary="no write was acknowledged in "
+        f"{format_list(region for outage in isolations for region in outage.regions)} "
         "while isolated, and its database pods were not ready",
     )
 
@@ -59,7 +67,7 @@ def judge_two_regions(plan: Plan, outages: Sequence[Outage], database: Database)
     expected = f"The loss of two regions stops writes; they resume within {limit:g} s of healing, with RPO 0"
     if len(plan.regions) > 4:
         return not_applicable(expected, f"{len(plan.regions)} regions keep a majority when two are lost")
-    relevant = of_modes(outages, WHOLE_REGIONS, regions=2)
+    relevant = select_outages(outages, REGION_FAILURES, regions=2)
     violations: list[Finding] = []
     gaps: list[Finding] = []
     examined = 0
@@ -68,25 +76,27 @@ def judge_two_regions(plan: Plan, outages: Sequence[Outage], database: Database)
         # but system ranges are placed by the same rule.
         ranges = [group for group in database.placement if group.system]
         if not ranges:
-            gaps += [*gap_findings(database.gaps, "placement"), _UNPLACED]
-            return told(expected=expected, outages=relevant, examined=0, gaps=gaps, what="two-region outages")
+            gaps += [*gap_findings(database.gaps, "placement"), _PLACEMENT_UNKNOWN]
+            return conclude_outages(
+                expected=expected, outages=relevant, examined=0, gaps=gaps, what="two-region outages"
+            )
         if quorate := sum(any(_keeps_quorum(group, regions=outage.regions) for outage in relevant) for group in ranges):
             reason = f"the two surviving regions keep a quorum for {quorate} of {len(ranges)} system ranges"
             return not_tested(expected, f"needs a loss of quorum: {reason}", opt_in=True)
-    for outage in known_of(relevant, gaps, "operations", "finals"):
+    for outage in complete_outages(relevant, gaps, "operations", "finals"):
         examined += 1
         for region in plan.regions:
-            acknowledged, missing = _acknowledged_alone(outage, region.name)
+            acknowledged, missing = _check_minority_writes(outage, region.name)
             violations += acknowledged
             if region.name not in outage.regions:
                 gaps += missing
-                late, resume_gaps = _returned(outage, region.name, limit)
+                late, resume_gaps = _check_writes_resume(outage, region.name, limit)
                 violations += late
                 gaps += resume_gaps
         anomalies, undecided = history_findings([outage])
         violations += anomalies
         gaps += undecided
-    return told(
+    return conclude_outages(
         expected=expected,
         outages=relevant,
         examined=examined,
@@ -97,40 +107,40 @@ def judge_two_regions(plan: Plan, outages: Sequence[Outage], database: Database)
     )
 
 
-def judge_pod_each(plan: Plan, outages: Sequence[Outage], database: Database) -> Verdict:
+def judge_pod_loss_per_region(plan: Plan, outages: Sequence[Outage], database: Database) -> Verdict:
     """DB-SURV-007: verify recovery after one database pod in every region is killed simultaneously."""
-    relevant = of_modes(outages, (OutageMode.POD_EACH,))
+    relevant = select_outages(outages, (OutageMode.POD_EACH,))
     violations: list[Finding] = []
     gaps = gap_findings(database.gaps, "placement", "nodes") if relevant else []
-    all_measurements: list[Service] = []
+    all_measurements: list[Availability] = []
     remarks: list[str] = []
     if relevant and not database.placement:
-        gaps.append(_UNPLACED)
+        gaps.append(_PLACEMENT_UNKNOWN)
     for outage in relevant:
-        unknown = unknown_of(outage, "operations", "before", "after")
+        unknown = outage_gaps(outage, "operations", "before", "after")
         gaps += unknown
         if unknown or not database.placement:
             continue
         inquorate = _without_quorum(outage, database)
         budget = plan.budgets.rejoin if inquorate else plan.budgets.rto
         limit = budget.total_seconds()
-        measurements = services(outage, [region.name for region in plan.regions], until=Moment.ENDED)
+        measurements = measure_regions(outage, [region.name for region in plan.regions], until=Milestone.ENDED)
         all_measurements += measurements
         for availability in measurements:
             finding = Finding(
                 f"{outage.name}: {availability.subject}",
                 f"an RTO of at most {limit:g} s",
-                f"unavailable for {availability.gap:.1f} s",
+                f"unavailable for {availability.downtime:.1f} s",
             )
-            if not availability.resumed and availability.gap < limit:
+            if not availability.resumed and availability.downtime < limit:
                 gaps.append(finding)
-            elif availability.gap > limit:
+            elif availability.downtime > limit:
                 violations.append(finding)
             else:
-                gaps += too_little(outage, availability)
-        longest = max((availability.gap for availability in measurements), default=0.0)
+                gaps += sample_size_gaps(outage, availability)
+        longest = max((availability.downtime for availability in measurements), default=0.0)
         quorum_note = (
-            f"{len(inquorate)}/{len(database.placement)} replication groups lost quorum ({listed(inquorate)})"
+            f"{len(inquorate)}/{len(database.placement)} replication groups lost quorum ({format_list(inquorate)})"
             if inquorate
             else "no replication group lost quorum"
         )
@@ -138,7 +148,7 @@ def judge_pod_each(plan: Plan, outages: Sequence[Outage], database: Database) ->
         anomalies, undecided = history_findings([outage])
         violations += anomalies
         gaps += undecided
-    return told(
+    return conclude_outages(
         expected="With one database pod of every region killed at once, service resumes within "
         f"{plan.budgets.rto.total_seconds():g} s ({plan.budgets.rejoin.total_seconds():g} s if a range lost quorum), "
         "with no data lost",
@@ -152,39 +162,43 @@ def judge_pod_each(plan: Plan, outages: Sequence[Outage], database: Database) ->
     )
 
 
-def _acknowledged_alone(outage: Outage, region: str) -> tuple[list[Finding], list[Finding]]:
+def _check_minority_writes(outage: Outage, region: str) -> tuple[list[Finding], list[Finding]]:
     """Return (violations, gaps) for writes both invoked and acknowledged while the fault was in effect.
 
     A write that overlaps injection or healing may have committed with a quorum.
     """
     injected, effective, healing = (
-        outage.at(milestone) for milestone in (Moment.BEGUN, Moment.EFFECTIVE, Moment.HEALING)
+        outage.at(milestone) for milestone in (Milestone.INJECTING, Milestone.EFFECTIVE, Milestone.HEALING)
     )
     if injected is None or effective is None or healing is None:
         return [], []
-    writes = operations_of(outage.operations, region, Work.WRITES)
-    before = sum(write.result is Result.OK and write.completed < injected for write in writes)
+    writes = select_operations(outage.operations, region, AccessType.WRITES)
+    before = sum(write.result is OperationResult.OK and write.completed < injected for write in writes)
     attempted = [write for write in writes if effective < write.invoked < healing]
-    acknowledged = [write for write in attempted if write.result is Result.OK and write.completed < healing]
+    acknowledged = [write for write in attempted if write.result is OperationResult.OK and write.completed < healing]
     subject, expected = f"{outage.name}: writes in {region}", "none acknowledged"
     if acknowledged:
         first = acknowledged[0]
         observed = (
-            f"{count(len(acknowledged), 'write')} of {len(attempted)} acknowledged, the first sent "
+            f"{pluralize(len(acknowledged), 'write')} of {len(attempted)} acknowledged, the first sent "
             f"{first.invoked - effective:.1f} s after the fault took effect "
             f"(operation {first.number}{f', by {first.node}' if first.node else ''})"
         )
-        return [Finding(subject, expected, observed, _SPLIT)], []
-    if before < ENOUGH or len(attempted) < TRIED:
+        return [Finding(subject, expected, observed, _SPLIT_BRAIN)], []
+    if before < MIN_ACKS or len(attempted) < MIN_WRITE_ATTEMPTS:
         observed = f"too few writes: {before} acknowledged before the fault, {len(attempted)} attempted during it"
-        return [], [Finding(subject, f"{ENOUGH} acknowledged before the fault, {TRIED} attempted during it", observed)]
+        return [], [
+            Finding(
+                subject, f"{MIN_ACKS} acknowledged before the fault, {MIN_WRITE_ATTEMPTS} attempted during it", observed
+            )
+        ]
     return [], []
 
 
-def _readiness(outage: Outage, region: str) -> tuple[list[Finding], list[Finding]]:
+def _check_readiness(outage: Outage, region: str) -> tuple[list[Finding], list[Finding]]:
     """Return (violations, gaps) for pods whose last response during the isolation was "ready"."""
     injected, effective, healing = (
-        outage.at(milestone) for milestone in (Moment.BEGUN, Moment.EFFECTIVE, Moment.HEALING)
+        outage.at(milestone) for milestone in (Milestone.INJECTING, Milestone.EFFECTIVE, Milestone.HEALING)
     )
     if injected is None or effective is None or healing is None:
         return [], []
@@ -208,29 +222,32 @@ def _readiness(outage: Outage, region: str) -> tuple[list[Finding], list[Finding
     return violations, gaps
 
 
-def _returned(outage: Outage, region: str, limit: float) -> tuple[list[Finding], list[Finding]]:
+def _check_writes_resume(outage: Outage, region: str, limit: float) -> tuple[list[Finding], list[Finding]]:
     """Return (violations, gaps) for the resumption of a region's writes after healing.
 
     If one failed region is restored first, writes must resume before the other is.
     """
-    remainder = outage.at(Moment.REST)
-    since, until = outage.at(Moment.HEALING if remainder else Moment.HEALED), remainder or outage.at(Moment.ENDED)
+    remainder = outage.at(Milestone.HEALING_REMAINDER)
+    since, until = (
+        outage.at(Milestone.HEALING if remainder else Milestone.HEALED),
+        remainder or outage.at(Milestone.ENDED),
+    )
     if since is None or until is None:
         return [], []
-    writes = operations_of(outage.operations, region, Work.WRITES)
+    writes = select_operations(outage.operations, region, AccessType.WRITES)
     attempted = [write for write in writes if since <= write.completed < until]
-    after = [write for write in attempted if write.result is Result.OK]
+    after = [write for write in attempted if write.result is OperationResult.OK]
     when = "restoring one region" if remainder else "healing"
     subject, expected = f"{outage.name}: writes in {region}", f"to resume within {limit:g} s of {when}"
     if not after:
         observed = f"unavailable for {until - since:.1f} s after {when}"
-        finding = Finding(subject, expected, f"{observed} ({errors(attempted)})")
+        finding = Finding(subject, expected, f"{observed} ({format_errors(attempted)})")
         return ([finding], []) if until - since >= limit else ([], [finding])
     delay = after[0].completed - since
     if delay > limit:
         return [Finding(subject, expected, f"resumed after {delay:.1f} s")], []
-    if len(after) < ENOUGH:
-        return [], [Finding(subject, expected, f"only {count(len(after), 'acknowledgement')} after {when}")]
+    if len(after) < MIN_ACKS:
+        return [], [Finding(subject, expected, f"only {pluralize(len(after), 'acknowledgement')} after {when}")]
     return [], []
 
 

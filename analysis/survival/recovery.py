@@ -6,38 +6,40 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from analysis.core.fleet import OutageMode
-from analysis.core.formatting import count, listed, qualified
+from analysis.core.formatting import format_list, pluralize, qualify_name
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict
 from analysis.facts.findings import gap_findings
-from analysis.facts.outage import Moment, Outage
-from analysis.history.anomaly import Anomaly, Kind
-from analysis.history.check import check
-from analysis.history.operation import READS, Act, Operation, Result
-from analysis.survival.availability import ENOUGH, Work, operations_of, service
-from analysis.survival.outages import known_of, of_modes, surviving, told, unknown_of
+from analysis.facts.outage import Milestone, Outage
+from analysis.history.anomaly import Anomaly, AnomalyKind
+from analysis.history.check import check_history
+from analysis.history.operation import READS, Operation, OperationResult, OperationType
+from analysis.survival.availability import MIN_ACKS, AccessType, measure_availability, select_operations
+from analysis.survival.outages import complete_outages, conclude_outages, outage_gaps, select_outages, surviving_regions
 
-LOSSES = (OutageMode.PODS, OutageMode.ISOLATION, OutageMode.POWER, OutageMode.ONE_WAY, OutageMode.HANG)
+REGION_LOSS_MODES = (OutageMode.PODS, OutageMode.ISOLATION, OutageMode.POWER, OutageMode.ONE_WAY, OutageMode.HANG)
 """The modes in which the database loses a region."""
 
-DIFFERENT = frozenset({Kind.DIVERGENT})
+DIVERGENCE = frozenset({AnomalyKind.DIVERGENT})
 
 
 def judge_rejoin(plan: Plan, outages: Sequence[Outage]) -> Verdict:
     """DB-SURV-004: verify that the database is fully replicated within the rejoin budget after healing."""
     limit = plan.budgets.rejoin.total_seconds()
-    relevant = of_modes(outages, (*LOSSES, OutageMode.SHUTDOWN))
+    relevant = select_outages(outages, (*REGION_LOSS_MODES, OutageMode.SHUTDOWN))
     violations: list[Finding] = []
     gaps: list[Finding] = []
     warnings: list[str] = []
     times: list[float] = []
-    for outage in known_of(relevant, gaps):
-        healed, recovered, ended = (outage.at(milestone) for milestone in (Moment.HEALED, Moment.WHOLE, Moment.ENDED))
+    for outage in complete_outages(relevant, gaps):
+        healed, recovered, ended = (
+            outage.at(milestone) for milestone in (Milestone.HEALED, Milestone.RECOVERED, Milestone.ENDED)
+        )
         assert healed is not None
         assert ended is not None
         read_gaps = gap_findings(outage.gaps, "finals")
         gaps += read_gaps
-        subject = f"{outage.name}: {listed(outage.regions)}"
+        subject = f"{outage.name}: {format_list(outage.regions)}"
         expected = f"fully replicated within {limit:g} s of healing"
         if recovered is None:
             finding = Finding(subject, expected, f"not fully replicated after {ended - healed:.1f} s")
@@ -48,55 +50,56 @@ def judge_rejoin(plan: Plan, outages: Sequence[Outage]) -> Verdict:
             violations.append(Finding(subject, expected, f"fully replicated after {recovered - healed:.1f} s"))
         if read_gaps:
             continue
-        gaps += _unread(plan, outage)
-        anomalies, _ = history_findings([outage], DIFFERENT)
+        gaps += _final_read_gaps(plan, outage)
+        anomalies, _ = history_findings([outage], DIVERGENCE)
         violations += anomalies
-        gaps += _idle_after_return(outage, recovered)
-        interruptions, remarks = _disturbed_by_return(plan, outage)
+        gaps += _post_recovery_gaps(outage, recovered)
+        interruptions, remarks = _check_rejoin_downtime(plan, outage)
         violations += interruptions
         warnings += remarks
-    return told(
+    return conclude_outages(
         expected=f"The database is fully replicated within {limit:g} s of healing, without intervention",
         outages=relevant,
         examined=len(times),
         violations=violations,
         gaps=gaps,
         what="recoveries",
-        summary=f"slowest rejoin {max(times, default=0.0):.1f} s (budget {limit:g} s) in {count(len(times), 'outage')}",
+        summary=f"slowest rejoin {max(times, default=0.0):.1f} s (budget "
+        f"{limit:g} s) in {pluralize(len(times), 'outage')}",
         warnings=warnings,
     )
 
 
-def judge_nothing_lost(plan: Plan, outages: Sequence[Outage]) -> Verdict:
+def judge_durability(plan: Plan, outages: Sequence[Outage]) -> Verdict:
     """DB-SURV-005: verify that no history has a lost write or another consistency anomaly."""
     violations, gaps = history_findings(outages)
     acknowledged = 0
     for outage in outages:
-        gaps += unknown_of(outage, "operations", "finals") + _unread(plan, outage)
+        gaps += outage_gaps(outage, "operations", "finals") + _final_read_gaps(plan, outage)
         writes = [
             operation
             for operation in outage.operations
-            if operation.result is Result.OK and operation.op_type not in READS
+            if operation.result is OperationResult.OK and operation.op_type not in READS
         ]
-        if len(writes) < ENOUGH:
-            gaps.append(Finding(outage.name, f"at least {ENOUGH} writes", f"only {len(writes)} writes acknowledged"))
+        if len(writes) < MIN_ACKS:
+            gaps.append(Finding(outage.name, f"at least {MIN_ACKS} writes", f"only {len(writes)} writes acknowledged"))
         acknowledged += len(writes)
-    indeterminate = sum(op.result is Result.UNKNOWN for outage in outages for op in outage.operations)
-    return told(
+    indeterminate = sum(op.result is OperationResult.UNKNOWN for outage in outages for op in outage.operations)
+    return conclude_outages(
         expected="No acknowledged write is lost (RPO 0), and the history has no consistency anomaly",
         outages=outages,
         examined=acknowledged,
         violations=violations,
         gaps=gaps,
         what="acknowledged writes",
-        summary=f"RPO 0: none of {acknowledged} acknowledged writes lost in {count(len(outages), 'outage')}; "
-        f"no anomalies, {count(indeterminate, 'indeterminate operation')}",
+        summary=f"RPO 0: none of {acknowledged} acknowledged writes lost in {pluralize(len(outages), 'outage')}; "
+        f"no anomalies, {pluralize(indeterminate, 'indeterminate operation')}",
     )
 
 
 def judge_shutdown(plan: Plan, outages: Sequence[Outage]) -> Verdict:
     """DB-SURV-013: verify that a database pod exits with code 0 within its grace period after SIGTERM."""
-    shutdowns = of_modes(outages, (OutageMode.SHUTDOWN,))
+    shutdowns = select_outages(outages, (OutageMode.SHUTDOWN,))
     violations: list[Finding] = []
     gaps: list[Finding] = []
     ends = [(outage, end) for outage in shutdowns for end in outage.ends]
@@ -105,7 +108,7 @@ def judge_shutdown(plan: Plan, outages: Sequence[Outage]) -> Verdict:
         if not outage.ends:
             gaps.append(Finding(outage.name, "a pod termination", "termination not observed"))
     for outage, end in ends:
-        subject = f"{outage.name}: pod {qualified((end.region, end.pod))}"
+        subject = f"{outage.name}: pod {qualify_name((end.region, end.pod))}"
         expected = f"exit code 0 within its grace period of {end.grace:g} s"
         if not end.grace:
             reason = "the StatefulSet's terminationGracePeriodSeconds is 0"
@@ -117,22 +120,23 @@ def judge_shutdown(plan: Plan, outages: Sequence[Outage]) -> Verdict:
             cause = "SIGKILL after the grace period" if end.exit_code == 137 or end.seconds > end.grace else None
             observed = f"exit code {end.exit_code} after {end.seconds:.1f} s"
             violations.append(Finding(subject, expected, observed, cause))
-    return told(
+    return conclude_outages(
         expected="After SIGTERM, a database pod exits with code 0 within its grace period",
         outages=shutdowns,
         examined=len(ends),
         violations=violations,
         gaps=gaps,
         what="pod terminations",
-        summary=listed(
-            f"{qualified((end.region, end.pod))} exited 0 after {end.seconds or 0:.1f} s (grace period {end.grace:g} s)"
+        summary=format_list(
+            f"{qualify_name((end.region, end.pod))} exited 0 after "
+            f"{end.seconds or 0:.1f} s (grace period {end.grace:g} s)"
             for _, end in ends
         ),
     )
 
 
 def history_findings(
-    outages: Sequence[Outage], only: frozenset[Kind] | None = None
+    outages: Sequence[Outage], only: frozenset[AnomalyKind] | None = None
 ) -> tuple[list[Finding], list[Finding]]:
     """Check the histories and return (violations, gaps), restricted to the anomaly kinds in `only` if given.
 
@@ -141,11 +145,11 @@ def history_findings(
     violations: list[Finding] = []
     gaps: list[Finding] = []
     for outage in outages:
-        for anomaly in check(outage.operations, _finals_of(outage, outages)):
+        for anomaly in check_history(outage.operations, _finals_of(outage, outages)):
             if only is not None and anomaly.kind not in only:
                 continue
-            finding = Finding(f"{outage.name}: {anomaly.kind.value}", "no anomaly", _told(outage, anomaly))
-            (gaps if anomaly.kind is Kind.NOT_DECIDED else violations).append(finding)
+            finding = Finding(f"{outage.name}: {anomaly.kind.value}", "no anomaly", _describe_anomaly(outage, anomaly))
+            (gaps if anomaly.kind is AnomalyKind.UNDECIDED else violations).append(finding)
     return violations, gaps
 
 
@@ -158,14 +162,18 @@ def _finals_of(outage: Outage, outages: Sequence[Outage]) -> list[Operation]:
     return [*outage.finals, *renumbered]
 
 
-def _told(outage: Outage, anomaly: Anomaly) -> str:
+def _describe_anomaly(outage: Outage, anomaly: Anomaly) -> str:
     since, until = (at - outage.origin for at in anomaly.times)
     return f"{anomaly.explanation} ({since:.1f} s to {until:.1f} s of the outage)"
 
 
-def _unread(plan: Plan, outage: Outage) -> list[Finding]:
+def _final_read_gaps(plan: Plan, outage: Outage) -> list[Finding]:
     """Return a gap for each region and workload without a successful final read."""
-    read = {(final.region, final.op_type) for final in outage.finals if final.result is Result.OK and not final.stale}
+    read = {
+        (final.region, final.op_type)
+        for final in outage.finals
+        if final.result is OperationResult.OK and not final.stale
+    }
     used = {_READ_BY[operation.op_type] for operation in outage.operations if operation.op_type in _READ_BY}
     return [
         Finding(f"{outage.name}: {region.name}", f"a final {op_type.value}", f"no successful final {op_type.value}")
@@ -176,33 +184,33 @@ def _unread(plan: Plan, outage: Outage) -> list[Finding]:
 
 
 _READ_BY = {
-    Act.APPEND: Act.READ_LEDGER,
-    Act.TRANSFER: Act.READ_BANK,
-    Act.WRITE: Act.READ,
-    Act.COMPARE_AND_SET: Act.READ,
-    Act.INCREMENT: Act.READ_COUNTER,
+    OperationType.APPEND: OperationType.READ_LEDGER,
+    OperationType.TRANSFER: OperationType.READ_BANK,
+    OperationType.WRITE: OperationType.READ,
+    OperationType.COMPARE_AND_SET: OperationType.READ,
+    OperationType.INCREMENT: OperationType.READ_COUNTER,
 }
 """The read that verifies each type of write."""
 
 
-def _idle_after_return(outage: Outage, recovered: float) -> list[Finding]:
+def _post_recovery_gaps(outage: Outage, recovered: float) -> list[Finding]:
     """Return gaps for restored regions without a successful read or write after recovery."""
     return [
         Finding(f"{outage.name}: {work.value} in {region}", "an acknowledgement", "none acknowledged after recovery")
         for region in outage.regions
-        for work in Work
+        for work in AccessType
         if not any(
-            op.result is Result.OK and op.completed >= recovered
+            op.result is OperationResult.OK and op.completed >= recovered
             for op in (
-                *operations_of(outage.operations, region, work),
-                *(outage.finals if work is Work.READS else ()),
+                *select_operations(outage.operations, region, work),
+                *(outage.finals if work is AccessType.READS else ()),
             )
             if op.region == region
         )
     ]
 
 
-def _disturbed_by_return(plan: Plan, outage: Outage) -> tuple[list[Finding], list[str]]:
+def _check_rejoin_downtime(plan: Plan, outage: Outage) -> tuple[list[Finding], list[str]]:
     """Return (violations, warnings) for downtime in surviving regions while the failed region rejoins.
 
     If quorum was lost, there was no service to interrupt.
@@ -210,21 +218,25 @@ def _disturbed_by_return(plan: Plan, outage: Outage) -> tuple[list[Finding], lis
     if 2 * len(outage.regions) >= len(plan.regions):
         return [], []
     rto, stall_budget = plan.budgets.rto.total_seconds(), plan.budgets.stall.total_seconds()
-    measurements = [service(outage, region, work) for region in surviving(plan, outage) for work in Work]
-    stalled = [availability for availability in measurements if availability and availability.returned > stall_budget]
+    measurements = [
+        measure_availability(outage, region, work) for region in surviving_regions(plan, outage) for work in AccessType
+    ]
+    stalled = [
+        availability for availability in measurements if availability and availability.rejoin_downtime > stall_budget
+    ]
     violations = [
         Finding(
             f"{outage.name}: {availability.subject}",
             f"at most {rto:g} s of downtime during the rejoin",
-            f"unavailable for {availability.returned:.1f} s during the rejoin",
+            f"unavailable for {availability.rejoin_downtime:.1f} s during the rejoin",
             "the rejoining region triggers an election, or takes over leadership before it has caught up",
         )
         for availability in stalled
-        if availability.returned > rto
+        if availability.rejoin_downtime > rto
     ]
     remarks = [
-        f"{outage.name}: {availability.subject} stalled for {availability.returned:.1f} s during the rejoin"
+        f"{outage.name}: {availability.subject} stalled for {availability.rejoin_downtime:.1f} s during the rejoin"
         for availability in stalled
-        if availability.returned <= rto
+        if availability.rejoin_downtime <= rto
     ]
     return violations, remarks

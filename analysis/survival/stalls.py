@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from itertools import accumulate, pairwise
 
-from analysis.history.operation import Operation, Result
+from analysis.history.operation import Operation, OperationResult
 
 
-def longest_wait(operations: Sequence[Operation], since: float, until: float) -> float:
+def longest_stall(operations: Sequence[Operation], since: float, until: float) -> float:
     """Return the longest interval (s) in which operations were pending or failing and none succeeded.
 
     A stall starts at the last success or the next invocation, whichever is later, so idle time does not count. A fast
@@ -19,7 +19,7 @@ def longest_wait(operations: Sequence[Operation], since: float, until: float) ->
         since: the start of the window (s, monotonic).
         until: the end of the window, which truncates an ongoing stall.
     """
-    successes = [op.completed for op in operations if op.result is Result.OK and since < op.completed < until]
+    successes = [op.completed for op in operations if op.result is OperationResult.OK and since < op.completed < until]
     first_invoked = list(accumulate((op.invoked for op in reversed(operations)), min, initial=until))[::-1]
     longest, index = 0.0, 0
     for last, success in pairwise((since, *successes, until)):
@@ -29,7 +29,7 @@ def longest_wait(operations: Sequence[Operation], since: float, until: float) ->
     return longest
 
 
-def longest_silence(operations: Iterable[Operation], since: float, until: float) -> float:
+def longest_idle(operations: Iterable[Operation], since: float, until: float) -> float:
     """Return the longest interval (s) in the window with no operation in flight. It could hide a stall."""
     longest, covered = 0.0, since
     for operation in sorted(operations, key=lambda operation: operation.invoked):

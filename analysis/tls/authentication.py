@@ -8,23 +8,23 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from analysis.core.formatting import listed
+from analysis.core.formatting import format_list
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.facts import COCKROACHDB, Attempt, Certificate, DatabaseDoor, Login, Presented, Tls
+from analysis.facts import COCKROACHDB, Certificate, DatabasePort, Login, LoginKind, PresentedChain, Tls
 from analysis.facts.findings import gap_findings
 from analysis.formation.members import database_of
 
-DOOR_WORDS = {DatabaseDoor.SQL: "SQL", DatabaseDoor.CONSOLE: "console"}
+PORT_LABELS = {DatabasePort.SQL: "SQL", DatabasePort.CONSOLE: "console"}
 
 
 def judge_plaintext(plan: Plan, tls: Tls) -> Verdict:
     """SEC-TLS-001: verify that the SQL port rejects plaintext logins."""
     database = database_of(plan)
-    return _judge_refusals(
+    return _judge_rejections(
         plan,
         tls,
-        (Attempt.PLAINTEXT,),
+        (LoginKind.PLAINTEXT,),
         expected=f"port {database.sql_port} of every database pod rejects logins without TLS",
         cause="TLS is disabled or optional",
     )
@@ -33,12 +33,12 @@ def judge_plaintext(plan: Plan, tls: Tls) -> Verdict:
 def judge_console(plan: Plan, tls: Tls) -> Verdict:
     """SEC-TLS-002: verify that the console port requires TLS and chains to the planned CA."""
     database = database_of(plan)
-    anchors = {ca.key for ca in tls.authorities}
-    handshakes = [handshake for handshake in tls.presented if handshake.door is DatabaseDoor.CONSOLE]
-    plain = [login for login in tls.logins if login.door is DatabaseDoor.CONSOLE]
+    anchors = {ca.key for ca in tls.trusted_cas}
+    handshakes = [handshake for handshake in tls.presented if handshake.port is DatabasePort.CONSOLE]
+    plain = [login for login in tls.logins if login.port is DatabasePort.CONSOLE]
     violations: dict[tuple[str, str], Finding] = {}
     for handshake in handshakes:
-        if handshake.chain and not leads_to(handshake.chain, anchors):
+        if handshake.chain and not chains_to(handshake.chain, anchors):
             observed = f"certificate issued by an untrusted CA ({handshake.chain[-1].issuer})"
         elif not handshake.chain and handshake.verified is False:
             observed = f"TLS handshake failed: {handshake.detail}"
@@ -57,66 +57,66 @@ def judge_console(plan: Plan, tls: Tls) -> Verdict:
         what="TLS handshakes with the console port",
         violations=violations.values(),
         gaps=[
-            *(_unanswered(handshake) for handshake in handshakes if handshake.verified is None),
+            *(_handshake_gap(handshake) for handshake in handshakes if handshake.verified is None),
             *(
                 Finding(_pod(login), "a response to plain HTTP, or a closed connection", login.detail)
                 for login in plain
                 if login.accepted is None
             ),
-            *_unseen(plan, tls, {handshake.region for handshake in handshakes}),
+            *_coverage_gaps(plan, tls, {handshake.region for handshake in handshakes}),
         ],
     )
 
 
 def judge_names_served(plan: Plan, tls: Tls) -> Verdict:
     """SEC-TLS-005: verify that every pod's certificate is valid for its FQDN."""
-    handshakes = [handshake for handshake in tls.presented if _is_own(plan, handshake)]
-    violations: dict[tuple[str, str, DatabaseDoor], Finding] = {}
+    handshakes = [handshake for handshake in tls.presented if _uses_own_name(plan, handshake)]
+    violations: dict[tuple[str, str, DatabasePort], Finding] = {}
     for handshake in handshakes:
         if not handshake.chain:
             continue
         subject, expected = (
-            f"{_pod(handshake)}, {DOOR_WORDS[handshake.door]} port",
+            f"{_pod(handshake)}, {PORT_LABELS[handshake.port]} port",
             f"a certificate for {handshake.name}",
         )
-        if not covers(handshake.chain[0], handshake.name):
-            finding = Finding(subject, expected, f"DNS SANs: {listed(handshake.chain[0].names) or 'none'}")
-        elif handshake.verified is False and not _explained(handshake, tls):
+        if not matches_hostname(handshake.chain[0], handshake.name):
+            finding = Finding(subject, expected, f"DNS SANs: {format_list(handshake.chain[0].names) or 'none'}")
+        elif handshake.verified is False and not _has_other_defect(handshake, tls):
             finding = Finding(
                 subject, f"successful verification as {handshake.name}", f"from {handshake.source}: {handshake.detail}"
             )
         else:
             continue
-        violations.setdefault((handshake.region, handshake.pod, handshake.door), finding)
+        violations.setdefault((handshake.region, handshake.pod, handshake.port), finding)
     return conclude(
         expected="every database pod serves a certificate that is valid for its FQDN",
         examined=sum(bool(handshake.chain) for handshake in handshakes),
         what="certificates served to other regions",
         violations=violations.values(),
         gaps=[
-            *(_unanswered(handshake) for handshake in handshakes if not handshake.chain),
-            *_unseen(plan, tls, {handshake.region for handshake in handshakes}),
+            *(_handshake_gap(handshake) for handshake in handshakes if not handshake.chain),
+            *_coverage_gaps(plan, tls, {handshake.region for handshake in handshakes}),
         ],
     )
 
 
 def judge_credentials(plan: Plan, tls: Tls) -> Verdict:
     """SEC-TLS-013: verify that logins without valid credentials are rejected."""
-    return _judge_refusals(
+    return _judge_rejections(
         plan,
         tls,
-        (Attempt.WITHOUT_CREDENTIALS, Attempt.FOREIGN_CERTIFICATE),
+        (LoginKind.WITHOUT_CREDENTIALS, LoginKind.FOREIGN_CERTIFICATE),
         expected="the declared user cannot log in without credentials, or with a certificate from an untrusted CA",
         cause="an HBA rule uses the method `trust` (pg_hba.conf, server.host_based_authentication.configuration)",
     )
 
 
-def judge_demonstration_users(plan: Plan, tls: Tls) -> Verdict:
+def judge_demo_users(plan: Plan, tls: Tls) -> Verdict:
     """SEC-TLS-014: verify that demo users cannot log in with their published password."""
-    return _judge_refusals(
+    return _judge_rejections(
         plan,
         tls,
-        (Attempt.PUBLISHED_PASSWORD,),
+        (LoginKind.PUBLISHED_PASSWORD,),
         expected="the demo users of public tutorials cannot log in with their published password",
         cause="the user and password were copied from a tutorial",
     )
@@ -126,16 +126,16 @@ def judge_foreign_node(plan: Plan, tls: Tls) -> Verdict:
     """SEC-TLS-015: verify that inter-node mTLS rejects a certificate from an untrusted CA."""
     database = database_of(plan)
     protocol = "RPC" if database.engine == COCKROACHDB else "replication"
-    return _judge_refusals(
+    return _judge_rejections(
         plan,
         tls,
-        (Attempt.FOREIGN_NODE,),
+        (LoginKind.FOREIGN_NODE,),
         expected=f"{protocol} connections with a node certificate from an untrusted CA are rejected",
         cause="node certificates are not verified, or an additional CA is trusted",
     )
 
 
-def leads_to(chain: tuple[Certificate, ...], anchors: set[str]) -> bool:
+def chains_to(chain: tuple[Certificate, ...], anchors: set[str]) -> bool:
     """Return whether a chain (leaf first) is signed by one of the trust anchors, given as `Certificate.key`."""
     signers = {certificate.key: certificate for certificate in chain}
     certificate, visited = chain[0], set[str]()
@@ -147,38 +147,38 @@ def leads_to(chain: tuple[Certificate, ...], anchors: set[str]) -> bool:
     return False
 
 
-def covers(certificate: Certificate, name: str) -> bool:
+def matches_hostname(certificate: Certificate, name: str) -> bool:
     """Return whether a DNS SAN matches the name. A wildcard matches exactly the leftmost label (RFC 6125)."""
     hostname = name.lower()
     _, _, parent = hostname.partition(".")
     return any(san.lower() in (hostname, f"*.{parent}") for san in certificate.names)
 
 
-def _judge_refusals(plan: Plan, tls: Tls, attempts: tuple[Attempt, ...], *, expected: str, cause: str) -> Verdict:
-    logins = [login for login in tls.logins if login.attempt in attempts and login.door is DatabaseDoor.SQL]
-    violations: dict[tuple[str, str, Attempt, str], Finding] = {}
+def _judge_rejections(plan: Plan, tls: Tls, attempts: tuple[LoginKind, ...], *, expected: str, cause: str) -> Verdict:
+    logins = [login for login in tls.logins if login.attempt in attempts and login.port is DatabasePort.SQL]
+    violations: dict[tuple[str, str, LoginKind, str], Finding] = {}
     gaps: list[Finding] = []
     for login in logins:
         if login.accepted:
             key = (login.region, login.pod, login.attempt, login.user)
             observed = f"accepted from {login.source}: {login.detail}"
-            violations.setdefault(key, Finding(_pod(login), f"rejection of {_words(login)}", observed, cause))
+            violations.setdefault(key, Finding(_pod(login), f"rejection of {_describe_client(login)}", observed, cause))
         elif login.accepted is None:
-            gaps.append(Finding(_pod(login), f"a login result for {_words(login)}", login.detail))
+            gaps.append(Finding(_pod(login), f"a login result for {_describe_client(login)}", login.detail))
     return conclude(
         expected=expected,
         examined=len(logins),
         what="unauthorized login attempts",
         measured="all rejected; all control logins succeeded",
         violations=violations.values(),
-        gaps=[*gaps, *_control(tls, logins), *_unseen(plan, tls, {login.region for login in logins})],
+        gaps=[*gaps, *_control_gaps(tls, logins), *_coverage_gaps(plan, tls, {login.region for login in logins})],
     )
 
 
-def _control(tls: Tls, logins: Iterable[Login]) -> Iterator[Finding]:
+def _control_gaps(tls: Tls, logins: Iterable[Login]) -> Iterator[Finding]:
     authorized: dict[tuple[str, str, str], list[Login]] = {}
     for login in tls.logins:
-        if login.attempt is Attempt.AUTHORIZED:
+        if login.attempt is LoginKind.AUTHORIZED:
             authorized.setdefault((login.source, login.region, login.pod), []).append(login)
     for key in dict.fromkeys((login.source, login.region, login.pod) for login in logins):
         source, region, pod = key
@@ -191,39 +191,39 @@ def _control(tls: Tls, logins: Iterable[Login]) -> Iterator[Finding]:
             yield Finding(subject, expected, "control login not attempted")
 
 
-def _words(login: Login) -> str:
+def _describe_client(login: Login) -> str:
     return {
-        Attempt.PLAINTEXT: "a client without TLS",
-        Attempt.WITHOUT_CREDENTIALS: f"{login.user} without certificate or password",
-        Attempt.FOREIGN_CERTIFICATE: f"{login.user} with a certificate from an untrusted CA",
-        Attempt.PUBLISHED_PASSWORD: f"{login.user} with the published password",
-        Attempt.FOREIGN_NODE: "a node with a certificate from an untrusted CA",
+        LoginKind.PLAINTEXT: "a client without TLS",
+        LoginKind.WITHOUT_CREDENTIALS: f"{login.user} without certificate or password",
+        LoginKind.FOREIGN_CERTIFICATE: f"{login.user} with a certificate from an untrusted CA",
+        LoginKind.PUBLISHED_PASSWORD: f"{login.user} with the published password",
+        LoginKind.FOREIGN_NODE: "a node with a certificate from an untrusted CA",
     }.get(login.attempt, login.user)
 
 
-def _is_own(plan: Plan, handshake: Presented) -> bool:
-    return handshake.name == database_of(plan).pod_name(handshake.region, handshake.pod)
+def _uses_own_name(plan: Plan, handshake: PresentedChain) -> bool:
+    return handshake.name == database_of(plan).pod_fqdn(handshake.region, handshake.pod)
 
 
-def _explained(handshake: Presented, tls: Tls) -> bool:
+def _has_other_defect(handshake: PresentedChain, tls: Tls) -> bool:
     """Return whether issuer, validity or key usage explains a failed verification; other requirements cover these."""
-    anchors = {ca.key for ca in tls.authorities}
-    certificates = [*handshake.chain, *tls.authorities]
+    anchors = {ca.key for ca in tls.trusted_cas}
+    certificates = [*handshake.chain, *tls.trusted_cas]
     valid = all(certificate.not_before <= tls.at <= certificate.not_after for certificate in certificates)
-    return not leads_to(handshake.chain, anchors) or not valid or not handshake.chain[0].server
+    return not chains_to(handshake.chain, anchors) or not valid or not handshake.chain[0].server
 
 
-def _unanswered(handshake: Presented) -> Finding:
-    subject = f"{_pod(handshake)}, {DOOR_WORDS[handshake.door]} port, from {handshake.source}"
+def _handshake_gap(handshake: PresentedChain) -> Finding:
+    subject = f"{_pod(handshake)}, {PORT_LABELS[handshake.port]} port, from {handshake.source}"
     return Finding(subject, "a certificate to be presented", handshake.detail)
 
 
-def _unseen(plan: Plan, tls: Tls, probed: set[str]) -> list[Finding]:
+def _coverage_gaps(plan: Plan, tls: Tls, probed: set[str]) -> list[Finding]:
     gaps = gap_findings(tls.gaps, "presented", "logins")
     missing = [region.name for region in plan.regions if region.name not in probed]
     unprobed = [Finding(f"database pods of {name}", "a connection attempt", "not probed") for name in missing]
     return gaps or unprobed
 
 
-def _pod(fact: Presented | Login) -> str:
+def _pod(fact: PresentedChain | Login) -> str:
     return f"{fact.region}/{fact.pod}"

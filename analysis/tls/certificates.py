@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
-from analysis.core.formatting import listed, unseen_regions
+from analysis.core.formatting import format_list, missing_region_gaps
 from analysis.core.plan import DatabasePlan, Plan
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.facts import Certificate, DatabaseDoor, SecretEntry, Tls
+from analysis.facts import Certificate, DatabasePort, SecretEntry, Tls
 from analysis.facts.findings import gap_findings
 from analysis.formation.members import database_of, planned_members
-from analysis.tls.authentication import covers
+from analysis.tls.authentication import matches_hostname
 
-AUTHORITY_ENTRY = "ca.crt"
+CA_ENTRY = "ca.crt"
 CONSOLE_ENTRY = "ui.crt"
 """CockroachDB's optional DB Console certificate, which may have any subject."""
 NODE, ROOT = "node", "root"
@@ -23,40 +23,40 @@ TLS_PAIR = ("tls.crt", "tls.key")
 """Entries of a Secret of type kubernetes.io/tls, as the Helm chart, the operators and cert-manager write it."""
 
 GROUP_AND_OTHERS = 0o077
-BY_GROUP = 0o440
+FS_GROUP_MODE = 0o440
 """The kubelet changes mode 0400 to this if the pod has an fsGroup."""
 
 
-def judge_one_authority(plan: Plan, tls: Tls) -> Verdict:
+def judge_ca_bundles(plan: Plan, tls: Tls) -> Verdict:
     """SEC-TLS-003: verify that the Secrets of all regions hold exactly the planned CA certificates."""
-    planned = {ca.fingerprint for ca in tls.authorities}
+    planned = {ca.fingerprint for ca in tls.trusted_cas}
     violations = []
-    entries = [entry for entry in _planned_entries(plan, tls) if entry.entry == AUTHORITY_ENTRY]
+    entries = [entry for entry in _planned_entries(plan, tls) if entry.entry == CA_ENTRY]
     for entry in entries:
         fingerprints = {certificate.fingerprint for certificate in entry.certificates}
         if fingerprints != planned:
             observed = [f"{c.subject} ({c.fingerprint[:16]})" for c in entry.certificates]
-            expected = [f"{c.subject} ({c.fingerprint[:16]})" for c in tls.authorities]
-            finding = Finding(_where(entry), listed(expected), listed(observed) or "no certificate")
+            expected = [f"{c.subject} ({c.fingerprint[:16]})" for c in tls.trusted_cas]
+            finding = Finding(_describe_entry(entry), format_list(expected), format_list(observed) or "no certificate")
             violations.append(finding)
     return conclude(
         expected="all regions trust exactly the planned CA certificates",
         examined=len(entries),
         what="CA bundles in Secrets",
         violations=violations,
-        gaps=[*_secret_gaps(tls), *unseen_regions(plan, {entry.region for entry in entries}, AUTHORITY_ENTRY)],
+        gaps=[*_secret_gaps(tls), *missing_region_gaps(plan, {entry.region for entry in entries}, CA_ENTRY)],
     )
 
 
-def judge_planned_names(plan: Plan, tls: Tls) -> Verdict:
+def judge_node_sans(plan: Plan, tls: Tls) -> Verdict:
     """SEC-TLS-004: verify that node certificates have all planned SANs."""
     violations, examined = [], 0
     for location, region, certificate in _node_certificates(plan, tls):
         examined += 1
-        missing = [name for name in planned_names(plan, region) if name not in certificate.names]
+        missing = [name for name in planned_sans(plan, region) if name not in certificate.names]
         missing += [] if any(address.is_loopback for address in certificate.addresses) else ["127.0.0.1"]
         if missing:
-            observed = f"{listed(missing, limit=8)} missing"
+            observed = f"{format_list(missing, limit=8)} missing"
             violations.append(Finding(location, f"all SANs planned for {region}", observed))
     return conclude(
         expected="every node certificate has the eight SANs planned for its region",
@@ -67,7 +67,7 @@ def judge_planned_names(plan: Plan, tls: Tls) -> Verdict:
     )
 
 
-def judge_own_certificates(plan: Plan, tls: Tls) -> Verdict:
+def judge_regional_certificates(plan: Plan, tls: Tls) -> Verdict:
     """SEC-TLS-006: verify that no region's node certificate can impersonate another region."""
     database = database_of(plan)
     regions_by_key: defaultdict[str, set[str]] = defaultdict(set)
@@ -76,11 +76,15 @@ def judge_own_certificates(plan: Plan, tls: Tls) -> Verdict:
     for location, region, certificate in certificates:
         regions_by_key[certificate.key].add(region)
         for other in plan.others(region):
-            if name := next((host for host in _exclusive_names(plan, other.name) if covers(certificate, host)), ""):
+            if name := next(
+                (host for host in _exclusive_names(plan, other.name) if matches_hostname(certificate, host)), ""
+            ):
                 violations.append(Finding(location, f"SANs of {region} only", f"also valid for {name}"))
     for regions in regions_by_key.values():
         if len(regions) > 1:
-            finding = Finding(f"node certificates of {listed(sorted(regions))}", "one key per region", "shared key")
+            finding = Finding(
+                f"node certificates of {format_list(sorted(regions))}", "one key per region", "shared key"
+            )
             violations.append(finding)
     impersonations = [
         handshake for handshake in tls.presented if not handshake.name.endswith(_zone(database, handshake.region))
@@ -119,7 +123,7 @@ def judge_subjects(plan: Plan, tls: Tls) -> Verdict:
     database = database_of(plan)
     violations, examined = [], 0
     for entry in _planned_entries(plan, tls):
-        if entry.entry in (AUTHORITY_ENTRY, CONSOLE_ENTRY) or not entry.certificates:
+        if entry.entry in (CA_ENTRY, CONSOLE_ENTRY) or not entry.certificates:
             continue
         examined += 1
         certificate, is_node = entry.certificates[0], _is_node_certificate(database, entry)
@@ -127,7 +131,7 @@ def judge_subjects(plan: Plan, tls: Tls) -> Verdict:
         if entry.secret == database.client_secret:
             expected = ROOT
         if certificate.subject != expected:
-            violations.append(Finding(_where(entry), f"the common name {expected}", certificate.subject))
+            violations.append(Finding(_describe_entry(entry), f"the common name {expected}", certificate.subject))
         missing = [
             usage
             for usage, allowed in (
@@ -138,7 +142,11 @@ def judge_subjects(plan: Plan, tls: Tls) -> Verdict:
         ]
         if missing:
             violations.append(
-                Finding(_where(entry), f"extended key usage {listed(missing)}", f"{listed(missing)} missing")
+                Finding(
+                    _describe_entry(entry),
+                    f"extended key usage {format_list(missing)}",
+                    f"{format_list(missing)} missing",
+                )
             )
     return conclude(
         expected=f"node certificates have CN={NODE}, serverAuth and clientAuth; the client has CN={ROOT}, clientAuth",
@@ -149,20 +157,20 @@ def judge_subjects(plan: Plan, tls: Tls) -> Verdict:
     )
 
 
-def judge_authority_key(plan: Plan, tls: Tls) -> Verdict:
+def judge_ca_key(plan: Plan, tls: Tls) -> Verdict:
     """SEC-TLS-008: verify that no CA private key is in the database's namespaces or pods."""
-    certificates = [*tls.authorities, *(cert for entry in tls.secrets for cert in entry.certificates)]
-    ca_names = {cert.key: cert.subject for cert in certificates if cert.authority}
+    certificates = [*tls.trusted_cas, *(cert for entry in tls.secrets for cert in entry.certificates)]
+    ca_names = {cert.key: cert.subject for cert in certificates if cert.is_ca}
     keys = [entry for entry in tls.secrets if entry.private_key]
     violations = [
-        Finding(_where(entry), "no CA private key", f"the key of {ca_names[entry.private_key]}")
+        Finding(_describe_entry(entry), "no CA private key", f"the key of {ca_names[entry.private_key]}")
         for entry in keys
         if entry.private_key in ca_names
     ]
     violations += [
         Finding(f"{file.region}/{file.pod}: {file.path}", "no CA private key", "a CA private key")
         for file in tls.files
-        if file.authority_key
+        if file.is_ca_key
     ]
     return conclude(
         expected="no CA private key is in a Secret of the database's namespaces or mounted in its pods",
@@ -172,8 +180,10 @@ def judge_authority_key(plan: Plan, tls: Tls) -> Verdict:
         gaps=[
             *_secret_gaps(tls),
             *gap_findings(tls.gaps, "files"),
-            *unseen_regions(plan, {entry.region for entry in keys}, "a private key in its Secrets, as the control,"),
-            *unseen_regions(plan, {file.region for file in tls.files}, "the files of its database pods"),
+            *missing_region_gaps(
+                plan, {entry.region for entry in keys}, "a private key in its Secrets, as the control,"
+            ),
+            *missing_region_gaps(plan, {file.region for file in tls.files}, "the files of its database pods"),
         ],
     )
 
@@ -182,8 +192,8 @@ def judge_secrets(plan: Plan, tls: Tls) -> Verdict:
     """SEC-TLS-009: verify that every region has complete node and root client Secrets."""
     database = database_of(plan)
     expected = {
-        database.node_secret: (AUTHORITY_ENTRY, f"{NODE}.crt", f"{NODE}.key"),
-        database.client_secret: (AUTHORITY_ENTRY, f"client.{ROOT}.crt", f"client.{ROOT}.key"),
+        database.node_secret: (CA_ENTRY, f"{NODE}.crt", f"{NODE}.key"),
+        database.client_secret: (CA_ENTRY, f"client.{ROOT}.crt", f"client.{ROOT}.key"),
     }
     unobserved = {gap.region for gap in tls.gaps if gap.concerns("secrets")}
     regions = [region.name for region in plan.regions if region.name not in unobserved]
@@ -193,13 +203,13 @@ def judge_secrets(plan: Plan, tls: Tls) -> Verdict:
             entries = {e.entry: e for e in tls.secrets if (e.region, e.secret) == (region, secret)}
             location = f"Secret {database.namespace(region)}/{secret} of {region}"
             of_type_tls = default_names[1] not in entries and entries.keys() & TLS_PAIR
-            names = (AUTHORITY_ENTRY, *TLS_PAIR) if of_type_tls else default_names
+            names = (CA_ENTRY, *TLS_PAIR) if of_type_tls else default_names
             missing = [name for name in names if name not in entries]
             if not entries:
                 violations.append(Finding(location, "to exist", "not found"))
             elif missing:
-                violations.append(Finding(location, f"entries {listed(names)}", f"{listed(missing)} missing"))
-            elif not _fit(entries[names[1]], entries[names[2]]):
+                violations.append(Finding(location, f"entries {format_list(names)}", f"{format_list(missing)} missing"))
+            elif not _is_key_pair(entries[names[1]], entries[names[2]]):
                 violations.append(Finding(location, "a matching key pair", f"{names[2]} does not match {names[1]}"))
     return conclude(
         expected=f"each region's namespace has the Secrets {database.node_secret} and {database.client_secret}",
@@ -222,12 +232,15 @@ def judge_key_modes(plan: Plan, tls: Tls) -> Verdict:
                 f"{file.region}/{file.pod}: {file.path}",
                 "mode 0400 or 0600",
                 f"{file.mode:04o}, owner {file.owner}",
-                "fsGroup adds group read permission regardless of defaultMode" if file.mode == BY_GROUP else None,
+                "fsGroup adds group read permission regardless of defaultMode" if file.mode == FS_GROUP_MODE else None,
             )
             for file in keys
             if file.mode & GROUP_AND_OTHERS
         ],
-        gaps=[*gap_findings(tls.gaps, "files"), *unseen_regions(plan, {file.region for file in keys}, "mounted keys")],
+        gaps=[
+            *gap_findings(tls.gaps, "files"),
+            *missing_region_gaps(plan, {file.region for file in keys}, "mounted keys"),
+        ],
     )
 
 
@@ -238,7 +251,7 @@ def judge_root_key(plan: Plan, tls: Tls) -> Verdict:
         certificate.key
         for entry in tls.secrets
         for certificate in entry.certificates
-        if not certificate.authority and (certificate.subject == ROOT or entry.secret == database.client_secret)
+        if not certificate.is_ca and (certificate.subject == ROOT or entry.secret == database.client_secret)
     }
     keys = [file for file in tls.files if file.private_key]
     violations = [
@@ -255,7 +268,7 @@ def judge_root_key(plan: Plan, tls: Tls) -> Verdict:
         gaps=[
             *_secret_gaps(tls),
             *gap_findings(tls.gaps, "files"),
-            *unseen_regions(plan, {file.region for file in keys}, "mounted keys"),
+            *missing_region_gaps(plan, {file.region for file in keys}, "mounted keys"),
             *(
                 Finding(f"{file.region}/{file.pod}: {file.path}", "a key of a known certificate", "unidentified key")
                 for file in keys
@@ -292,11 +305,11 @@ def judge_validity(plan: Plan, tls: Tls) -> Verdict:
         measured=f"earliest expiry {earliest_expiry:%Y-%m-%d}",
         what="certificates",
         violations=violations.values(),
-        gaps=[*gap_findings(tls.gaps, "secrets", "presented"), *unseen_regions(plan, regions, "its certificates")],
+        gaps=[*gap_findings(tls.gaps, "secrets", "presented"), *missing_region_gaps(plan, regions, "its certificates")],
     )
 
 
-def planned_names(plan: Plan, region: str) -> tuple[str, ...]:
+def planned_sans(plan: Plan, region: str) -> tuple[str, ...]:
     """Return the DNS SANs that a region's node certificate needs besides the IP SAN 127.0.0.1."""
     database = database_of(plan)
     namespace = database.namespace(region)
@@ -321,9 +334,9 @@ def _node_certificates(plan: Plan, tls: Tls) -> Iterator[tuple[str, str, Certifi
     for entry in tls.secrets:
         if _is_node_certificate(database, entry) and entry.certificates:
             known.add((entry.region, entry.certificates[0].fingerprint))
-            yield _where(entry), entry.region, entry.certificates[0]
+            yield _describe_entry(entry), entry.region, entry.certificates[0]
     for handshake in tls.presented:
-        if handshake.door is DatabaseDoor.SQL and handshake.chain:
+        if handshake.port is DatabasePort.SQL and handshake.chain:
             served = (handshake.region, handshake.chain[0].fingerprint)
             if served not in known:
                 known.add(served)
@@ -335,18 +348,18 @@ def _is_node_certificate(database: DatabasePlan, entry: SecretEntry) -> bool:
 
 
 def _without_node_certificate(plan: Plan, tls: Tls) -> list[Finding]:
-    return unseen_regions(plan, {region for _, region, _ in _node_certificates(plan, tls)}, "its node certificate")
+    return missing_region_gaps(plan, {region for _, region, _ in _node_certificates(plan, tls)}, "its node certificate")
 
 
 def _all_certificates(tls: Tls) -> Iterator[tuple[str, Certificate]]:
     for entry in tls.secrets:
-        yield from ((_where(entry), certificate) for certificate in entry.certificates)
+        yield from ((_describe_entry(entry), certificate) for certificate in entry.certificates)
     for handshake in tls.presented:
         yield from (
             (f"certificate served by {handshake.region}/{handshake.pod}", certificate)
             for certificate in handshake.chain
         )
-    yield from (("the planned CA", certificate) for certificate in tls.authorities)
+    yield from (("the planned CA", certificate) for certificate in tls.trusted_cas)
 
 
 def _planned_entries(plan: Plan, tls: Tls) -> Iterator[SecretEntry]:
@@ -355,7 +368,7 @@ def _planned_entries(plan: Plan, tls: Tls) -> Iterator[SecretEntry]:
     return (entry for entry in tls.secrets if entry.secret in secrets)
 
 
-def _fit(certificate: SecretEntry, key: SecretEntry) -> bool:
+def _is_key_pair(certificate: SecretEntry, key: SecretEntry) -> bool:
     return key.private_key in {leaf.key for leaf in certificate.certificates[:1]}
 
 
@@ -367,5 +380,5 @@ def _zone(database: DatabasePlan, region: str) -> str:
     return f".{database.service}.{database.namespace(region)}.svc.cluster.local"
 
 
-def _where(entry: SecretEntry) -> str:
+def _describe_entry(entry: SecretEntry) -> str:
     return f"Secret {entry.namespace}/{entry.secret} of {entry.region}, {entry.entry}"

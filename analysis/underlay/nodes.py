@@ -15,56 +15,56 @@ from itertools import combinations
 from statistics import median
 from typing import TypeAlias
 
-from analysis.core.cidr import read_address
-from analysis.core.fleet import Stand
-from analysis.core.formatting import NodeKey, listed, qualified, together
+from analysis.core.cidr import parse_ipv4
+from analysis.core.fleet import VantageKind
+from analysis.core.formatting import NodeKey, format_list, group_by_location, qualify_name
 from analysis.core.plan import DatabasePlan, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_tested
 from analysis.facts import (
     ClockOffset,
-    Door,
+    CloudNetworks,
+    ExternalPortProbe,
     Gap,
     Inventory,
     KernelSetting,
     MeshConfiguration,
-    Networks,
-    OutsideKnock,
     Pod,
+    PortRole,
     ProbeOutcome,
     ProbeProtocol,
+    ProbeScope,
     ReachabilityMatrix,
     Routing,
-    Scope,
-    Trace,
+    Traceroute,
     Underlay,
 )
-from analysis.facts.findings import OUTCOME_WORDS, gap_findings, name_nodes, node_gap
-from analysis.routing.expected import planned_nodes, reflectors
-from analysis.underlay.ports import Knocker, plan_doors
+from analysis.facts.findings import OUTCOME_TEXT, describe_nodes, gap_findings, node_gap
+from analysis.routing.expected import list_reflectors, planned_nodes
+from analysis.underlay.ports import PortProbeSpec, plan_port_probes
 
 IP_FORWARD = "net.ipv4.ip_forward"
 BRIDGE_FILTER = "net.bridge.bridge-nf-call-iptables"
 
-PRIVATE = tuple(
+PRIVATE_CIDRS = tuple(
     IPv4Network(text)
     for text in ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "169.254.0.0/16", "127.0.0.0/8")
 )
 """CIDRs that are not routed on the internet: RFC 1918, RFC 6598, link-local and loopback."""
 
-CLUSTER_DOORS = (Door.KUBELET, Door.API_SERVER, Door.ETCD, Door.TYPHA, Door.HEALTH)
-PROVED = frozenset({ProbeOutcome.OPEN, ProbeOutcome.REFUSED})
+CLUSTER_PORT_ROLES = (PortRole.KUBELET, PortRole.API_SERVER, PortRole.ETCD, PortRole.TYPHA, PortRole.HEALTH)
+UNFILTERED = frozenset({ProbeOutcome.OPEN, ProbeOutcome.REFUSED})
 """Outcomes that require a round trip to the target."""
 
 PROBE_LABEL = ("meshproof/owned", "true")
 MEBIBYTE = 1 << 20
 
 
-def judge_nodes_answer(plan: Plan, inventory: Inventory, matrix: ReachabilityMatrix) -> Verdict:
+def judge_node_pings(plan: Plan, inventory: Inventory, matrix: ReachabilityMatrix) -> Verdict:
     """Verify that nodes of different regions can ping each other's private address (NET-UNDR-006)."""
     endpoints = matrix.endpoints
     healthy = {agent.endpoint for agent in matrix.agents if agent.loopback_ok and not agent.error}
     pings: dict[tuple[NodeKey, NodeKey], tuple[ProbeOutcome, str]] = {}
-    for probe in matrix.among(Scope.BETWEEN_HOSTS, ProbeProtocol.ICMP):
+    for probe in matrix.select(ProbeScope.BETWEEN_HOSTS, ProbeProtocol.ICMP):
         source, target = endpoints[probe.source], endpoints[probe.target]
         # Only the source agent must be healthy: the target's kernel sends the echo reply.
         outcome = probe.outcome
@@ -87,27 +87,27 @@ def judge_nodes_answer(plan: Plan, inventory: Inventory, matrix: ReachabilityMat
         what="ordered cross-region node pairs",
         violations=[
             Finding(
-                f"{name_nodes(sources, inventory)} -> {name_nodes(targets, inventory)}",
+                f"{describe_nodes(sources, inventory)} -> {describe_nodes(targets, inventory)}",
                 "an ICMP echo reply",
-                OUTCOME_WORDS[outcome],
+                OUTCOME_TEXT[outcome],
                 "a route, peering or security group blocks traffic between the VPCs, or the node is down",
             )
-            for sources, targets, outcome in _grouped(failed)
+            for sources, targets, outcome in _group_failures(failed)
         ],
         gaps=[
             *gap_findings([*inventory.gaps, *matrix.gaps]),
-            *_untold_pairs(results, inventory, "a conclusive ping"),
+            *_pair_gaps(results, inventory, "a conclusive ping"),
         ],
     )
 
 
 def judge_private_paths(plan: Plan, underlay: Underlay) -> Verdict:
     """Verify that no traceroute between regions has a public hop (NET-UNDR-007)."""
-    by_pair: defaultdict[tuple[str, str], list[Trace]] = defaultdict(list)
+    by_pair: defaultdict[tuple[str, str], list[Traceroute]] = defaultdict(list)
     for trace in underlay.traces:
         by_pair[trace.source.region, trace.target.region].append(trace)
     pairs = [(a.name, b.name) for a, b in plan.ordered_pairs()]
-    public: dict[tuple[str, str], dict[IPv4Address, Trace]] = defaultdict(dict)
+    public: dict[tuple[str, str], dict[IPv4Address, Traceroute]] = defaultdict(dict)
     for pair in pairs:
         for trace in by_pair[pair]:
             for hop in trace.hops:
@@ -121,7 +121,7 @@ def judge_private_paths(plan: Plan, underlay: Underlay) -> Verdict:
             Finding(
                 f"{a} -> {b}",
                 "only private hops",
-                f"public hop {listed(hops)} (path {_path(next(iter(hops.values())))})",
+                f"public hop {format_list(hops)} (path {_format_trace(next(iter(hops.values())))})",
                 "the route to the remote VPC targets a gateway instead of the peering",
             )
             for (a, b), hops in public.items()
@@ -136,20 +136,20 @@ def judge_private_paths(plan: Plan, underlay: Underlay) -> Verdict:
 def is_private(address: IPv4Address, plan: Plan) -> bool:
     """Return whether an address is in a planned VPC or node CIDR, or is not routed on the internet."""
     planned = [cidr for region in plan.regions for cidr in (region.node_cidr, region.network) if cidr]
-    return any(address in cidr for cidr in (*planned, *PRIVATE))
+    return any(address in cidr for cidr in (*planned, *PRIVATE_CIDRS))
 
 
 def _missing_traces(
-    pairs: Iterable[tuple[str, str]], by_pair: Mapping[tuple[str, str], Sequence[Trace]]
+    pairs: Iterable[tuple[str, str]], by_pair: Mapping[tuple[str, str], Sequence[Traceroute]]
 ) -> Iterable[Finding]:
     for a, b in pairs:
         traces = by_pair.get((a, b), ())
         if not any(trace.reached for trace in traces):
-            observed = _path(traces[0]) if traces else "not probed"
+            observed = _format_trace(traces[0]) if traces else "not probed"
             yield Finding(f"{a} -> {b}", "a complete traceroute", observed)
 
 
-def _path(trace: Trace) -> str:
+def _format_trace(trace: Traceroute) -> str:
     hops = ", ".join("?" if hop is None else str(hop) for hop in trace.hops) or "no hop replied"
     return hops if trace.reached else f"{hops}, and no reply from {trace.target.address}"
 
@@ -163,31 +163,31 @@ def judge_reflector_ports(
         (session.region, session.node, session.peer_address) for session in routing.sessions if session.established
     }
     reflector_nodes = {
-        (node.region, node.name) for region in plan.regions for node in reflectors(plan, inventory, region.name)
+        (node.region, node.name) for region in plan.regions for node in list_reflectors(plan, inventory, region.name)
     }
     non_peer_outcomes: defaultdict[tuple[str, IPv4Address], list[ProbeOutcome]] = defaultdict(list)
     for probe in underlay.port_probes:
-        if probe.role is Door.BGP and (probe.source.region, probe.source.node) not in reflector_nodes:
+        if probe.role is PortRole.BGP and (probe.source.region, probe.source.node) not in reflector_nodes:
             non_peer_outcomes[probe.source.region, probe.target.address].append(probe.outcome)
 
     # With TCP MD5 (RFC 2385), the kernel drops the probe's unsigned SYN if it comes from a peer's address. Probes from
     # non-peers decide then. Session state is the last resort, because an established connection can outlive a rule.
-    def amend(spec: Knocker, outcome: ProbeOutcome) -> ProbeOutcome:
+    def amend(spec: PortProbeSpec, outcome: ProbeOutcome) -> ProbeOutcome:
         source, target = spec.source, spec.target
         if outcome is ProbeOutcome.DROPPED and configuration.gaps:
             return ProbeOutcome.INCONCLUSIVE  # the session may use TCP MD5
         if outcome is not ProbeOutcome.DROPPED or not md5_regions & {source.region, target.region}:
             return outcome
         if others := non_peer_outcomes[source.region, target.address]:
-            return ProbeOutcome.OPEN if PROVED & set(others) else outcome
+            return ProbeOutcome.OPEN if UNFILTERED & set(others) else outcome
         session = (source.region, source.node, target.address), (target.region, target.node, source.address)
         return ProbeOutcome.OPEN if established & set(session) else ProbeOutcome.INCONCLUSIVE
 
-    return _judge_knocks(
+    return _judge_port_probes(
         plan,
         inventory,
         underlay,
-        lambda spec: spec.role is Door.BGP and (spec.source.region, spec.source.node) in reflector_nodes,
+        lambda spec: spec.role is PortRole.BGP and (spec.source.region, spec.source.node) in reflector_nodes,
         amend=amend,
         expected="the BGP port is not filtered between route reflectors of different regions",
         what="cross-region connections between route reflectors",
@@ -196,39 +196,39 @@ def judge_reflector_ports(
 
 def judge_mesh_ports(plan: Plan, inventory: Inventory, underlay: Underlay) -> Verdict:
     """Verify that the mesh control plane port of remote regions is unfiltered for every node (NET-UNDR-011)."""
-    return _judge_knocks(
+    return _judge_port_probes(
         plan,
         inventory,
         underlay,
-        lambda spec: spec.role is Door.MESH_STORE,
+        lambda spec: spec.role is PortRole.MESH_CONTROL_PLANE,
         expected="the mesh's control-plane port is not filtered between any node and the other regions",
         what="connections to remote mesh control planes",
-        unknown=plan_doors(plan, inventory).gaps,
+        extra_gaps=plan_port_probes(plan, inventory).gaps,
     )
 
 
 def judge_cluster_ports(plan: Plan, inventory: Inventory, underlay: Underlay) -> Verdict:
     """Verify that Kubernetes and CNI ports are unfiltered within each cluster (NET-UNDR-018)."""
-    return _judge_knocks(
+    return _judge_port_probes(
         plan,
         inventory,
         underlay,
-        lambda spec: spec.role in CLUSTER_DOORS and spec.source.region == spec.target.region,
+        lambda spec: spec.role in CLUSTER_PORT_ROLES and spec.source.region == spec.target.region,
         expected="kubelet, API server, etcd and CNI ports are not filtered within a cluster",
         what="intra-cluster node connections",
     )
 
 
-def _judge_knocks(
+def _judge_port_probes(
     plan: Plan,
     inventory: Inventory,
     underlay: Underlay,
-    selects: Callable[[Knocker], bool],
+    selects: Callable[[PortProbeSpec], bool],
     *,
     expected: str,
     what: str,
-    unknown: Iterable[Finding] = (),
-    amend: Callable[[Knocker, ProbeOutcome], ProbeOutcome] = lambda _spec, outcome: outcome,
+    extra_gaps: Iterable[Finding] = (),
+    amend: Callable[[PortProbeSpec, ProbeOutcome], ProbeOutcome] = lambda _spec, outcome: outcome,
 ) -> Verdict:
     """Judge the planned port probes that `selects` accepts. `amend` can correct an outcome from other facts."""
     observed = {
@@ -236,14 +236,14 @@ def _judge_knocks(
         for probe in underlay.port_probes
     }
     results: dict[tuple[NodeKey, NodeKey, str], tuple[ProbeOutcome, str] | None] = {}
-    for spec in filter(selects, plan_doors(plan, inventory).knockers):
+    for spec in filter(selects, plan_port_probes(plan, inventory).probe_specs):
         source, target = spec.source, spec.target
         key = (source.region, source.node), (target.region, target.node), f"{spec.role.value}, {spec.port}"
         result = observed.get((source.address, target.address, spec.role, spec.port))
         results[key] = None if result is None else (amend(spec, result[0]), result[1])
     failed: defaultdict[str, list[tuple[NodeKey, tuple[NodeKey, ProbeOutcome]]]] = defaultdict(list)
     for (start, end, port), result in results.items():
-        if result is not None and result[0] not in PROVED and result[0] is not ProbeOutcome.INCONCLUSIVE:
+        if result is not None and result[0] not in UNFILTERED and result[0] is not ProbeOutcome.INCONCLUSIVE:
             failed[port].append((start, (end, result[0])))
     undecided = {
         (a, b): result
@@ -257,39 +257,39 @@ def _judge_knocks(
         what=what,
         violations=[
             Finding(
-                f"{name_nodes(sources, inventory)} -> {name_nodes(targets, inventory)} ({port})",
+                f"{describe_nodes(sources, inventory)} -> {describe_nodes(targets, inventory)} ({port})",
                 "an unfiltered port",
-                OUTCOME_WORDS[outcome],
+                OUTCOME_TEXT[outcome],
                 "a security group or host firewall blocks the port",
             )
             for port, failures in failed.items()
-            for sources, targets, outcome in _grouped(failures)
+            for sources, targets, outcome in _group_failures(failures)
         ],
         gaps=[
             *gap_findings(inventory.gaps),
-            *unknown,
-            *_untold_pairs(undecided, inventory, "a connection attempt"),
+            *extra_gaps,
+            *_pair_gaps(undecided, inventory, "a connection attempt"),
             *(gap_findings(underlay.gaps) if not underlay.port_probes else ()),
         ],
         warnings=[f"{refused} of the connections were refused: unfiltered port, but no listener"] if refused else (),
     )
 
 
-Result: TypeAlias = tuple[ProbeOutcome, str] | None
+PairResult: TypeAlias = tuple[ProbeOutcome, str] | None
 """The outcome and error detail of a probe; None if it did not run."""
 
 
-def _grouped(
+def _group_failures(
     failed: Iterable[tuple[NodeKey, tuple[NodeKey, ProbeOutcome]]],
 ) -> Iterator[tuple[frozenset[NodeKey], list[NodeKey], ProbeOutcome]]:
     """Group failed probes into (sources, targets, outcome)."""
-    for sources, group in together(failed):
+    for sources, group in group_by_location(failed):
         for outcome in dict.fromkeys(outcome for _target, outcome in group):
             yield sources, [target for target, other in group if other is outcome], outcome
 
 
-def _untold_pairs(
-    results: Mapping[tuple[NodeKey, NodeKey], Result], inventory: Inventory, expected: str
+def _pair_gaps(
+    results: Mapping[tuple[NodeKey, NodeKey], PairResult], inventory: Inventory, expected: str
 ) -> Iterator[Finding]:
     """Yield gaps for node pairs whose probe is missing or inconclusive."""
     missing: dict[tuple[NodeKey, NodeKey], str] = {}
@@ -298,15 +298,15 @@ def _untold_pairs(
             missing[pair] = "not probed"
         elif result[0] is ProbeOutcome.INCONCLUSIVE:
             missing[pair] = result[1] or "inconclusive probe"
-    for sources, targets in together(missing):
+    for sources, targets in group_by_location(missing):
         reason = next(missing[source, target] for source in sorted(sources) for target in targets)
-        yield Finding(f"{name_nodes(sources, inventory)} -> {name_nodes(targets, inventory)}", expected, reason)
+        yield Finding(f"{describe_nodes(sources, inventory)} -> {describe_nodes(targets, inventory)}", expected, reason)
 
 
-def judge_administration(plan: Plan, underlay: Underlay) -> Verdict:
+def judge_admin_access(plan: Plan, underlay: Underlay) -> Verdict:
     """Verify that an administrator can connect to SSH and the Kubernetes API in every region (NET-UNDR-012)."""
-    probes = [probe for probe in underlay.outside if probe.vantage is Stand.OPERATOR]
-    services = {Door.SSH: "SSH", Door.API_SERVER: "the Kubernetes API"}
+    probes = [probe for probe in underlay.outside if probe.vantage is VantageKind.ADMIN]
+    services = {PortRole.SSH: "SSH", PortRole.API_SERVER: "the Kubernetes API"}
     conclusive = {(probe.region, probe.role) for probe in probes if probe.outcome is not ProbeOutcome.INCONCLUSIVE}
     reasons = {(probe.region, probe.role): probe.detail for probe in probes}
     not_probed = "not probed" if probes else "no probe ran from an administrator's host"
@@ -317,9 +317,9 @@ def judge_administration(plan: Plan, underlay: Underlay) -> Verdict:
         what="administrator connections",
         violations=[
             Finding(
-                f"{services[probe.role]} of {_who(probe)} ({probe.address}:{probe.port})",
+                f"{services[probe.role]} of {_target_name(probe)} ({probe.address}:{probe.port})",
                 "an open port",
-                OUTCOME_WORDS[probe.outcome],
+                OUTCOME_TEXT[probe.outcome],
                 "the port has no listener"
                 if probe.outcome is ProbeOutcome.REFUSED
                 else "a security group does not allow the administrator's address, or the return route is missing",
@@ -331,7 +331,7 @@ def judge_administration(plan: Plan, underlay: Underlay) -> Verdict:
             Finding(
                 f"{region.name}: {name}",
                 "a probe from an administrator's host",
-                reasons.get((region.name, role), no_ssh if probes and role is Door.SSH else not_probed),
+                reasons.get((region.name, role), no_ssh if probes and role is PortRole.SSH else not_probed),
             )
             for region in plan.regions
             for role, name in services.items()
@@ -340,7 +340,7 @@ def judge_administration(plan: Plan, underlay: Underlay) -> Verdict:
     )
 
 
-def known_to_the_internet(underlay: Underlay) -> frozenset[str]:
+def confirmed_public_addresses(underlay: Underlay) -> frozenset[str]:
     """Return the public addresses and host names that responded to an administrator's probe.
 
     These probes are the positive control for timeouts from the internet. Private addresses are excluded, because an
@@ -349,26 +349,26 @@ def known_to_the_internet(underlay: Underlay) -> frozenset[str]:
     return frozenset(
         probe.address
         for probe in underlay.outside
-        if probe.vantage is Stand.OPERATOR and probe.outcome in PROVED and not _is_unroutable(probe.address)
+        if probe.vantage is VantageKind.ADMIN and probe.outcome in UNFILTERED and not _is_unroutable(probe.address)
     )
 
 
 def _is_unroutable(text: str) -> bool:
     """Return whether `text` is a private IP address. A host name is assumed to be routable."""
-    address = read_address(text)
-    return address is not None and any(address in cidr for cidr in PRIVATE)
+    address = parse_ipv4(text)
+    return address is not None and any(address in cidr for cidr in PRIVATE_CIDRS)
 
 
-def judge_closed_to_the_internet(underlay: Underlay, networks: Networks) -> Verdict:
+def judge_port_exposure(underlay: Underlay, networks: CloudNetworks) -> Verdict:
     """Verify that internal TCP ports do not respond to the internet (NET-UNDR-014)."""
     expected = "tunnel, BGP, etcd and database ports are closed to the internet"
-    probes = [probe for probe in underlay.outside if probe.vantage is Stand.INTERNET]
-    reached = known_to_the_internet(underlay)
+    probes = [probe for probe in underlay.outside if probe.vantage is VantageKind.INTERNET]
+    reached = confirmed_public_addresses(underlay)
     probed = {probe.region for probe in probes}
     open_ports: dict[tuple[NodeKey, tuple[str, ProbeOutcome]], None] = {}
-    unconfirmed: dict[str, OutsideKnock] = {}
+    unconfirmed: dict[str, ExternalPortProbe] = {}
     for probe in probes:
-        if probe.outcome in PROVED:
+        if probe.outcome in UNFILTERED:
             open_ports[(probe.region, probe.node), (f"{probe.role.value}, {probe.port}", probe.outcome)] = None
         elif probe.outcome is ProbeOutcome.INCONCLUSIVE or probe.address not in reached:
             unconfirmed.setdefault(probe.address, probe)
@@ -386,37 +386,37 @@ def judge_closed_to_the_internet(underlay: Underlay, networks: Networks) -> Verd
         what="connection attempts from the internet",
         violations=[
             Finding(
-                f"{listed(sorted(map(qualified, nodes)))}: {port}",
+                f"{format_list(sorted(map(qualify_name, nodes)))}: {port}",
                 "closed to the internet",
                 "open" if outcome is ProbeOutcome.OPEN else "unfiltered, but no listener",
                 "a security group allows this port from the internet",
             )
-            for nodes, group in together(open_ports)
+            for nodes, group in group_by_location(open_ports)
             for port, outcome in group
         ],
         gaps=[
             *(
                 Finding(
-                    f"{_who(probe)} ({address})",
+                    f"{_target_name(probe)} ({address})",
                     "a public address confirmed by an administrator's connection",
                     probe.detail if probe.outcome is ProbeOutcome.INCONCLUSIVE else "no control response",
                 )
                 for address, probe in unconfirmed.items()
             ),
-            *(() if probes else [Finding("the internet", "port probes", _why_not(underlay))]),
+            *(() if probes else [Finding("the internet", "port probes", _unprobed_reason(underlay))]),
             *gap_findings(gap for gap in underlay.gaps if gap.concerns("outside") or gap.region not in {"", *probed}),
         ],
     )
 
 
-def _why_not(underlay: Underlay) -> str:
-    if Stand.INTERNET in underlay.vantages:
+def _unprobed_reason(underlay: Underlay) -> str:
+    if VantageKind.INTERNET in underlay.vantages:
         return "no node has a known public address"
     return next((gap.error for gap in underlay.gaps if not gap.region), "no vantage point")
 
 
-def _who(probe: OutsideKnock) -> str:
-    return qualified((probe.region, probe.node)) if probe.node else probe.region
+def _target_name(probe: ExternalPortProbe) -> str:
+    return qualify_name((probe.region, probe.node)) if probe.node else probe.region
 
 
 def judge_kernel_settings(plan: Plan, inventory: Inventory, underlay: Underlay) -> Verdict:
@@ -433,13 +433,15 @@ def judge_kernel_settings(plan: Plan, inventory: Inventory, underlay: Underlay) 
             gaps.append(node_gap(node, "its kernel settings", underlay.gaps))
             continue
         examined += 1
-        violations += ((key, deviation) for deviation in _deviations(forward, settings.get((*key, BRIDGE_FILTER))))
+        violations += (
+            (key, deviation) for deviation in _sysctl_deviations(forward, settings.get((*key, BRIDGE_FILTER)))
+        )
         if not forward.persistence_known:
             unreadable.append(key)
     if unreadable:
         gaps.append(
             Finding(
-                name_nodes(unreadable, inventory),
+                describe_nodes(unreadable, inventory),
                 "the boot-time sysctl configuration",
                 "sysctl files could not be read (needs the ssh section)",
             )
@@ -450,16 +452,19 @@ def judge_kernel_settings(plan: Plan, inventory: Inventory, underlay: Underlay) 
         what="nodes",
         violations=[
             Finding(
-                f"{name_nodes(nodes, inventory)}: {name}", required, observed, "a runtime change or an OS image default"
+                f"{describe_nodes(nodes, inventory)}: {name}",
+                required,
+                observed,
+                "a runtime change or an OS image default",
             )
-            for nodes, group in together(violations)
+            for nodes, group in group_by_location(violations)
             for name, required, observed in group
         ],
         gaps=gaps,
     )
 
 
-def _deviations(forward: KernelSetting, bridge: KernelSetting | None) -> Iterator[tuple[str, str, str]]:
+def _sysctl_deviations(forward: KernelSetting, bridge: KernelSetting | None) -> Iterator[tuple[str, str, str]]:
     """Yield (sysctl, expected, observed). br_netfilter may be absent: Calico and Cilium use no bridge."""
     if forward.value != "1":
         yield IP_FORWARD, "1", forward.value or "absent"
@@ -472,7 +477,7 @@ def _deviations(forward: KernelSetting, bridge: KernelSetting | None) -> Iterato
         yield BRIDGE_FILTER, "1 after a reboot", f"set to {bridge.persistent} at boot"
 
 
-def judge_node_sizes(plan: Plan, inventory: Inventory) -> Verdict:
+def judge_allocatable_resources(plan: Plan, inventory: Inventory) -> Verdict:
     """Verify that every schedulable node has allocatable capacity for a database pod (NET-UNDR-019)."""
     expected = "every schedulable node has enough unrequested CPU and memory for a database pod"
     database = plan.database
@@ -486,7 +491,7 @@ def judge_node_sizes(plan: Plan, inventory: Inventory) -> Verdict:
     gaps = gap_findings(inventory.gaps)
     examined = 0
     for node in planned_nodes(plan, inventory):
-        if not node.takes_pods:
+        if not node.schedulable:
             continue
         if node.cpu is None or node.memory is None:
             gaps.append(node_gap(node, "its allocatable resources", inventory.gaps))
@@ -502,12 +507,12 @@ def judge_node_sizes(plan: Plan, inventory: Inventory) -> Verdict:
         what="schedulable nodes",
         violations=[
             Finding(
-                name_nodes(nodes, inventory),
+                describe_nodes(nodes, inventory),
                 required,
                 available,
                 "the nodes are too small for the database's resource requests, so its pods stay Pending",
             )
-            for nodes, group in together(violations)
+            for nodes, group in group_by_location(violations)
             for required, available in group
         ],
         gaps=gaps,
@@ -556,9 +561,10 @@ def judge_clocks(plan: Plan, inventory: Inventory, underlay: Underlay) -> Verdic
         what="node clocks",
         violations=[
             Finding(
-                qualified(key),
+                qualify_name(key),
                 f"less than {limit} from every other node",
-                f"{_lead(clock.offset - median_offset)} the median (uncertainty {clock.uncertainty * 1000:.0f} ms)",
+                f"{_format_offset(clock.offset - median_offset)} the "
+                f"median (uncertainty {clock.uncertainty * 1000:.0f} ms)",
                 "NTP is not running on the node, or uses a different time source",
             )
             for key, clock in skewed.items()
@@ -566,7 +572,9 @@ def judge_clocks(plan: Plan, inventory: Inventory, underlay: Underlay) -> Verdic
         gaps=[
             *gap_findings(inventory.gaps),
             *(
-                Finding(qualified(key), "a conclusive clock offset", f"uncertainty {clock.uncertainty * 1000:.0f} ms")
+                Finding(
+                    qualify_name(key), "a conclusive clock offset", f"uncertainty {clock.uncertainty * 1000:.0f} ms"
+                )
                 for key, clock in uncertain.items()
             ),
             *(node_gap(node, "its clock", underlay.gaps) for node in nodes if (node.region, node.name) not in by_node),
@@ -574,12 +582,12 @@ def judge_clocks(plan: Plan, inventory: Inventory, underlay: Underlay) -> Verdic
     )
 
 
-def _lead(seconds: float) -> str:
+def _format_offset(seconds: float) -> str:
     size = f"{abs(seconds):.2f} s" if abs(seconds) >= 1 else f"{abs(seconds) * 1000:.0f} ms"
     return f"{size} {'ahead of' if seconds > 0 else 'behind'}"
 
 
-class Phase(str, Enum):
+class PeeringPhase(str, Enum):
     """A phase of the peering removal experiment."""
 
     BEFORE = "before"
@@ -588,10 +596,10 @@ class Phase(str, Enum):
 
 
 @dataclass(frozen=True)
-class PairTrial:
+class RegionPing:
     """The result of a node-to-node ping between two regions in one phase."""
 
-    phase: Phase
+    phase: PeeringPhase
     source: str
     target: str
     outcome: ProbeOutcome
@@ -604,17 +612,17 @@ class PeeringLoss:
 
     a: str
     b: str
-    trials: tuple[PairTrial, ...]
+    pings: tuple[RegionPing, ...]
     gaps: tuple[Gap, ...] = ()
 
 
 def judge_peering_lost(plan: Plan, loss: PeeringLoss) -> Verdict:
     """Verify that removing a peering disconnects only its own pair of regions (NET-UNDR-008)."""
     disconnected = {(loss.a, loss.b), (loss.b, loss.a)}
-    pings = {(ping.phase, ping.source, ping.target): ping for ping in loss.trials}
+    pings = {(ping.phase, ping.source, ping.target): ping for ping in loss.pings}
     violations: list[Finding] = []
     gaps = gap_findings(loss.gaps)
-    for phase in Phase:
+    for phase in PeeringPhase:
         for a, b in plan.ordered_pairs():
             pair, subject = (a.name, b.name), f"{a.name} -> {b.name}, {phase.value}"
             ping = pings.get((phase, *pair))
@@ -622,10 +630,10 @@ def judge_peering_lost(plan: Plan, loss: PeeringLoss) -> Verdict:
                 gaps.append(Finding(subject, "a conclusive ping", ping.detail if ping else "not probed"))
                 continue
             replied = ping.outcome is ProbeOutcome.OPEN
-            should_reply = phase is not Phase.WITHOUT or pair not in disconnected
+            should_reply = phase is not PeeringPhase.WITHOUT or pair not in disconnected
             if replied == should_reply:
                 continue
-            if phase is Phase.BEFORE:
+            if phase is PeeringPhase.BEFORE:
                 gaps.append(Finding(subject, "a reply to the control ping", "no reply"))
             elif replied:
                 cause = "traffic bypasses the peering through a gateway or a third region"
@@ -633,13 +641,13 @@ def judge_peering_lost(plan: Plan, loss: PeeringLoss) -> Verdict:
             else:
                 cause = (
                     "connectivity did not recover after the peering was restored"
-                    if phase is Phase.AFTER
+                    if phase is PeeringPhase.AFTER
                     else "traffic transits the peering of another pair"
                 )
                 violations.append(Finding(subject, "a reply", "no reply", cause))
     return conclude(
         expected=f"removing the peering of {loss.a} and {loss.b} disconnects only that pair on the underlay",
-        examined=len(loss.trials),
+        examined=len(loss.pings),
         what="cross-region pings",
         violations=violations,
         gaps=gaps,

@@ -15,11 +15,11 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from lab.boot import images
-from lab.cluster.global_services import FarEndpoints
-from lab.cluster.mesh import Mesh
+from lab.cluster.global_services import RemoteEndpointMap
+from lab.cluster.mesh import CniMesh
 from lab.cluster.profiles import profile_of
 from lab.cluster.proxy import ServiceProxy
-from lab.dns.cluster import ClusterDns, CorefileDelivery
+from lab.dns.controller import CorefileSync, RecursorController
 from lab.kube.client import CONFIG_MAPS, ENDPOINT_SLICES, SERVICES, ApiClient, Reflector
 from lab.kube.controllers.run import run_controllers
 from lab.kube.kubelet.node import AgentCluster, AgentNode, Images, run_node_agents
@@ -27,9 +27,9 @@ from lab.kube.kubelet.volumes import Dns
 from lab.network.resolver import RESOLV_CONF
 from lab.runtime.agents_config import AgentsConfig, ClusterAccess, fabric_ready, host_tree
 from lab.runtime.host import coredns_program
-from lab.runtime.identities import CONTROLLER_MANAGER, KUBE_PROXY, NODE_AGENT, Identity
-from lab.runtime.paths import INSIDE
-from lab.runtime.waiting import wait_until
+from lab.runtime.identities import CONTROLLER_MANAGER, KUBE_PROXY, NODE_AGENT, ApiIdentity
+from lab.runtime.paths import RUNTIME_DIR
+from lab.runtime.polling import wait_until
 from lab.topology import LabRegion
 
 
@@ -60,7 +60,7 @@ class Agents:
             for region in regions:
                 access = self._config.cluster(region.name)
                 proxy_client = await clients.enter_async_context(_client(access, KUBE_PROXY))
-                self._start_services(tasks, proxy_client, region, mesh.elsewhere)
+                self._start_services(tasks, proxy_client, region, mesh.remote_endpoints)
                 token = access.token(CONTROLLER_MANAGER)
                 tasks.create_task(run_controllers(access.server, ca=access.ca, token=token, host_tree=host_tree))
 
@@ -72,9 +72,9 @@ class Agents:
             resolver.parent.mkdir(parents=True, exist_ok=True)
             resolver.write_text(RESOLV_CONF)
         image_catalog = Images(images.container_argv, images.container_programs, Path(images.python_interpreter()))
-        await run_node_agents(clusters, images=image_catalog, folder=INSIDE / "pods")
+        await run_node_agents(clusters, images=image_catalog, folder=RUNTIME_DIR / "pods")
 
-    def _agent_cluster(self, region: LabRegion, mesh: Mesh) -> AgentCluster:
+    def _agent_cluster(self, region: LabRegion, mesh: CniMesh) -> AgentCluster:
         access = self._config.cluster(region.name)
         nodes = tuple(
             AgentNode(node.name, node.address, node.netns, self._config.kubelet_port(node.name), host_tree(node.name))
@@ -93,7 +93,7 @@ class Agents:
         )
 
     def _start_services(
-        self, tasks: asyncio.TaskGroup, client: ApiClient, region: LabRegion, remote_endpoints: FarEndpoints
+        self, tasks: asyncio.TaskGroup, client: ApiClient, region: LabRegion, remote_endpoints: RemoteEndpointMap
     ) -> None:
         """Start kube-proxy and the DNS controller, which share their watches."""
         services, slices = Reflector(client, SERVICES), Reflector(client, ENDPOINT_SLICES)
@@ -102,9 +102,9 @@ class Agents:
         proxy = ServiceProxy(services, slices, nodes, region.plan.pod_cidr, remote_endpoints)
         names = [node.name for node in region.nodes]
         dns = (
-            CorefileDelivery(config_maps, names)
+            CorefileSync(config_maps, names)
             if coredns_program()
-            else ClusterDns(services, slices, config_maps, names, region.plan.dns_address)
+            else RecursorController(services, slices, config_maps, names, region.plan.dns_address)
         )
         for reflector in (services, slices, config_maps):
             tasks.create_task(reflector.run())
@@ -116,7 +116,7 @@ class Agents:
         self._fabric_ready.set()
 
 
-def _client(access: ClusterAccess, identity: Identity) -> ApiClient:
+def _client(access: ClusterAccess, identity: ApiIdentity) -> ApiClient:
     return ApiClient(access.server, ca=access.ca, token=access.token(identity), name=identity.user.rsplit(":", 1)[-1])
 
 

@@ -26,14 +26,14 @@ from lab.network import fabric
 from lab.runtime import kernel
 from lab.runtime.agents_config import FABRIC_READY
 from lab.runtime.netns import NETNS_DIR
-from lab.runtime.paths import INSIDE, LabFolder
+from lab.runtime.paths import RUNTIME_DIR, LabFolder
 from lab.runtime.stages import Milestone, Stage, record
 from lab.topology import topology_from_spec
 
-STAY = b"stay"
+DETACH = b"stay"
 """Sent on the launcher's pipe to keep the lab running after the launcher exits."""
 
-_BACKGROUND = 19
+_BACKGROUND_NICENESS = 19
 _LOG_TAIL = 20
 
 
@@ -46,14 +46,14 @@ class ContainerConfig:
     """Parameters that the launcher passes to PID 1.
 
     Attributes:
-        requested: launch time on the monotonic clock, in seconds.
-        lifeline: read end of the launcher's pipe; EOF stops the lab.
+        launched_at: launch time on the monotonic clock, in seconds.
+        launcher_pipe: read end of the launcher's pipe; EOF stops the lab.
         listeners: descriptors of the API servers' listening sockets on the host's loopback.
     """
 
     folder: Path
-    requested: float
-    lifeline: int
+    launched_at: float
+    launcher_pipe: int
     listeners: tuple[int, ...]
 
     def to_json(self) -> str:
@@ -61,8 +61,8 @@ class ContainerConfig:
         return json.dumps(
             {
                 "folder": str(self.folder),
-                "requested": self.requested,
-                "lifeline": self.lifeline,
+                "requested": self.launched_at,
+                "lifeline": self.launcher_pipe,
                 "listeners": self.listeners,
             }
         )
@@ -75,7 +75,7 @@ class ContainerConfig:
 
 
 @dataclass(frozen=True)
-class Part:
+class Daemon:
     """A supervised process, run as `python -m MODULE ARGUMENTS`.
 
     Attributes:
@@ -89,31 +89,31 @@ class Part:
     niceness: int = 0
 
 
-class Container:
+class LabContainer:
     """The init process of a lab."""
 
-    own_sysfs = True
+    private_sysfs = True
 
     def __init__(self, config: ContainerConfig) -> None:
         self._config = config
         self._folder = LabFolder(config.folder)
         self._topology = topology_from_spec(json.loads(self._folder.spec.read_text()))
         self._names: dict[int, str] = {}
-        self._parts: list[subprocess.Popen[bytes]] = []
-        self._after: dict[int, Callable[[], None]] = {}
+        self._daemons: list[subprocess.Popen[bytes]] = []
+        self._on_success: dict[int, Callable[[], None]] = {}
 
     def run(self) -> None:
         """Start the lab and block until it stops."""
         wakeup = _wake_on_signals()
-        mount_private_trees(sysfs=self.own_sysfs)
+        mount_private_trees(sysfs=self.private_sysfs)
         _raise_open_file_limit()
-        self._start_parts()
-        self._watch(wakeup)
+        self._start_daemons()
+        self._supervise(wakeup)
 
-    def _start_parts(self) -> None:
-        self._start(Part("apiserver", self._api_server_module(), (str(self._folder.apiserver),), listeners=True))
-        self._start(Part("agents", "lab.boot.agents", (str(self._folder.agents),)))
-        self._fork("fabric", self._build_fabric, then=self._start_what_stands_on_the_fabric)
+    def _start_daemons(self) -> None:
+        self._start(Daemon("apiserver", self._api_server_module(), (str(self._folder.apiserver),), listeners=True))
+        self._start(Daemon("agents", "lab.boot.agents", (str(self._folder.agents),)))
+        self._fork("fabric", self._build_fabric, on_success=self._start_network_daemons)
         self._fork("readiness", self._await_readiness)
 
     def _api_server_module(self) -> str:
@@ -126,12 +126,12 @@ class Container:
         self._record(Stage.FABRIC)
 
     def _start_internet(self) -> None:
-        self._start(Part("internet", "lab.network.internet"))
-        self._start(Part("resolver", "lab.network.resolver", (str(self._topology.plan.external_name),)))
+        self._start(Daemon("internet", "lab.network.internet"))
+        self._start(Daemon("resolver", "lab.network.resolver", (str(self._topology.plan.external_name),)))
 
-    def _start_what_stands_on_the_fabric(self) -> None:
+    def _start_network_daemons(self) -> None:
         self._start_internet()
-        self._start(Part("ssh", "lab.network.ssh", (str(self._folder.path),), niceness=_BACKGROUND))
+        self._start(Daemon("ssh", "lab.network.ssh", (str(self._folder.path),), niceness=_BACKGROUND_NICENESS))
 
     def _await_readiness(self) -> None:
         # Import in the forked child: these imports take longer than building the fabric.
@@ -147,9 +147,9 @@ class Container:
             raise StartError(str(error)) from None
 
     def _record(self, stage: Stage, error: str = "") -> None:
-        record(self._folder.stages, Milestone(stage, round(time.monotonic() - self._config.requested, 3), error))
+        record(self._folder.stages, Milestone(stage, round(time.monotonic() - self._config.launched_at, 3), error))
 
-    def _start(self, daemon: Part) -> None:
+    def _start(self, daemon: Daemon) -> None:
         with self._log(daemon.name).open("ab") as log:
             process = subprocess.Popen(
                 [sys.executable, "-m", daemon.module, *daemon.arguments],
@@ -165,15 +165,15 @@ class Container:
                 os.close(descriptor)
         if daemon.niceness:
             os.setpriority(os.PRIO_PROCESS, process.pid, daemon.niceness)
-        self._parts.append(process)  # keep a reference, or Popen's cleanup would race with `_reap`
+        self._daemons.append(process)  # keep a reference, or Popen's cleanup would race with `_reap`
         self._names[process.pid] = daemon.name
 
-    def _fork(self, name: str, task: Callable[[], None], then: Callable[[], None] = lambda: None) -> None:
+    def _fork(self, name: str, task: Callable[[], None], on_success: Callable[[], None] = lambda: None) -> None:
         """Run a one-shot task in a forked child, which is cheaper than a new interpreter."""
         pid = os.fork()
         if pid:
             self._names[pid] = name
-            self._after[pid] = then
+            self._on_success[pid] = on_success
             return
         status = 1
         try:
@@ -192,17 +192,17 @@ class Container:
             sys.stderr.flush()
             os._exit(status)
 
-    def _watch(self, wakeup: int) -> None:
+    def _supervise(self, wakeup: int) -> None:
         poller = select.poll()
         poller.register(wakeup, select.POLLIN)
-        poller.register(self._config.lifeline, select.POLLIN)
+        poller.register(self._config.launcher_pipe, select.POLLIN)
         while True:
             for descriptor, _ in poller.poll():
                 if descriptor == wakeup:
                     signals = os.read(wakeup, 64)
                     if signal.SIGTERM in signals or signal.SIGINT in signals:
                         return
-                elif os.read(descriptor, len(STAY)) == STAY:
+                elif os.read(descriptor, len(DETACH)) == DETACH:
                     poller.unregister(descriptor)
                 else:
                     return
@@ -221,13 +221,13 @@ class Container:
             name = self._names.pop(pid, None)
             if name is None:
                 continue
-            on_success = self._after.pop(pid, None)
+            on_success = self._on_success.pop(pid, None)
             if on_success is None or status != 0:
-                self._record(Stage.FAILED, self._obituary(name, status))
+                self._record(Stage.FAILED, self._describe_exit(name, status))
                 return False
             on_success()
 
-    def _obituary(self, name: str, status: int) -> str:
+    def _describe_exit(self, name: str, status: int) -> str:
         code = os.waitstatus_to_exitcode(status)
         reason = f"exit code {code}" if code >= 0 else signal.Signals(-code).name
         tail = "\n".join(self._log(name).read_text(errors="replace").splitlines()[-_LOG_TAIL:])
@@ -247,7 +247,7 @@ def mount_private_trees(*, sysfs: bool = True) -> None:
     # Propagate network namespaces that are created later to slave mount namespaces.
     subprocess.run(["mount", "--make-shared", "/run"], check=True)
     NETNS_DIR.mkdir()
-    INSIDE.mkdir(mode=0o755)
+    RUNTIME_DIR.mkdir(mode=0o755)
     for kind, mount_point in (("proc", "/proc"), *([("sysfs", "/sys")] if sysfs else [])):
         # This fails in a user namespace if the host masks paths in them, as Docker does. The host's mounts suffice.
         subprocess.run(["mount", "-t", kind, kind, mount_point], stderr=subprocess.DEVNULL)
@@ -264,13 +264,13 @@ def _wake_on_signals() -> int:
     reader, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
     signal.set_wakeup_fd(writer)
     for number in (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, _note)
+        signal.signal(number, _noop_handler)
     return reader
 
 
-def _note(_number: int, _frame: FrameType | None) -> None:
+def _noop_handler(_number: int, _frame: FrameType | None) -> None:
     """Do nothing: PID 1 receives only the signals that it has a handler for."""
 
 
 if __name__ == "__main__":
-    Container(ContainerConfig.from_json(sys.argv[1])).run()
+    LabContainer(ContainerConfig.from_json(sys.argv[1])).run()

@@ -12,7 +12,7 @@ from analysis.parsers.images import image_tag
 from lab.database import cockroach, standin
 from lab.dns import server
 from lab.runtime.host import coredns_program, etcd_program
-from lab.runtime.waiting import until_in_shell
+from lab.runtime.polling import shell_wait_until
 
 BIRD_SOCKET = "/var/run/calico/bird.ctl"
 BIRD_CONFIG = "/var/run/calico/bird.cfg"
@@ -25,7 +25,7 @@ _ENTRYPOINTS: tuple[tuple[str, tuple[str, ...]], ...] = (
         (
             "sh",
             "-c",
-            f"{until_in_shell('test -s ' + BIRD_CONFIG)}; trap 'kill -KILL $bird' TERM; "
+            f"{shell_wait_until('test -s ' + BIRD_CONFIG)}; trap 'kill -KILL $bird' TERM; "
             f"bird -R -f -s {BIRD_SOCKET} -c {BIRD_CONFIG} & bird=$!; wait $bird",
         ),
     ),
@@ -36,7 +36,7 @@ _ENTRYPOINTS: tuple[tuple[str, tuple[str, ...]], ...] = (
         (
             "sh",
             "-c",
-            f"log=/var/log/calico/typha/$POD_NAME.log; {until_in_shell('test -e $log')}; exec tail -n +1 -F $log",
+            f"log=/var/log/calico/typha/$POD_NAME.log; {shell_wait_until('test -e $log')}; exec tail -n +1 -F $log",
         ),
     ),
     # The agents process implements these for as long as their containers run.
@@ -71,22 +71,22 @@ def container_argv(container: Mapping[str, Any]) -> list[str]:
     """
     args = list(container.get("args") or ())
     if command := container.get("command"):
-        return resolve([*command, *args])
+        return resolve_python([*command, *args])
     image = container["image"]
-    if _name(image).endswith("coredns") and coredns_program():
-        return resolve(["sh", "-c", server.REAL_CONTAINER_SCRIPT])
-    if _name(image) == standin.MEMBER_IMAGE_NAME:
+    if _repository(image).endswith("coredns") and coredns_program():
+        return resolve_python(["sh", "-c", server.REAL_CONTAINER_SCRIPT])
+    if _repository(image) == standin.MEMBER_IMAGE_NAME:
         return [*standin.entry_point(), *args]
-    if entry_point := _stand_in(image, _ENTRYPOINTS):
-        return resolve([*entry_point, *args])
-    if argv := args or _stand_in(image, _COMMANDS):
-        return resolve(argv)
+    if entry_point := _lookup_argv(image, _ENTRYPOINTS):
+        return resolve_python([*entry_point, *args])
+    if argv := args or _lookup_argv(image, _COMMANDS):
+        return resolve_python(argv)
     raise UnknownImageError(f"image {image}: not available in the lab; set the container's `command`")
 
 
 def container_programs(container: Mapping[str, Any]) -> dict[str, Path]:
     """Return the host files that make up a container's image, keyed by name in $PATH or by absolute path."""
-    name = _name(container["image"])
+    name = _repository(container["image"])
     if name == standin.MEMBER_IMAGE_NAME:
         return standin.files()
     if name == cockroach.IMAGE_NAME:
@@ -99,7 +99,7 @@ def container_programs(container: Mapping[str, Any]) -> dict[str, Path]:
     return {"etcd": etcd_program()} if name.endswith("etcd") else {}
 
 
-def resolve(argv: Sequence[str]) -> list[str]:
+def resolve_python(argv: Sequence[str]) -> list[str]:
     """Replace `python` or `python3` in argv[0] with an interpreter that any user can run."""
     program, *rest = argv
     return [python_interpreter() if program in ("python", "python3") else program, *rest]
@@ -111,11 +111,11 @@ def python_interpreter() -> str:
     return str(system) if system.exists() else str(Path(sys._base_executable).resolve())  # type: ignore[attr-defined]
 
 
-def _stand_in(image: str, table: Sequence[tuple[str, tuple[str, ...]]]) -> tuple[str, ...]:
-    name = _name(image)
+def _lookup_argv(image: str, table: Sequence[tuple[str, tuple[str, ...]]]) -> tuple[str, ...]:
+    name = _repository(image)
     return next((argv for pattern, argv in table if re.search(rf"(^|/)({pattern})$", name)), ())
 
 
-def _name(image: str) -> str:
+def _repository(image: str) -> str:
     """Strip the tag and digest."""
     return re.sub(r":[^/:]+$", "", image.split("@")[0])

@@ -14,7 +14,7 @@ from lab import database
 from lab.cluster import rbac
 from lab.cluster.manifests import (
     TOLERATE_ALL,
-    Workload,
+    WorkloadSpec,
     config_map,
     deployment,
     host_path,
@@ -34,10 +34,10 @@ PAUSE_IMAGE = "registry.k8s.io/pause:3.8"
 
 _DNS_REPLICAS = 2
 _DNS_LABELS = {"k8s-app": "kube-dns"}
-_CACHE_S = 2
+_DNS_TTL_S = 2
 """DNS TTL. Shorter than in the published guides (10 s) and kubeadm (30 s), so that changes propagate quickly."""
 
-_MOST_UPSTREAMS = 15
+_MAX_UPSTREAMS = 15
 """The limit of CoreDNS's `forward` plugin."""
 
 
@@ -144,7 +144,9 @@ def _dns(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
     return [
         config_map("kube-system", "coredns", {"Corefile": corefile(topology, region)}),
         *services,
-        *deployment(region, Workload("kube-system", "coredns", spec, _DNS_LABELS), (region.nodes * 2)[:_DNS_REPLICAS]),
+        *deployment(
+            region, WorkloadSpec("kube-system", "coredns", spec, _DNS_LABELS), (region.nodes * 2)[:_DNS_REPLICAS]
+        ),
     ]
 
 
@@ -192,7 +194,7 @@ def corefile(topology: LabTopology, region: LabRegion) -> str:
     log
     errors
     ready
-    cache {_CACHE_S}
+    cache {_DNS_TTL_S}
     forward . {" ".join(_upstreams(topology, other))}
 }}
 """
@@ -209,7 +211,7 @@ def corefile(topology: LabTopology, region: LabRegion) -> str:
     kubernetes cluster.local in-addr.arpa ip6.arpa {{
         pods insecure
         fallthrough in-addr.arpa ip6.arpa
-        ttl {_CACHE_S}
+        ttl {_DNS_TTL_S}
     }}
     forward . /etc/resolv.conf {{
         max_concurrent 1000
@@ -228,7 +230,7 @@ def corefile(topology: LabTopology, region: LabRegion) -> str:
 def _upstreams(topology: LabTopology, other: LabRegion) -> list[str]:
     if topology.plan.services_routed:
         return [str(other.plan.dns_address)]
-    return [f"{node.address}:{other.dns_port}" for node in other.nodes[:_MOST_UPSTREAMS]]
+    return [f"{node.address}:{other.dns_port}" for node in other.nodes[:_MAX_UPSTREAMS]]
 
 
 def demo_pod(node: LabNode, number: int, image: str = PAUSE_IMAGE) -> KubeObject:

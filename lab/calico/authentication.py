@@ -17,7 +17,7 @@ _SIGNATURE = struct.Struct("=H2x4s120xBBHi80s")
 
 
 @cache
-def kernel_signs_segments() -> bool:
+def supports_tcp_md5() -> bool:
     """Return whether the kernel supports TCP MD5 signatures (RFC 2385, CONFIG_TCP_MD5SIG)."""
     key = b"trial"
     with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as sock:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
 
-PATIENCE = timedelta(seconds=5)
+QUERY_TIMEOUT = timedelta(seconds=5)
 _ERROR_CODES = range(8000, 10000)
 
 
@@ -17,31 +17,31 @@ class BirdError(Exception):
     """BIRD is unreachable or did not respond."""
 
 
-class BirdRefusedError(BirdError):
+class BirdConfigError(BirdError):
     """BIRD rejected its configuration file."""
 
 
 @dataclass(frozen=True)
-class Reply:
+class BirdReply:
     """A reply and its final code (8xxx: runtime error, 9xxx: parse error)."""
 
     code: int
     lines: tuple[str, ...]
 
 
-async def reconfigure(control: Path) -> None:
+async def reconfigure(socket_path: Path) -> None:
     """Reload BIRD's configuration file. Unchanged sessions stay up.
 
     Raises:
         BirdConfigError: the file is invalid; BIRD keeps its previous configuration.
         BirdError: BIRD does not respond.
     """
-    reply = await asyncio.to_thread(query, control, "configure")
+    reply = await asyncio.to_thread(query, socket_path, "configure")
     if reply.code in _ERROR_CODES:
-        raise BirdRefusedError(f"{control}: {' '.join(reply.lines)}")
+        raise BirdConfigError(f"{socket_path}: {' '.join(reply.lines)}")
 
 
-def query(control: Path, command: str, within: timedelta = PATIENCE) -> Reply:
+def query(socket_path: Path, command: str, timeout: timedelta = QUERY_TIMEOUT) -> BirdReply:
     """Send one command to the control socket and return the reply.
 
     Raises:
@@ -49,20 +49,20 @@ def query(control: Path, command: str, within: timedelta = PATIENCE) -> Reply:
     """
     try:
         with socket.socket(socket.AF_UNIX) as connection:
-            connection.settimeout(within.total_seconds())
-            connection.connect(str(control))
+            connection.settimeout(timeout.total_seconds())
+            connection.connect(str(socket_path))
             with connection.makefile("rw", errors="replace") as stream:
-                _reply(stream)  # the greeting
+                _read_reply(stream)  # the greeting
                 stream.write(f"{command}\n")
                 stream.flush()
-                return _reply(stream)
+                return _read_reply(stream)
     except TimeoutError:
-        raise BirdError(f"{control}: no reply to {command!r} within {within.total_seconds():g} s") from None
+        raise BirdError(f"{socket_path}: no reply to {command!r} within {timeout.total_seconds():g} s") from None
     except OSError as error:
-        raise BirdError(f"{control}: {error.strerror or error}") from None
+        raise BirdError(f"{socket_path}: {error.strerror or error}") from None
 
 
-def _reply(stream: Iterable[str]) -> Reply:
+def _read_reply(stream: Iterable[str]) -> BirdReply:
     """Read up to the final line, whose code is followed by a space. Continuation lines start with a space."""
     lines = []
     for line in stream:
@@ -72,5 +72,5 @@ def _reply(stream: Iterable[str]) -> Reply:
             continue
         lines.append(text[5:])
         if text[4:5] == " ":
-            return Reply(int(text[:4]), tuple(filter(None, lines)))
+            return BirdReply(int(text[:4]), tuple(filter(None, lines)))
     raise ConnectionAbortedError("connection closed before the reply was complete")

@@ -21,17 +21,17 @@ _EXPORT = "calico_export_to_bgp_peers"
 _IMPORT = "calico_next_hops"
 _KERNEL = "calico_kernel_programming"
 
-_PACE = {
+_TIMER_OPTIONS = {
     Timers.FAST: "connect delay time 1; connect retry time 1; error wait time 1,5; hold time 3; keepalive time 1; "
     "graceful restart on; graceful restart time 5;",
     Timers.CALICO: "connect delay time 2; connect retry time 5; error wait time 5,30; graceful restart on;",
 }
-_RECOVERY_S = {Timers.FAST: 5, Timers.CALICO: 240}
+_GRACEFUL_RESTART_WAIT_S = {Timers.FAST: 5, Timers.CALICO: 240}
 """How long BIRD waits for its peers to converge after a graceful restart."""
 
 
 @dataclass(frozen=True)
-class Session:
+class SessionConfig:
     """A configured BGP session. `name` is confd's protocol name; `password` is the TCP MD5 key (RFC 2385)."""
 
     name: str
@@ -44,7 +44,7 @@ class Session:
 
 
 @dataclass(frozen=True)
-class _Candidate:
+class _SessionCandidate:
     """A session requested by one resource. `prefix` starts the protocol name: "Node", "Global" or "Mesh"."""
 
     prefix: str
@@ -54,17 +54,17 @@ class _Candidate:
     password: str | None = field(default=None, repr=False)
 
 
-def sessions(cluster: CalicoCluster, node: CalicoNode) -> tuple[Session, ...]:
+def node_sessions(cluster: CalicoCluster, node: CalicoNode) -> tuple[SessionConfig, ...]:
     """Return a node's sessions, from the node-to-node mesh, its BGPPeers and reverse peerings.
 
     There is one session per peer address. A node-specific BGPPeer overrides a global one, which overrides the mesh.
     """
     local_asn = _as_number(cluster, node)
-    by_address: dict[IPv4Address, Session] = {}
+    by_address: dict[IPv4Address, SessionConfig] = {}
     ranked = [
         *_peerings(cluster, node, specific=True),
         *_peerings(cluster, node, specific=False),
-        *_mesh(cluster, node),
+        *_mesh_peerings(cluster, node),
     ]
     for candidate in ranked:
         address = candidate.address
@@ -72,7 +72,7 @@ def sessions(cluster: CalicoCluster, node: CalicoNode) -> tuple[Session, ...]:
             continue
         remote = next((other for other in cluster.nodes if other.address.ip == address), None)
         internal = candidate.as_number == local_asn
-        by_address[address] = Session(
+        by_address[address] = SessionConfig(
             name=f"{candidate.prefix}_{str(address).replace('.', '_')}",
             address=address,
             as_number=candidate.as_number,
@@ -94,15 +94,15 @@ def render(
     parts = [
         _preamble(node, timers),
         _tunnel_table(node, tunnel_nodes),
-        _own_ranges(blocks, cluster.bgp.service_cidrs),
+        _blackhole_routes(blocks, cluster.bgp.service_cidrs),
         _filters(cluster, node, blocks),
-        _kernel(),
-        *(_bgp(cluster, node, session, timers) for session in sessions(cluster, node)),
+        _kernel_protocol(),
+        *(_bgp_protocol(cluster, node, session, timers) for session in node_sessions(cluster, node)),
     ]
     return "\n".join(parts)
 
 
-def _peerings(cluster: CalicoCluster, node: CalicoNode, *, specific: bool) -> Iterator[_Candidate]:
+def _peerings(cluster: CalicoCluster, node: CalicoNode, *, specific: bool) -> Iterator[_SessionCandidate]:
     """Yield the sessions of BGPPeers that select the node, and reverse peerings for those that target it."""
     prefix = "Node" if specific else "Global"
     passwords = dict(cluster.passwords)
@@ -110,36 +110,36 @@ def _peerings(cluster: CalicoCluster, node: CalicoNode, *, specific: bool) -> It
         if (peer.node is not None or peer.node_selector is not None) != specific:
             continue
         password = passwords.get(peer.password) if peer.password else None
-        targets = _remote_side(cluster, peer)
-        if _is_local_side(peer, node):
+        targets = _target_nodes(cluster, peer)
+        if _applies_to(peer, node):
             if peer.peer_ip is not None:
                 as_number = peer.as_number or cluster.bgp.as_number
-                yield _Candidate(prefix, peer.peer_ip, as_number, peer.keep_next_hop, password)
+                yield _SessionCandidate(prefix, peer.peer_ip, as_number, peer.keep_next_hop, password)
             for other in targets if peer.peer_selector is not None else ():
                 as_number = _as_number(cluster, other)
-                yield _Candidate(prefix, other.address.ip, as_number, peer.keep_next_hop, password)
+                yield _SessionCandidate(prefix, other.address.ip, as_number, peer.keep_next_hop, password)
         if node in targets:
             for other in cluster.nodes:
-                if _is_local_side(peer, other):
+                if _applies_to(peer, other):
                     as_number = _as_number(cluster, other)
-                    yield _Candidate("Node", other.address.ip, as_number, peer.keep_next_hop, password)
+                    yield _SessionCandidate("Node", other.address.ip, as_number, peer.keep_next_hop, password)
 
 
-def _mesh(cluster: CalicoCluster, node: CalicoNode) -> Iterator[_Candidate]:
+def _mesh_peerings(cluster: CalicoCluster, node: CalicoNode) -> Iterator[_SessionCandidate]:
     if not cluster.bgp.node_mesh or node.reflector_cluster_id is not None:
         return
     for other in cluster.nodes:
         if other.reflector_cluster_id is None:
-            yield _Candidate("Mesh", other.address.ip, _as_number(cluster, other))
+            yield _SessionCandidate("Mesh", other.address.ip, _as_number(cluster, other))
 
 
-def _is_local_side(peer: BgpPeer, node: CalicoNode) -> bool:
+def _applies_to(peer: BgpPeer, node: CalicoNode) -> bool:
     if peer.node is not None:
         return peer.node == node.name
     return peer.node_selector is None or node.matches(parse_selector(peer.node_selector))
 
 
-def _remote_side(cluster: CalicoCluster, peer: BgpPeer) -> tuple[CalicoNode, ...]:
+def _target_nodes(cluster: CalicoCluster, peer: BgpPeer) -> tuple[CalicoNode, ...]:
     """Return the nodes of this cluster that a BGPPeer targets. They peer back automatically."""
     if peer.peer_selector is not None:
         selector = parse_selector(peer.peer_selector)
@@ -157,7 +157,7 @@ def _preamble(node: CalicoNode, timers: Timers) -> str:
 # Generated from Calico resources. Manual edits are overwritten when one of them changes.
 log stderr all;
 router id {node.address.ip};
-graceful restart wait {_RECOVERY_S[timers]};
+graceful restart wait {_GRACEFUL_RESTART_WAIT_S[timers]};
 ipv4 table master4;
 ipv4 table tunnels;
 
@@ -186,7 +186,7 @@ protocol static tunnels1 {{
 """
 
 
-def _own_ranges(blocks: Iterable[IPv4Network], services: Iterable[IPv4Network]) -> str:
+def _blackhole_routes(blocks: Iterable[IPv4Network], services: Iterable[IPv4Network]) -> str:
     routes = "\n".join(f"  route {cidr} blackhole;" for cidr in (*blocks, *services))
     return f"""\
 protocol static static1 {{
@@ -227,7 +227,7 @@ def _pool_encapsulation(pool: IpPool, subnet: IPv4Network) -> Iterator[str]:
         yield f"  if net ~ {pool.cidr} && !(bgp_next_hop ~ {subnet}) then accept;"
 
 
-def _kernel() -> str:
+def _kernel_protocol() -> str:
     return f"""\
 protocol kernel kernel1 {{
   learn;
@@ -243,7 +243,7 @@ protocol kernel kernel1 {{
 """
 
 
-def _bgp(cluster: CalicoCluster, node: CalicoNode, session: Session, timers: Timers) -> str:
+def _bgp_protocol(cluster: CalicoCluster, node: CalicoNode, session: SessionConfig, timers: Timers) -> str:
     lines = [
         f"protocol bgp {session.name} {{",
         '  description "Connection to BGP peer";',
@@ -251,7 +251,7 @@ def _bgp(cluster: CalicoCluster, node: CalicoNode, session: Session, timers: Tim
         f"  neighbor {session.address} as {session.as_number};",
         f"  source address {node.address.ip};",
         "  multihop;",
-        f"  {_PACE[timers]}",
+        f"  {_TIMER_OPTIONS[timers]}",
     ]
     if session.password is not None:
         lines.append(f'  password "{session.password}";')

@@ -9,7 +9,7 @@ from hashlib import sha1, sha256
 from ipaddress import IPv4Address
 from pathlib import Path
 
-from lab.calico.ipam import Ipam, Owner
+from lab.calico.ipam import AllocationOwner, Ipam
 from lab.kube.client import KubeObject
 from lab.runtime import kernel, netns
 
@@ -57,24 +57,26 @@ class CalicoPodNetwork:
         requested = (pod["metadata"].get("annotations") or {}).get(ADDRESSES_ANNOTATION)
         if requested:
             address = IPv4Address(json.loads(requested)[0])
-            await self._ipam.assign_given(owner, address)
+            await self._ipam.assign_requested(owner, address)
         else:
             address = await self._ipam.assign(owner)
         await self._admit(pod, address)
-        await asyncio.to_thread(wire, self._nodes[owner.node], netns, device_name(pod), address, self._mtu())
+        await asyncio.to_thread(create_veth, self._nodes[owner.node], netns, device_name(pod), address, self._mtu())
         return address
 
     async def detach(self, pod: KubeObject, netns: str) -> None:
         """Delete the pod's veth pair and release its IP."""
         owner = _owner(pod)
-        await asyncio.to_thread(kernel.forget, "ip", self._nodes[owner.node], [f"link del {device_name(pod)}"])
+        await asyncio.to_thread(
+            kernel.delete_if_present, "ip", self._nodes[owner.node], [f"link del {device_name(pod)}"]
+        )
         self._ipam.release(owner.handle)
 
 
-def _owner(pod: KubeObject) -> Owner:
+def _owner(pod: KubeObject) -> AllocationOwner:
     meta = pod["metadata"]
     sandbox = sha256(meta["uid"].encode()).hexdigest()
-    return Owner(f"k8s-pod-network.{sandbox}", meta["namespace"], meta["name"], pod["spec"]["nodeName"])
+    return AllocationOwner(f"k8s-pod-network.{sandbox}", meta["namespace"], meta["name"], pod["spec"]["nodeName"])
 
 
 def device_name(pod: KubeObject) -> str:
@@ -84,7 +86,7 @@ def device_name(pod: KubeObject) -> str:
     return f"cali{sha1(name.encode(), usedforsecurity=False).hexdigest()[:11]}"
 
 
-def wire(node_netns: str, pod_netns: str, device: str, address: IPv4Address, mtu: int) -> None:
+def create_veth(node_netns: str, pod_netns: str, device: str, address: IPv4Address, mtu: int) -> None:
     """Create the veth pair and the pod's default route, through a link-local gateway served by proxy ARP.
 
     Raises:

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from lab.calico.rbac import READ, granted, rule
-from lab.cluster.manifests import TOLERATE_ALL, Workload, deployment, host_path
+from lab.calico.rbac import READ, role_with_binding, rule
+from lab.cluster.manifests import TOLERATE_ALL, WorkloadSpec, deployment, host_path
 from lab.kube.objects import KubeObject, Resource
 from lab.topology import LabRegion
 
@@ -60,7 +60,7 @@ def remote_cluster_name(region: str) -> str:
     return f"calico-cluster-{region}"
 
 
-def remote_name(name: str) -> str:
+def remote_log_name(name: str) -> str:
     """Format the name of a RemoteClusterConfiguration as Typha logs it."""
     return f"RemoteClusterConfiguration({name})"
 
@@ -77,7 +77,7 @@ def service_accounts() -> tuple[tuple[str, str], ...]:
 
 def objects(region: LabRegion, version: str) -> list[KubeObject]:
     """Return the RBAC objects and the Installation. `version` is Calico's image tag."""
-    return [*_rights(), _installation(region, version)]
+    return [*_rbac_objects(), _installation(region, version)]
 
 
 def workloads(region: LabRegion, version: str) -> list[KubeObject]:
@@ -85,7 +85,7 @@ def workloads(region: LabRegion, version: str) -> list[KubeObject]:
     return [*_typha(region, version), *_kube_controllers(region, version)]
 
 
-def _rights() -> list[KubeObject]:
+def _rbac_objects() -> list[KubeObject]:
     """Build the roles and bindings. The federation account may read only what a remote Typha watches."""
     typha, controllers = (NAMESPACE, TYPHA), (NAMESPACE, KUBE_CONTROLLERS)
     watched = [
@@ -100,12 +100,12 @@ def _rights() -> list[KubeObject]:
     ]
     secrets = [rule("", ["secrets"], READ)]
     return [
-        *granted(TYPHA, typha, watched),
-        *granted("remote-cluster-secret-access", typha, secrets, namespace=NAMESPACE),
-        *granted(KUBE_CONTROLLERS, controllers, CONTROLLERS_RULES),
-        *granted("remote-cluster-service-access", controllers, secrets, namespace=NAMESPACE),
-        *granted("tigera-operator", (OPERATOR_NAMESPACE, "tigera-operator"), operator),
-        *granted(FEDERATION_ACCOUNT, (FEDERATION_NAMESPACE, FEDERATION_ACCOUNT), watched),
+        *role_with_binding(TYPHA, typha, watched),
+        *role_with_binding("remote-cluster-secret-access", typha, secrets, namespace=NAMESPACE),
+        *role_with_binding(KUBE_CONTROLLERS, controllers, CONTROLLERS_RULES),
+        *role_with_binding("remote-cluster-service-access", controllers, secrets, namespace=NAMESPACE),
+        *role_with_binding("tigera-operator", (OPERATOR_NAMESPACE, "tigera-operator"), operator),
+        *role_with_binding(FEDERATION_ACCOUNT, (FEDERATION_NAMESPACE, FEDERATION_ACCOUNT), watched),
     ]
 
 
@@ -153,4 +153,4 @@ def _kube_controllers(region: LabRegion, version: str) -> list[KubeObject]:
 def _deployment(region: LabRegion, name: str, spec: dict[str, Any]) -> list[KubeObject]:
     """Build a single-replica Deployment on the last node, to avoid the route reflector where possible."""
     common = {"serviceAccountName": name, "terminationGracePeriodSeconds": 1, "tolerations": TOLERATE_ALL}
-    return deployment(region, Workload(NAMESPACE, name, common | spec, {"k8s-app": name}), region.nodes[-1:])
+    return deployment(region, WorkloadSpec(NAMESPACE, name, common | spec, {"k8s-app": name}), region.nodes[-1:])

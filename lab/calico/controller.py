@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from lab.calico import bird, birdconfig, felix
-from lab.calico.authentication import BGP_SECRET, BGP_SECRET_NAMESPACE, kernel_signs_segments
+from lab.calico.authentication import BGP_SECRET, BGP_SECRET_NAMESPACE, supports_tcp_md5
 from lab.calico.control_plane import FELIX_HEALTH_PORT, LOOPBACK
 from lab.calico.health import serve_health
 from lab.calico.ipam import Ipam
@@ -29,7 +29,7 @@ from lab.calico.resources import (
     CalicoCluster,
     CalicoNode,
     FelixConfiguration,
-    SecretKey,
+    SecretKeyRef,
     read_all,
     read_bgp_configuration,
     read_bgp_peer,
@@ -48,17 +48,17 @@ from provision.lab_options import Timers
 
 log = logging.getLogger(__name__)
 
-SETTLE_S = 0.02
+DEBOUNCE_S = 0.02
 
-RETRY_FIRST_S = 0.1
-RETRY_MOST_S = 2.0
+RETRY_MIN_S = 0.1
+RETRY_MAX_S = 2.0
 BIRD_FOLDER = "var/run/calico"
 
 # Applied to a node that was removed from its cluster: no sessions and no routes.
 _NO_CLUSTER = CalicoCluster(bgp=BgpConfiguration(node_mesh=False))
 
 
-class ClusterWatch:
+class CalicoWatch:
     """Watch caches of one cluster's Calico resources."""
 
     def __init__(self, client: ApiClient) -> None:
@@ -76,7 +76,7 @@ class ClusterWatch:
         self._kube_controllers = KubeControllers(
             client, nodes=self.nodes, affinities=self.affinities, blocks=self.blocks
         )
-        self._rendered_from = (
+        self._config_sources = (
             self.nodes,
             self.pools,
             self.affinities,
@@ -88,17 +88,17 @@ class ClusterWatch:
 
     async def run(self, changed: asyncio.Event) -> None:
         """Watch until cancelled, and set `changed` on every change that can affect routing or filtering."""
-        for reflector in self._rendered_from:
+        for reflector in self._config_sources:
             reflector.add_handler(lambda _change: changed.set())
         async with asyncio.TaskGroup() as tasks:
-            for reflector in (*self._rendered_from, self.blocks):
+            for reflector in (*self._config_sources, self.blocks):
                 tasks.create_task(reflector.run())
             tasks.create_task(self.ipam.run())
             tasks.create_task(self._kube_controllers.run())
 
     async def synced(self) -> None:
         """Wait for the initial list of every resource."""
-        await synced(*self._rendered_from, self.blocks)
+        await synced(*self._config_sources, self.blocks)
 
     def snapshot(self) -> CalicoCluster:
         """Parse the current resources. Invalid ones are logged and skipped."""
@@ -122,22 +122,22 @@ class ClusterWatch:
         parsed = read_all(read_felix_configuration, [obj] if obj else [], log.warning)
         return next(iter(parsed), FelixConfiguration())
 
-    def _passwords(self) -> tuple[tuple[SecretKey, str], ...]:
+    def _passwords(self) -> tuple[tuple[SecretKeyRef, str], ...]:
         """Return the BGP passwords, or none if the kernel lacks TCP MD5, so that sessions still come up."""
-        if not kernel_signs_segments():
+        if not supports_tcp_md5():
             return ()
         return tuple(pair for pairs in read_all(read_passwords, self._secrets, log.warning) for pair in pairs)
 
 
 @dataclass(frozen=True)
-class _Target:
+class _DesiredState:
     """A node's bird.cfg contents and kernel state."""
 
     bird: str
     dataplane: felix.DataplaneState
 
 
-class _NodeAgent:
+class _NodeReconciler:
     """Reconciles one node with its most recent desired state."""
 
     def __init__(self, node: LabNode) -> None:
@@ -147,30 +147,30 @@ class _NodeAgent:
         self.last_seen: CalicoNode | None = None
         self._folder = host_tree(node.name) / BIRD_FOLDER
         self._dataplane = felix.Dataplane(node.netns)
-        self._target: _Target | None = None
-        self._applied: _Target | None = None
-        self._news = asyncio.Event()
+        self._desired: _DesiredState | None = None
+        self._applied: _DesiredState | None = None
+        self._changed = asyncio.Event()
 
     @property
     def is_ready(self) -> bool:
         """Whether the kernel and BIRD have applied the desired state."""
-        return self._target is not None and self._applied == self._target
+        return self._desired is not None and self._applied == self._desired
 
-    def aim(self, desired: _Target) -> None:
-        if desired != self._target:
-            if self._target is None or desired.bird != self._target.bird:
-                self._write(desired.bird)
-            self._target = desired
-            self._news.set()
+    def set_desired(self, desired: _DesiredState) -> None:
+        if desired != self._desired:
+            if self._desired is None or desired.bird != self._desired.bird:
+                self._write_bird_config(desired.bird)
+            self._desired = desired
+            self._changed.set()
 
     async def run(self, ready: asyncio.Event) -> None:
         """Apply each new desired state, once the node's network namespace exists."""
         await ready.wait()
-        delay = RETRY_FIRST_S
+        delay = RETRY_MIN_S
         while True:
-            await self._news.wait()
-            self._news.clear()
-            desired, applied = self._target, self._applied
+            await self._changed.wait()
+            self._changed.clear()
+            desired, applied = self._desired, self._applied
             if desired is None:
                 continue
             try:
@@ -180,13 +180,13 @@ class _NodeAgent:
                     await bird.reconfigure(self._folder / "bird.ctl")
             except (kernel.KernelError, bird.BirdError) as error:
                 # An unreachable BIRD is still starting. Retry, since it may have read an outdated file.
-                expected = isinstance(error, bird.BirdError) and not isinstance(error, bird.BirdRefusedError)
+                expected = isinstance(error, bird.BirdError) and not isinstance(error, bird.BirdConfigError)
                 level = logging.DEBUG if expected else logging.WARNING
                 log.log(level, "%s: retrying in %.1f s: %s", self.name, delay, error)
-                await self._news_or(delay)
-                delay = min(2 * delay, RETRY_MOST_S)
+                await self._wait_for_retry(delay)
+                delay = min(2 * delay, RETRY_MAX_S)
                 continue
-            self._applied, delay = desired, RETRY_FIRST_S
+            self._applied, delay = desired, RETRY_MIN_S
 
     async def serve_health(self, policy: PolicyEngine) -> None:
         """Serve Felix's readiness probe, which passes once routing and policy are applied."""
@@ -194,14 +194,14 @@ class _NodeAgent:
             self.netns, LOOPBACK, FELIX_HEALTH_PORT, is_ready=lambda: self.is_ready and policy.has_applied(self.name)
         )
 
-    async def _news_or(self, delay: float) -> None:
+    async def _wait_for_retry(self, delay: float) -> None:
         try:
             async with asyncio.timeout(delay):
-                await self._news.wait()
+                await self._changed.wait()
         except TimeoutError:
-            self._news.set()
+            self._changed.set()
 
-    def _write(self, text: str) -> None:
+    def _write_bird_config(self, text: str) -> None:
         """Replace bird.cfg, which contains passwords, atomically so that a starting BIRD never reads a partial file."""
         self._folder.mkdir(parents=True, exist_ok=True)
         temporary = self._folder / "bird.cfg.new"
@@ -213,12 +213,12 @@ class CalicoController:
     """Runs calico-node for all lab nodes. `watches` and `policy` are keyed by region."""
 
     def __init__(
-        self, topology: LabTopology, watches: Mapping[str, ClusterWatch], policy: Mapping[str, PolicyEngine]
+        self, topology: LabTopology, watches: Mapping[str, CalicoWatch], policy: Mapping[str, PolicyEngine]
     ) -> None:
         self._timers: Timers = topology.timers
         self._watches = watches
         self._policy = policy
-        self._agents = [_NodeAgent(node) for node in topology.nodes]
+        self._agents = [_NodeReconciler(node) for node in topology.nodes]
         self._changed = asyncio.Event()
 
     async def run(self, fabric_ready: asyncio.Event) -> None:
@@ -228,26 +228,26 @@ class CalicoController:
                 tasks.create_task(watch.run(self._changed))
             for agent in self._agents:
                 tasks.create_task(agent.run(fabric_ready))
-            tasks.create_task(self._follow())
+            tasks.create_task(self._reconcile_loop())
             await fabric_ready.wait()
             for agent in self._agents:
                 tasks.create_task(agent.serve_health(self._policy[agent.region]))
 
-    async def _follow(self) -> None:
+    async def _reconcile_loop(self) -> None:
         for watch in self._watches.values():
             await watch.synced()
         self._changed.set()
         previous: dict[str, CalicoCluster] = {}
         while True:
             await self._changed.wait()
-            await asyncio.sleep(SETTLE_S)
+            await asyncio.sleep(DEBOUNCE_S)
             self._changed.clear()
             clusters = {region: watch.snapshot() for region, watch in self._watches.items()}
             if clusters != previous:
                 previous = clusters
-                self._aim(clusters)
+                self._update_nodes(clusters)
 
-    def _aim(self, clusters: Mapping[str, CalicoCluster]) -> None:
+    def _update_nodes(self, clusters: Mapping[str, CalicoCluster]) -> None:
         tunnel_nodes = [node for cluster in clusters.values() for node in cluster.nodes]
         by_name = {node.name: node for node in tunnel_nodes}
         for agent in self._agents:
@@ -257,8 +257,8 @@ class CalicoController:
                     continue
                 cluster, node, endpoints = _NO_CLUSTER, agent.last_seen, []
             agent.last_seen = node
-            agent.aim(
-                _Target(
+            agent.set_desired(
+                _DesiredState(
                     birdconfig.render(cluster, node, endpoints, self._timers),
                     felix.desired_state(cluster, node, endpoints),
                 )

@@ -32,14 +32,14 @@ class FederationAccess:
 
 
 @dataclass(frozen=True)
-class MeshCredentials:
+class CalicoCredentials:
     """The BGP password, and the API credentials of each cluster by region."""
 
     clusters: Mapping[str, FederationAccess]
     bgp_password: str = field(default_factory=lambda: secrets.token_urlsafe(_PASSWORD_BYTES), repr=False)
 
     @classmethod
-    def of(cls, topology: LabTopology, pki: Mapping[str, ClusterPki]) -> MeshCredentials:
+    def generate(cls, topology: LabTopology, pki: Mapping[str, ClusterPki]) -> CalicoCredentials:
         """Generate credentials that reach each API server at its control plane node."""
         return cls(
             {
@@ -55,11 +55,11 @@ class MeshCredentials:
 
 def create(_folder: Path, topology: LabTopology, pki: Mapping[str, ClusterPki]) -> dict[str, list[KubeObject]]:
     """Generate the credentials and return their Kubernetes objects by region (see `lab.cluster.profiles`)."""
-    credentials, federated = MeshCredentials.of(topology, pki), topology.policy_peers is PolicyPeers.FEDERATION
+    credentials, federated = CalicoCredentials.generate(topology, pki), topology.policy_peers is PolicyPeers.FEDERATION
     return {region.name: objects(region.name, credentials, federated=federated) for region in topology.regions}
 
 
-def objects(region: str, credentials: MeshCredentials, *, federated: bool = True) -> list[KubeObject]:
+def objects(region: str, credentials: CalicoCredentials, *, federated: bool = True) -> list[KubeObject]:
     """Return a cluster's BGP password and token Secrets, and the Secret and configuration for each remote cluster."""
     remotes = {name: access for name, access in credentials.clusters.items() if federated and name != region}
     return [

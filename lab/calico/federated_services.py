@@ -19,7 +19,7 @@ from typing import TypeAlias
 from lab.calico.control_plane import KUBE_CONTROLLERS, NAMESPACE
 from lab.calico.resources import REMOTE_CLUSTERS
 from lab.calico.selector import SelectorError, parse_selector
-from lab.calico.typha import RemoteAccess, UnusableError, read_access
+from lab.calico.typha import RemoteAccess, RemoteConfigError, read_access
 from lab.kube.client import ENDPOINT_SLICES, PODS, SECRETS, SERVICES, ApiClient, ApiError, KubeObject, Reflector, synced
 from lab.kube.controllers.endpoints import MANAGER_LABEL, SERVICE_LABEL
 from lab.kube.controllers.ownership import owner_reference, short_hash
@@ -30,22 +30,22 @@ log = logging.getLogger(__name__)
 
 SELECTOR = "federation.tigera.io/serviceSelector"
 MANAGER = "federation-controller.tigera.io"
-SETTLE_S = 0.02
+DEBOUNCE_S = 0.02
 RETRY_S = 1.0
 
-_Way: TypeAlias = tuple[RemoteAccess, str]
+_Connection: TypeAlias = tuple[RemoteAccess, str]
 """A remote cluster's credentials, and the network namespace to connect from."""
 
 
 @dataclass(frozen=True)
-class Backing:
+class ServiceWatch:
     """Watch caches of a cluster's Services and EndpointSlices."""
 
     services: Reflector
     slices: Reflector
 
     @classmethod
-    def of(cls, client: ApiClient, changed: asyncio.Event) -> Backing:
+    def from_client(cls, client: ApiClient, changed: asyncio.Event) -> ServiceWatch:
         """Create the caches, which set `changed` on every event."""
         watch = cls(Reflector(client, SERVICES), Reflector(client, ENDPOINT_SLICES))
         for reflector in (watch.services, watch.slices):
@@ -59,7 +59,7 @@ class Backing:
             tasks.create_task(self.slices.run())
 
     @property
-    def is_read(self) -> bool:
+    def has_synced(self) -> bool:
         """Whether both initial lists are complete."""
         return self.services.synced.is_set() and self.slices.synced.is_set()
 
@@ -69,13 +69,13 @@ class FederatedServices:
 
     def __init__(self, client: ApiClient, nodes: Iterable[LabNode]) -> None:
         self._client = client
-        self._networks = {node.name: node.netns for node in nodes}
+        self._netns = {node.name: node.netns for node in nodes}
         self._changed = asyncio.Event()
-        self._own = Backing.of(client, self._changed)
+        self._local = ServiceWatch.from_client(client, self._changed)
         self._pods = Reflector(client, PODS, namespace=NAMESPACE, label_selector=f"k8s-app={KUBE_CONTROLLERS}")
         self._remotes = Reflector(client, REMOTE_CLUSTERS)
         self._secrets = Reflector(client, SECRETS, namespace=NAMESPACE)
-        self._followed: dict[str, tuple[_Way, Backing, asyncio.Task[None]]] = {}
+        self._remote_watches: dict[str, tuple[_Connection, ServiceWatch, asyncio.Task[None]]] = {}
 
     async def run(self) -> None:
         """Run until cancelled. The nodes' network namespaces must exist."""
@@ -83,61 +83,61 @@ class FederatedServices:
         for reflector in reflectors:
             reflector.add_handler(lambda _change: self._changed.set())
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._own.run())
+            tasks.create_task(self._local.run())
             for reflector in reflectors:
                 tasks.create_task(reflector.run())
-            await synced(self._own.services, self._own.slices, *reflectors)
+            await synced(self._local.services, self._local.slices, *reflectors)
             while True:
-                await asyncio.sleep(SETTLE_S)
+                await asyncio.sleep(DEBOUNCE_S)
                 self._changed.clear()
                 node = next((pod["spec"]["nodeName"] for pod in self._pods if is_ready(pod)), None)
                 if node is not None:
-                    self._follow(self._networks[node], tasks)
-                    await self._write()
+                    self._update_watches(self._netns[node], tasks)
+                    await self._reconcile_slices()
                 await self._changed.wait()
 
-    def _follow(self, netns: str, tasks: asyncio.TaskGroup) -> None:
+    def _update_watches(self, netns: str, tasks: asyncio.TaskGroup) -> None:
         """Watch exactly the configured remote clusters, or none while no Service is federated."""
-        desired: dict[str, _Way] = {}
-        for remote in self._remotes if any(map(_is_federated, self._own.services)) else ():
+        desired: dict[str, _Connection] = {}
+        for remote in self._remotes if any(map(_is_federated, self._local.services)) else ():
             try:
                 desired[remote["metadata"]["name"]] = read_access(remote, self._secrets), netns
-            except UnusableError as error:
+            except RemoteConfigError as error:
                 log.debug("%s", error)
-        for name, (connection, _, task) in tuple(self._followed.items()):
+        for name, (connection, _, task) in tuple(self._remote_watches.items()):
             if desired.get(name) != connection:
                 task.cancel()
-                del self._followed[name]
-        for name in desired.keys() - self._followed.keys():
+                del self._remote_watches[name]
+        for name in desired.keys() - self._remote_watches.keys():
             access, _ = connection = desired[name]
             client = ApiClient(access.server, ca=access.ca, token=access.token, name=KUBE_CONTROLLERS, netns=netns)
-            watch = Backing.of(client, self._changed)
-            self._followed[name] = connection, watch, tasks.create_task(_run(client, watch))
+            watch = ServiceWatch.from_client(client, self._changed)
+            self._remote_watches[name] = connection, watch, tasks.create_task(_run(client, watch))
 
-    async def _write(self) -> None:
-        clusters = {"local": self._own} | {name: watch for name, (_, watch, _) in self._followed.items()}
+    async def _reconcile_slices(self) -> None:
+        clusters = {"local": self._local} | {name: watch for name, (_, watch, _) in self._remote_watches.items()}
         desired = {
             (obj["metadata"]["namespace"], obj["metadata"]["name"]): obj
-            for service in filter(_is_federated, self._own.services)
+            for service in filter(_is_federated, self._local.services)
             for cluster, watch in clusters.items()
             for obj in federated_slices(service, cluster, watch.services, watch.slices)
         }
-        unsynced = tuple(f".{name}." for name, watch in clusters.items() if not watch.is_read)
+        unsynced = tuple(f".{name}." for name, watch in clusters.items() if not watch.has_synced)
         existing = {
             (obj["metadata"]["namespace"], obj["metadata"]["name"]): obj
-            for obj in self._own.slices
+            for obj in self._local.slices
             if (obj["metadata"].get("labels") or {}).get(MANAGER_LABEL) == MANAGER
         }
         for key in existing.keys() - desired.keys():
             if not any(cluster in key[1] for cluster in unsynced):
-                await self._order(self._client.delete(ENDPOINT_SLICES, key[1], key[0]))
+                await self._try_request(self._client.delete(ENDPOINT_SLICES, key[1], key[0]))
         for key, obj in desired.items():
             if key not in existing:
-                await self._order(self._client.create(ENDPOINT_SLICES, obj))
+                await self._try_request(self._client.create(ENDPOINT_SLICES, obj))
             elif any(existing[key].get(field) != obj[field] for field in ("endpoints", "ports")):
-                await self._order(self._client.replace(ENDPOINT_SLICES, obj))
+                await self._try_request(self._client.replace(ENDPOINT_SLICES, obj))
 
-    async def _order(self, request: Awaitable[object]) -> None:
+    async def _try_request(self, request: Awaitable[object]) -> None:
         """Await an API request, and schedule another reconciliation if it fails."""
         try:
             await request
@@ -146,7 +146,7 @@ class FederatedServices:
             asyncio.get_running_loop().call_later(RETRY_S, self._changed.set)
 
 
-async def _run(client: ApiClient, watch: Backing) -> None:
+async def _run(client: ApiClient, watch: ServiceWatch) -> None:
     async with client:
         await watch.run()
 

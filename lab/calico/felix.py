@@ -17,7 +17,7 @@ from lab.topology import UNDERLAY_MTU, VXLAN_PORT
 TUNNEL_MTU = UNDERLAY_MTU - 50
 TABLE = "ip calico"
 RAW_CHAIN = "raw-PREROUTING"
-OWN_ADDRESS_ONLY = 'iifname "cali*" fib saddr . iif oif 0 counter drop comment "Drop spoofed packets from workloads"'
+ANTI_SPOOFING_RULE = 'iifname "cali*" fib saddr . iif oif 0 counter drop comment "Drop spoofed packets from workloads"'
 """The reverse-path filter rule of that chain, which drops pod packets with a spoofed source."""
 
 
@@ -88,7 +88,7 @@ table {TABLE} {{
 {_address_set("cali40masq-ipam-pools", masquerading)}
     chain {RAW_CHAIN} {{
         type filter hook prerouting priority raw
-        {OWN_ADDRESS_ONLY}
+        {ANTI_SPOOFING_RULE}
     }}
     chain filter-INPUT {{
         type filter hook input priority filter
@@ -138,7 +138,7 @@ class Dataplane:
             KernelError: a command failed; the next call retries the remaining changes.
         """
         if state.device != self._applied.device:
-            if not self._resized(state.device):
+            if not self._update_mtu(state.device):
                 self._set_device(state.device)
                 self._applied = replace(self._applied, endpoints=frozenset())
             self._applied = replace(self._applied, device=state.device)
@@ -149,7 +149,7 @@ class Dataplane:
             kernel.load_rules(self._netns, TABLE, state.rules)
             self._applied = state
 
-    def _resized(self, device: TunnelDevice | None) -> bool:
+    def _update_mtu(self, device: TunnelDevice | None) -> bool:
         """If only the MTU differs, set it in place and return True. Recreating the device would drop its routes."""
         previous = self._applied.device
         if previous is None or device is None or replace(previous, mtu=device.mtu) != device:
@@ -159,7 +159,7 @@ class Dataplane:
 
     def _set_device(self, device: TunnelDevice | None) -> None:
         if self._applied.device is not None:
-            kernel.forget("ip", self._netns, [f"link del {TUNNEL_DEVICE}"])
+            kernel.delete_if_present("ip", self._netns, [f"link del {TUNNEL_DEVICE}"])
         if device is not None:
             # Unlike Calico, use one source port for all flows. The lab has no ECMP paths, and per-flow ports would add
             # two conntrack entries per connection on each node.
@@ -175,8 +175,10 @@ class Dataplane:
         removed = sorted(self._applied.endpoints - desired)
         if removed:
             neighbours = [f"neigh del {old.address} dev {TUNNEL_DEVICE}" for old in removed]
-            kernel.forget("ip", self._netns, neighbours)
-            kernel.forget("bridge", self._netns, [f"fdb del {old.mac} dev {TUNNEL_DEVICE}" for old in removed])
+            kernel.delete_if_present("ip", self._netns, neighbours)
+            kernel.delete_if_present(
+                "bridge", self._netns, [f"fdb del {old.mac} dev {TUNNEL_DEVICE}" for old in removed]
+            )
         added = sorted(desired - self._applied.endpoints)
         neighbours = [f"neigh replace {e.address} lladdr {e.mac} dev {TUNNEL_DEVICE} nud permanent" for e in added]
         kernel.ip(self._netns, neighbours)

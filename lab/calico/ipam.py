@@ -54,7 +54,7 @@ class NoAddressError(Exception):
 
 
 @dataclass(frozen=True)
-class Owner:
+class AllocationOwner:
     """The pod that holds an allocation, identified by its IPAM `handle`."""
 
     handle: str
@@ -70,7 +70,7 @@ class Owner:
         }
 
 
-def allocate(spec: BlockSpec, ordinal: int, owner: Owner) -> None:
+def allocate(spec: BlockSpec, ordinal: int, owner: AllocationOwner) -> None:
     """Allocate the IP at offset `ordinal` of a block to `owner`, modifying `spec` in place."""
     attributes = spec["attributes"] = list(spec.get("attributes") or ())
     entry = owner.attributes()
@@ -108,7 +108,7 @@ def _handle(attributes: Any, index: int) -> str | None:
 
 
 @dataclass
-class _Block:
+class _CachedBlock:
     """An IPAMBlock as stored by the API server, and its spec with the pending edits applied."""
 
     stored: KubeObject
@@ -148,28 +148,28 @@ class Ipam:
         self._pools = pools
         self._affinities = affinities
         self._reflectors = (nodes, pools, affinities, blocks)
-        self._blocks: dict[str, _Block] = {}
-        self._leaving: set[str] = set()
-        self._claiming = asyncio.Lock()
-        self._to_write = asyncio.Event()
+        self._blocks: dict[str, _CachedBlock] = {}
+        self._releasing: set[str] = set()
+        self._claim_lock = asyncio.Lock()
+        self._dirty = asyncio.Event()
         self._affinities_changed = asyncio.Event()
         affinities.add_handler(lambda _change: self._affinities_changed.set())
-        blocks.add_handler(self._take)
+        blocks.add_handler(self._on_block_change)
 
     async def run(self) -> None:
         """Write changed blocks to the API until cancelled."""
         while True:
-            await self._to_write.wait()
+            await self._dirty.wait()
             await asyncio.sleep(WRITE_DELAY_S)
-            self._to_write.clear()
+            self._dirty.clear()
             try:
                 await asyncio.gather(*(self._write(name) for name, block in self._blocks.items() if block.edits))
             except ApiError as error:
                 log.warning("cannot update IPAMBlocks: %s", error)
-                self._to_write.set()
+                self._dirty.set()
                 await asyncio.sleep(RETRY_DELAY_S)
 
-    async def assign(self, owner: Owner) -> IPv4Address:
+    async def assign(self, owner: AllocationOwner) -> IPv4Address:
         """Return the owner's existing IP, or allocate one from the node's blocks, claiming a new block if needed.
 
         Raises:
@@ -177,27 +177,27 @@ class Ipam:
             ApiError: a new block could not be created.
         """
         await synced(*self._reflectors)
-        address = self._address_of(owner.handle) or self._next(owner)
+        address = self._address_of(owner.handle) or self._allocate_next(owner)
         if address is None:
-            async with self._claiming:
-                address = self._next(owner)
+            async with self._claim_lock:
+                address = self._allocate_next(owner)
                 if address is None:
-                    await self._claim_any(owner.node)
-                    address = self._next(owner)
+                    await self._claim_first_free(owner.node)
+                    address = self._allocate_next(owner)
         if address is None:
             raise NoAddressError(
                 f"node {owner.node}: no enabled pool has a free address for {owner.namespace}/{owner.pod}"
             )
         return address
 
-    async def assign_given(self, owner: Owner, address: IPv4Address) -> None:
+    async def assign_requested(self, owner: AllocationOwner, address: IPv4Address) -> None:
         """Record a requested IP, and claim its block if that is unclaimed. An IP outside every pool is ignored.
 
         Raises:
             ApiError: a new block could not be created.
         """
         await synced(*self._reflectors)
-        async with self._claiming:
+        async with self._claim_lock:
             for pool in self._usable_pools(owner.node):
                 cidr = IPv4Network((address, pool.block_size), strict=False)
                 if address in pool.cidr and block_name(cidr) not in self._blocks:
@@ -212,9 +212,9 @@ class Ipam:
             if next(ordinals(block.spec, handle), None) is not None:
                 self._edit(block, partial(release, handle=handle))
 
-    def _edit(self, block: _Block, edit: Edit) -> None:
+    def _edit(self, block: _CachedBlock, edit: Edit) -> None:
         block.edit(edit)
-        self._to_write.set()
+        self._dirty.set()
 
     def _address_of(self, handle: str) -> IPv4Address | None:
         for block in self._blocks.values():
@@ -222,7 +222,7 @@ class Ipam:
                 return block.cidr[ordinal]
         return None
 
-    def _next(self, owner: Owner) -> IPv4Address | None:
+    def _allocate_next(self, owner: AllocationOwner) -> IPv4Address | None:
         pools = self._usable_pools(owner.node)
         for affinity in read_all(read_block_affinity, self._affinities, log.warning):
             block = self._blocks.get(block_name(affinity.cidr))
@@ -243,7 +243,7 @@ class Ipam:
             if not pool.disabled and parse_selector(pool.node_selector)(labels)
         ]
 
-    async def _claim_any(self, node: str) -> None:
+    async def _claim_first_free(self, node: str) -> None:
         for pool in self._usable_pools(node):
             for cidr in pool.cidr.subnets(new_prefix=pool.block_size):
                 if block_name(cidr) not in self._blocks and await self._claim(node, cidr):
@@ -256,14 +256,14 @@ class Ipam:
             stored = await self._client.create(IPAM_BLOCKS, empty_block(node, cidr))
         except AlreadyExists:
             return False
-        self._blocks.setdefault(name, _Block(stored))
+        self._blocks.setdefault(name, _CachedBlock(stored))
         await self._client.create(BLOCK_AFFINITIES, block_affinity(node, cidr))
         while self._affinities.get(f"{node}-{name}") is None:
             self._affinities_changed.clear()
             await self._affinities_changed.wait()
         return True
 
-    async def _give_up_if_spare(self, name: str) -> None:
+    async def _release_if_empty(self, name: str) -> None:
         """Release an empty block unless it is the node's last, as calico-kube-controllers does."""
         block = self._blocks[name]
         claims = read_all(read_block_affinity, self._affinities, log.warning)
@@ -273,25 +273,25 @@ class Ipam:
         (affinity,) = matching
         if not any(claim.node == affinity.node for claim in claims if claim is not affinity):
             return
-        self._leaving.add(name)
+        self._releasing.add(name)
         del self._blocks[name]  # stop allocating from it before the first await
         with suppress(NotFound):
             await self._client.delete(BLOCK_AFFINITIES, affinity.name)
         with suppress(NotFound):
             await self._client.delete(IPAM_BLOCKS, name)
 
-    def _take(self, change: Change) -> None:
+    def _on_block_change(self, change: Change) -> None:
         name = change.object["metadata"]["name"]
         cached = self._blocks.get(name)
         if change.kind is ChangeKind.DELETED:
-            self._leaving.discard(name)
+            self._releasing.discard(name)
             if cached is not None and _version(change.object) >= _version(cached.stored):
                 del self._blocks[name]
         elif cached is not None:
             if _version(change.object) > _version(cached.stored):
                 cached.rebase(change.object)
-        elif name not in self._leaving:
-            self._blocks[name] = _Block(change.object)
+        elif name not in self._releasing:
+            self._blocks[name] = _CachedBlock(change.object)
 
     async def _write(self, name: str) -> None:
         block = self._blocks[name]
@@ -300,14 +300,14 @@ class Ipam:
             stored = await self._client.replace(IPAM_BLOCKS, block.stored | {"spec": deepcopy(block.spec)})
         except Conflict:
             stored, written = await self._client.get(IPAM_BLOCKS, name), 0
-            self._to_write.set()
+            self._dirty.set()
         except NotFound:
             self._blocks.pop(name, None)
             return
         del block.edits[:written]
         block.rebase(stored)
         if not block.edits:
-            await self._give_up_if_spare(name)
+            await self._release_if_empty(name)
 
 
 def _version(obj: KubeObject) -> int:

@@ -26,7 +26,7 @@ class KubeControllers:
         self._affinities = affinities
         self._blocks = blocks
         self._pods = Reflector(client, PODS, namespace=NAMESPACE, label_selector=f"k8s-app={KUBE_CONTROLLERS}")
-        self._gone: set[str] = set()
+        self._deleted_nodes: set[str] = set()
         self._changed = asyncio.Event()
 
     async def run(self) -> None:
@@ -39,11 +39,11 @@ class KubeControllers:
             while True:
                 await self._changed.wait()
                 self._changed.clear()
-                for node in sorted(self._gone) if self._runs else ():
+                for node in sorted(self._deleted_nodes) if self._has_ready_pod else ():
                     await self._release(node)
 
     @property
-    def _runs(self) -> bool:
+    def _has_ready_pod(self) -> bool:
         return any(
             container.get("ready")
             for pod in self._pods
@@ -53,10 +53,10 @@ class KubeControllers:
     def _on_node(self, change: Change) -> None:
         name = change.object["metadata"]["name"]
         if change.kind is ChangeKind.DELETED:
-            self._gone.add(name)
+            self._deleted_nodes.add(name)
             self._changed.set()
         else:
-            self._gone.discard(name)
+            self._deleted_nodes.discard(name)
 
     async def _release(self, node: str) -> None:
         claims = [claim for claim in self._affinities if claim["spec"].get("node") == node]
@@ -70,4 +70,4 @@ class KubeControllers:
             log.warning("cannot release the IPAM blocks of deleted node %s: %s", node, error)
             asyncio.get_running_loop().call_later(RETRY_S, self._changed.set)
         else:
-            self._gone.discard(node)
+            self._deleted_nodes.discard(node)

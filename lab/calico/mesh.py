@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 
 from lab.calico.cni import CalicoPodNetwork
-from lab.calico.controller import CalicoController, ClusterWatch
+from lab.calico.controller import CalicoController, CalicoWatch
 from lab.calico.federated_services import FederatedServices
-from lab.calico.operator import Operator
+from lab.calico.operator import TigeraOperator
 from lab.calico.policy.engine import PolicyEngine
 from lab.calico.typha import Typha
-from lab.cluster.global_services import FarEndpoints
+from lab.cluster.global_services import RemoteEndpointMap
 from lab.cluster.mesh import Clients
 from lab.kube.kubelet.network import PodNetwork
 from lab.runtime.identities import CALICO_KUBE_CONTROLLERS, CALICO_NODE, CALICO_TYPHA, TIGERA_OPERATOR
@@ -25,9 +25,9 @@ class CalicoMesh:
 
     def __init__(self, topology: LabTopology, clients: Clients, fabric_ready: asyncio.Event) -> None:
         self._topology = topology
-        self.elsewhere = FarEndpoints()  # stays empty: federated services use EndpointSlices
+        self.remote_endpoints = RemoteEndpointMap()  # stays empty: federated services use EndpointSlices
         self._fabric_ready = fabric_ready
-        self._watches = {region.name: ClusterWatch(clients[region.name, CALICO_NODE]) for region in topology.regions}
+        self._watches = {region.name: CalicoWatch(clients[region.name, CALICO_NODE]) for region in topology.regions}
         self._typhas = [Typha(clients[region.name, CALICO_TYPHA], region.nodes) for region in topology.regions]
         self._engines = {
             region.name: PolicyEngine(region, clients[region.name, CALICO_NODE], typha.remote_pods)
@@ -39,7 +39,7 @@ class CalicoMesh:
             if topology.policy_peers is PolicyPeers.FEDERATION
         ]
         self._controller = CalicoController(topology, self._watches, self._engines)
-        self._operators = [Operator(clients[region.name, TIGERA_OPERATOR]) for region in topology.regions]
+        self._operators = [TigeraOperator(clients[region.name, TIGERA_OPERATOR]) for region in topology.regions]
 
     def network(self, region: str) -> PodNetwork:
         """Return the CNI plugin of a region."""

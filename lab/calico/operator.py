@@ -21,7 +21,7 @@ _REQUIRED = (("DaemonSet", CALICO_NODE), ("Deployment", TYPHA), ("Deployment", K
 
 
 @dataclass(frozen=True)
-class Health:
+class WorkloadHealth:
     """Status messages for the workloads that are missing or not ready."""
 
     missing: tuple[str, ...]
@@ -39,7 +39,7 @@ class Health:
         ]
 
 
-def health(workloads: Iterable[KubeObject]) -> Health:
+def check_workloads(workloads: Iterable[KubeObject]) -> WorkloadHealth:
     """Check that Calico's DaemonSet and Deployments exist and are ready."""
     by_name = {(workload["kind"], workload["metadata"]["name"]): workload for workload in workloads}
     missing = tuple(
@@ -49,13 +49,13 @@ def health(workloads: Iterable[KubeObject]) -> Health:
         f'{kind} "{NAMESPACE}/{name}" is not available (awaiting {pending} of {desired})'
         for kind, name in _REQUIRED
         for workload in filter(None, [by_name.get((kind, name))])
-        for desired, pending in [_awaited(workload)]
+        for desired, pending in [_pod_counts(workload)]
         if pending or not desired
     )
-    return Health(missing, unready)
+    return WorkloadHealth(missing, unready)
 
 
-def _awaited(workload: KubeObject) -> tuple[int, int]:
+def _pod_counts(workload: KubeObject) -> tuple[int, int]:
     """Return the desired number of pods, and how many of them are not ready or not updated."""
     status = workload.get("status") or {}
     if workload["kind"] == "DaemonSet":
@@ -73,7 +73,7 @@ def _condition(kind: str, is_true: bool, reason: str, message: str, false_reason
     return {"type": kind, "status": "False", "reason": false_reason, "message": ""}
 
 
-class Operator:
+class TigeraOperator:
     """Maintains TigeraStatus/calico in one cluster. `client` authenticates as the operator."""
 
     def __init__(self, client: ApiClient) -> None:
@@ -94,23 +94,24 @@ class Operator:
             while True:
                 changed.clear()
                 try:
-                    await self._tell()
+                    await self._update_status()
                 except ApiError as error:
                     log.debug("TigeraStatus/%s: update failed, retrying: %s", STATUS, error)
                     await asyncio.sleep(RETRY_S)
                     continue
                 await changed.wait()
 
-    async def _tell(self) -> None:
+    async def _update_status(self) -> None:
         status = self._statuses.get(STATUS)
         if status is None:
             await self._client.create(TIGERA_STATUSES, {"metadata": {"name": STATUS}, "spec": {}})
         current = {item["type"]: item for item in ((status or {}).get("status") or {}).get("conditions", ())}
-        conditions = health(item for workloads in self._workloads for item in workloads).conditions
+        conditions = check_workloads(item for workloads in self._workloads for item in workloads).conditions
         if any(_differs(condition, current.get(condition["type"])) for condition in conditions):
             now = timestamp(datetime.now(UTC))
             timestamped = [
-                condition | {"lastTransitionTime": _since(condition, current, now)} for condition in conditions
+                condition | {"lastTransitionTime": _transition_time(condition, current, now)}
+                for condition in conditions
             ]
             await self._client.patch_status(TIGERA_STATUSES, STATUS, {"conditions": timestamped})
 
@@ -119,6 +120,6 @@ def _differs(condition: Mapping[str, str], current: Mapping[str, Any] | None) ->
     return current is None or any(current.get(key) != value for key, value in condition.items())
 
 
-def _since(condition: Mapping[str, str], current: Mapping[str, Mapping[str, str]], now: str) -> str:
+def _transition_time(condition: Mapping[str, str], current: Mapping[str, Mapping[str, str]], now: str) -> str:
     previous = current.get(condition["type"])
     return previous["lastTransitionTime"] if previous and previous["status"] == condition["status"] else now

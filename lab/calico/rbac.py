@@ -18,7 +18,7 @@ def rule(group: str, resources: Sequence[str], verbs: Sequence[str], names: Sequ
     return base | ({"resourceNames": list(names)} if names else {})
 
 
-def granted(
+def role_with_binding(
     name: str, account: tuple[str, str], rules: Sequence[dict[str, Any]], *, namespace: str | None = None
 ) -> list[KubeObject]:
     """Return a Role and RoleBinding, or a ClusterRole and ClusterRoleBinding if `namespace` is None.
@@ -40,7 +40,7 @@ def granted(
     ]
 
 
-def bgp_password_rights() -> list[KubeObject]:
+def bgp_password_rbac() -> list[KubeObject]:
     """Return the Role and RoleBinding that let calico-node read the BGP password."""
     rules = [rule("", ["secrets"], READ, [BGP_SECRET])]
-    return granted("bgp-passwords", ("calico-system", "calico-node"), rules, namespace=BGP_SECRET_NAMESPACE)
+    return role_with_binding("bgp-passwords", ("calico-system", "calico-node"), rules, namespace=BGP_SECRET_NAMESPACE)

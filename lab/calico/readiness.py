@@ -8,14 +8,14 @@ from __future__ import annotations
 from datetime import timedelta
 
 from lab.calico import bird
-from lab.calico.control_plane import TYPHA_LOGS, remote_cluster_name, remote_name
+from lab.calico.control_plane import TYPHA_LOGS, remote_cluster_name, remote_log_name
 from lab.cluster.readiness import NotReadyError, main_table
 from lab.runtime.agents_config import host_tree
 from lab.topology import LabNode, LabRegion, LabTopology
 from provision.lab_options import PolicyPeers
 
 BIRD_SOCKET = "var/run/calico/bird.ctl"
-_PATIENCE = timedelta(seconds=0.5)
+_BIRD_TIMEOUT = timedelta(seconds=0.5)
 _IN_SYNC = "in-sync"
 
 
@@ -42,7 +42,7 @@ def check_sessions(topology: LabTopology, node: LabNode) -> None:
     clients = len(topology.region(node.region).nodes) - 1
     expected = clients + len(topology.regions) - 1 if node.is_reflector else 1
     try:
-        reply = bird.query(host_tree(node.name) / BIRD_SOCKET, "show protocols", _PATIENCE)
+        reply = bird.query(host_tree(node.name) / BIRD_SOCKET, "show protocols", _BIRD_TIMEOUT)
     except bird.BirdError as error:
         raise NotReadyError(f"BIRD on {node.name} does not respond: {error}") from None
     sessions = [line for line in reply.lines if " BGP " in line]
@@ -56,7 +56,7 @@ def check_federation(topology: LabTopology, region: LabRegion) -> None:
     logs = [log for node in region.nodes for log in (host_tree(node.name) / TYPHA_LOGS).glob("*.log")]
     text = max(logs, key=lambda log: log.stat().st_mtime).read_text() if logs else ""
     for other in topology.regions:
-        name = remote_name(remote_cluster_name(other.name))
+        name = remote_log_name(remote_cluster_name(other.name))
         lines = [line for line in text.splitlines() if name in line]
         if other is not region and not (lines and _IN_SYNC in lines[-1]):
             raise NotReadyError(

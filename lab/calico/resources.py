@@ -97,7 +97,7 @@ class BgpConfiguration:
 
 
 @dataclass(frozen=True)
-class SecretKey:
+class SecretKeyRef:
     """A reference to a key of a Secret in calico-node's namespace."""
 
     name: str
@@ -118,7 +118,7 @@ class BgpPeer:
     peer_selector: str | None
     as_number: int | None
     keep_next_hop: bool
-    password: SecretKey | None = None
+    password: SecretKeyRef | None = None
 
 
 @dataclass(frozen=True)
@@ -149,7 +149,7 @@ class CalicoCluster:
     peers: tuple[BgpPeer, ...] = ()
     blocks: tuple[BlockAffinity, ...] = ()
     felix: FelixConfiguration = FelixConfiguration()
-    passwords: tuple[tuple[SecretKey, str], ...] = field(default=(), repr=False)
+    passwords: tuple[tuple[SecretKeyRef, str], ...] = field(default=(), repr=False)
 
 
 Value = TypeVar("Value")
@@ -157,7 +157,7 @@ Value = TypeVar("Value")
 
 def read_node(obj: KubeObject) -> CalicoNode:
     """Parse a Kubernetes Node. Raises BadObjectError if its address annotation is missing or invalid."""
-    with naming(obj):
+    with wrap_parse_errors(obj):
         node_annotations = obj["metadata"].get("annotations") or {}
         asn, tunnel = node_annotations.get(AS_ANNOTATION), node_annotations.get(TUNNEL_ADDRESS_ANNOTATION)
         return CalicoNode(
@@ -173,7 +173,7 @@ def read_node(obj: KubeObject) -> CalicoNode:
 
 def read_pool(obj: KubeObject) -> IpPool:
     """Parse an IPPool. Raises BadObjectError."""
-    with naming(obj):
+    with wrap_parse_errors(obj):
         spec = obj["spec"]
         return IpPool(
             name=obj["metadata"]["name"],
@@ -183,13 +183,13 @@ def read_pool(obj: KubeObject) -> IpPool:
             disable_bgp_export=bool(spec.get("disableBGPExport", False)),
             vxlan_mode=spec.get("vxlanMode") or "Never",
             block_size=int(spec.get("blockSize") or DEFAULT_BLOCK_SIZE),
-            node_selector=_selector(spec.get("nodeSelector") or "all()"),
+            node_selector=_validate_selector(spec.get("nodeSelector") or "all()"),
         )
 
 
 def read_bgp_configuration(obj: KubeObject) -> BgpConfiguration:
     """Parse a BGPConfiguration. Raises BadObjectError."""
-    with naming(obj):
+    with wrap_parse_errors(obj):
         spec = obj.get("spec") or {}
         return BgpConfiguration(
             as_number=int(spec.get("asNumber") or DEFAULT_AS),
@@ -200,7 +200,7 @@ def read_bgp_configuration(obj: KubeObject) -> BgpConfiguration:
 
 def read_bgp_peer(obj: KubeObject) -> BgpPeer:
     """Parse a BGPPeer. Raises BadObjectError, also for a port in `peerIP`, which the lab does not support."""
-    with naming(obj):
+    with wrap_parse_errors(obj):
         spec = obj["spec"]
         peer_ip, peer_selector = spec.get("peerIP"), spec.get("peerSelector")
         if bool(peer_ip) == bool(peer_selector):
@@ -209,29 +209,29 @@ def read_bgp_peer(obj: KubeObject) -> BgpPeer:
         return BgpPeer(
             name=obj["metadata"]["name"],
             node=spec.get("node") or None,
-            node_selector=_selector(node_selector) if node_selector else None,
+            node_selector=_validate_selector(node_selector) if node_selector else None,
             peer_ip=IPv4Address(peer_ip) if peer_ip else None,
-            peer_selector=_selector(peer_selector) if peer_selector else None,
+            peer_selector=_validate_selector(peer_selector) if peer_selector else None,
             as_number=int(spec["asNumber"]) if spec.get("asNumber") else None,
             keep_next_hop=bool(spec.get("keepOriginalNextHop", False)) or spec.get("nextHopMode") == "Keep",
             password=_secret_key(spec.get("password")),
         )
 
 
-def read_passwords(secret: KubeObject) -> tuple[tuple[SecretKey, str], ...]:
+def read_passwords(secret: KubeObject) -> tuple[tuple[SecretKeyRef, str], ...]:
     """Return (reference, password) for each key of a Secret. Raises BadObjectError."""
-    with naming(secret):
+    with wrap_parse_errors(secret):
         name, data = secret["metadata"]["name"], secret.get("data") or {}
         values = {key: b64decode(data[key]).decode().strip() for key in sorted(data)}
         for key, value in values.items():
             if '"' in value or not value.isprintable():
                 raise ValueError(f"{key} cannot be a BGP password: it has a quotation mark or a control character")
-        return tuple((SecretKey(name, key), value) for key, value in values.items())
+        return tuple((SecretKeyRef(name, key), value) for key, value in values.items())
 
 
 def read_felix_configuration(obj: KubeObject) -> FelixConfiguration:
     """Parse a FelixConfiguration. Raises BadObjectError."""
-    with naming(obj):
+    with wrap_parse_errors(obj):
         spec = obj.get("spec") or {}
         return FelixConfiguration(
             external_nodes=tuple(IPv4Network(entry, strict=False) for entry in spec.get("externalNodesList") or ()),
@@ -242,7 +242,7 @@ def read_felix_configuration(obj: KubeObject) -> FelixConfiguration:
 
 def read_block_affinity(obj: KubeObject) -> BlockAffinity | None:
     """Parse a BlockAffinity, or return None if it is unconfirmed or being deleted. Raises BadObjectError."""
-    with naming(obj):
+    with wrap_parse_errors(obj):
         spec = obj["spec"]
         # In v1, `deleted` is the string "true" or "false".
         if spec.get("state") not in (None, "", "confirmed") or str(spec.get("deleted", "false")).lower() == "true":
@@ -273,19 +273,19 @@ def block_name(cidr: IPv4Network) -> str:
     return str(cidr).replace(".", "-").replace("/", "-")
 
 
-def _secret_key(password: KubeObject | None) -> SecretKey | None:
+def _secret_key(password: KubeObject | None) -> SecretKeyRef | None:
     reference = (password or {}).get("secretKeyRef")
-    return SecretKey(reference["name"], reference["key"]) if reference else None
+    return SecretKeyRef(reference["name"], reference["key"]) if reference else None
 
 
-def _selector(text: str) -> str:
+def _validate_selector(text: str) -> str:
     """Validate a selector at parse time, so that evaluating it later cannot fail."""
     parse_selector(text)
     return text
 
 
 @contextmanager
-def naming(obj: KubeObject) -> Iterator[None]:
+def wrap_parse_errors(obj: KubeObject) -> Iterator[None]:
     """Convert parsing errors to a BadObjectError that names the object."""
     name = f"{obj.get('kind', 'object')}/{obj['metadata']['name']}"
     try:

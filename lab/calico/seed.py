@@ -17,7 +17,7 @@ from lab.calico.authentication import BGP_PASSWORD_KEY, BGP_SECRET
 from lab.calico.control_plane import OPERATOR_GROUP
 from lab.calico.policy import seed as policy
 from lab.calico.policy.schemas import schema_of
-from lab.calico.rbac import bgp_password_rights
+from lab.calico.rbac import bgp_password_rbac
 from lab.calico.resources import (
     ADDRESS_ANNOTATION,
     GROUP,
@@ -28,7 +28,7 @@ from lab.calico.resources import (
     cluster_object,
     empty_block,
 )
-from lab.cluster.manifests import TOLERATE_ALL, Workload, custom_kind, daemon_set, host_path
+from lab.cluster.manifests import TOLERATE_ALL, WorkloadSpec, custom_resource_definition, daemon_set, host_path
 from lab.kube.objects import KubeObject
 from lab.topology import LabNode, LabRegion, LabTopology
 
@@ -60,12 +60,14 @@ def kinds() -> list[KubeObject]:
     """Return the CRDs of `crd.projectcalico.org` and `operator.tigera.io`."""
     return [
         *(
-            custom_kind(GROUP, "v1", plural, kind, namespaced=kinds is _NAMESPACED_KINDS, schema=schema_of(kind))
+            custom_resource_definition(
+                GROUP, "v1", plural, kind, namespaced=kinds is _NAMESPACED_KINDS, schema=schema_of(kind)
+            )
             for kinds in (_CLUSTER_KINDS, _NAMESPACED_KINDS)
             for plural, kind in kinds.items()
         ),
-        custom_kind(OPERATOR_GROUP, "v1", "installations", "Installation"),
-        custom_kind(OPERATOR_GROUP, "v1", "tigerastatuses", "TigeraStatus", status=True),
+        custom_resource_definition(OPERATOR_GROUP, "v1", "installations", "Installation"),
+        custom_resource_definition(OPERATOR_GROUP, "v1", "tigerastatuses", "TigeraStatus", status=True),
     ]
 
 
@@ -105,7 +107,7 @@ def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
     """Return a cluster's RBAC, BGP, Felix, IPAM and policy objects."""
     remotes = [remote for remote in topology.regions if remote is not region]
     return [
-        *bgp_password_rights(),
+        *bgp_password_rbac(),
         *control_plane.objects(region, CALICO_VERSION),
         _cluster_information(topology, region),
         _bgp_configuration(region),
@@ -139,7 +141,7 @@ def workloads(_topology: LabTopology, region: LabRegion) -> list[KubeObject]:
         "tolerations": TOLERATE_ALL,
         "volumes": [host_path("var-run-calico", "/var/run/calico")],
     }
-    calico_node = Workload(NAMESPACE, "calico-node", spec, {"k8s-app": "calico-node"})
+    calico_node = WorkloadSpec(NAMESPACE, "calico-node", spec, {"k8s-app": "calico-node"})
     return [*daemon_set(region, calico_node), *control_plane.workloads(region, CALICO_VERSION)]
 
 

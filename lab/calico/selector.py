@@ -31,61 +31,61 @@ class SelectorError(ValueError):
     """A selector has a syntax error. The message quotes the selector and the offending token."""
 
 
-def parse_selector(text: str, *, prefix: str = "", within: str = "") -> Predicate:
+def parse_selector(text: str, *, prefix: str = "", scope_label: str = "") -> Predicate:
     """Parse a selector. As in Calico, an empty selector is equivalent to `all()`.
 
     Args:
         text: the selector.
         prefix: prepended to every key, to match labels inherited from a Namespace or ServiceAccount.
-        within: a label that `all()` requires and `global()` requires to be absent, which distinguishes namespaced from
-            global resources. If empty, both match everything.
+        scope_label: a label that `all()` requires and `global()` requires to be absent, which distinguishes
+            namespaced from global resources. If empty, both match everything.
 
     Raises:
         SelectorError: the syntax is invalid.
     """
-    return _Parser(text, prefix, within).parse()
+    return _SelectorParser(text, prefix, scope_label).parse()
 
 
-def _everything(_labels: Labels) -> bool:
+def _match_all(_labels: Labels) -> bool:
     return True
 
 
-class _Parser:
+class _SelectorParser:
     """A recursive descent parser with one method per grammar rule."""
 
-    def __init__(self, text: str, prefix: str, within: str) -> None:
+    def __init__(self, text: str, prefix: str, scope_label: str) -> None:
         self._text = text
         self._prefix = prefix
-        self._within = within
-        self._at = 0
+        self._scope_label = scope_label
+        self._position = 0
 
     def parse(self) -> Predicate:
         if not self._text.strip(" \t"):
             return self._all()
         predicate = self._any_of()
-        if not self._is_over():
+        if not self._at_end():
             raise self._error("end of input")
         return predicate
 
-    def _is_over(self) -> bool:
-        return not self._text[self._at :].strip(" \t")
+    def _at_end(self) -> bool:
+        return not self._text[self._position :].strip(" \t")
 
-    def _next(self) -> re.Match[str] | None:
-        return _TOKEN.match(self._text, self._at)
+    def _peek(self) -> re.Match[str] | None:
+        return _TOKEN.match(self._text, self._position)
 
     def _error(self, expected: str) -> SelectorError:
-        if self._is_over():
+        if self._at_end():
             return SelectorError(f"selector {self._text!r}: expected {expected}, found end of input")
-        token = self._next()
+        token = self._peek()
         if token is None:
-            return SelectorError(f"selector {self._text!r}: cannot parse {self._text[self._at :]!r}")
+            return SelectorError(f"selector {self._text!r}: cannot parse {self._text[self._position :]!r}")
         return SelectorError(f"selector {self._text!r}: expected {expected}, found {token.group().strip()}")
 
     def _accept(self, symbol: str) -> bool:
-        token = self._next()
+        token = self._peek()
         if token is None or token["symbol"] != symbol:
             return False
-        self._at = token.end()
+        self._position = token.end()
         return True
 
     def _expect(self, symbol: str) -> None:
@@ -115,11 +115,11 @@ class _Parser:
         return self._call() or self._comparison()
 
     def _call(self) -> Predicate | None:
-        self._skip_blanks()
-        token = _CALL.match(self._text, self._at)
+        self._skip_whitespace()
+        token = _CALL.match(self._text, self._position)
         if token is None:
             return None
-        self._at = token.end()
+        self._position = token.end()
         if token[1]:
             return self._all() if token[1] == "all" else self._global()
         key = self._key()
@@ -127,12 +127,12 @@ class _Parser:
         return lambda labels: key in labels
 
     def _all(self) -> Predicate:
-        scope_label = self._within
-        return (lambda labels: scope_label in labels) if scope_label else _everything
+        scope_label = self._scope_label
+        return (lambda labels: scope_label in labels) if scope_label else _match_all
 
     def _global(self) -> Predicate:
-        scope_label = self._within
-        return (lambda labels: scope_label not in labels) if scope_label else _everything
+        scope_label = self._scope_label
+        return (lambda labels: scope_label not in labels) if scope_label else _match_all
 
     def _comparison(self) -> Predicate:
         key = self._key()
@@ -160,29 +160,29 @@ class _Parser:
                 return lambda labels: key in labels and labels[key].endswith(value)
 
     def _operator(self) -> str:
-        self._skip_blanks()
-        token = _OPERATOR.match(self._text, self._at)
+        self._skip_whitespace()
+        token = _OPERATOR.match(self._text, self._position)
         if token is None:
             raise self._error("an operator")
-        self._at = token.end()
+        self._position = token.end()
         return " ".join(filter(None, token.groups()))
 
-    def _skip_blanks(self) -> None:
-        while self._text[self._at : self._at + 1] in (" ", "\t"):
-            self._at += 1
+    def _skip_whitespace(self) -> None:
+        while self._text[self._position : self._position + 1] in (" ", "\t"):
+            self._position += 1
 
     def _key(self) -> str:
-        token = self._next()
+        token = self._peek()
         if token is None or token["word"] is None:
             raise self._error("a label key")
-        self._at = token.end()
+        self._position = token.end()
         return self._prefix + token["word"]
 
     def _string(self) -> str:
-        token = self._next()
+        token = self._peek()
         if token is None or token["string"] is None:
             raise self._error("a quoted value")
-        self._at = token.end()
+        self._position = token.end()
         return token["string"][1:-1]
 
     def _strings(self) -> frozenset[str]:

@@ -23,9 +23,9 @@ from typing import Any, TextIO
 
 import yaml
 
-from lab.calico.control_plane import NAMESPACE, TYPHA, TYPHA_HEALTH_PORT, TYPHA_LOGS, remote_name
+from lab.calico.control_plane import NAMESPACE, TYPHA, TYPHA_HEALTH_PORT, TYPHA_LOGS, remote_log_name
 from lab.calico.health import serve_health
-from lab.calico.policy.remote import RemotePods
+from lab.calico.policy.remote import RemoteEndpointCache
 from lab.calico.resources import REMOTE_CLUSTERS
 from lab.kube.client import (
     NAMESPACES,
@@ -50,7 +50,7 @@ FEDERATED = (NODES, PODS, NAMESPACES, SERVICE_ACCOUNTS)
 """The resources that are synced from remote clusters."""
 
 
-class UnusableError(Exception):
+class RemoteConfigError(Exception):
     """A RemoteClusterConfiguration or its Secret is invalid."""
 
 
@@ -71,14 +71,14 @@ def read_kubeconfig(text: str) -> RemoteAccess:
     """
     try:
         document = yaml.safe_load(text)
-        context = _named(document["contexts"], document["current-context"])["context"]
-        cluster = _named(document["clusters"], context["cluster"])["cluster"]
-        user = _named(document["users"], context["user"])["user"]
+        context = _find_by_name(document["contexts"], document["current-context"])["context"]
+        cluster = _find_by_name(document["clusters"], context["cluster"])["cluster"]
+        user = _find_by_name(document["users"], context["user"])["user"]
         ca = b64decode(cluster["certificate-authority-data"]).decode()
         ssl.create_default_context(cadata=ca)  # validates the CA; ssl.SSLError is an OSError
         return RemoteAccess(cluster["server"], ca, user["token"].strip())
     except (yaml.YAMLError, StopIteration, LookupError, AttributeError, TypeError, ValueError, OSError) as error:
-        raise UnusableError(f"invalid kubeconfig: {type(error).__name__} {error}") from None
+        raise RemoteConfigError(f"invalid kubeconfig: {type(error).__name__} {error}") from None
 
 
 def read_access(configuration: KubeObject, secrets: Reflector) -> RemoteAccess:
@@ -87,10 +87,10 @@ def read_access(configuration: KubeObject, secrets: Reflector) -> RemoteAccess:
     name = reference.get("name", "")
     secret = secrets.get(name, reference.get("namespace") or NAMESPACE)
     if secret is None:
-        raise UnusableError(f"Cluster access secret was not found: {name or 'no name specified'}")
+        raise RemoteConfigError(f"Cluster access secret was not found: {name or 'no name specified'}")
     data = {key: b64decode(value).decode() for key, value in (secret.get("data") or {}).items()}
     if data.get("datastoreType") != "kubernetes":
-        raise UnusableError(f"datastoreType of secret {name} is {data.get('datastoreType')!r}, not 'kubernetes'")
+        raise RemoteConfigError(f"datastoreType of secret {name} is {data.get('datastoreType')!r}, not 'kubernetes'")
     return read_kubeconfig(data.get("kubeconfig", ""))
 
 
@@ -98,7 +98,7 @@ class Typha:
     """Runs a syncer for each running Typha pod of one cluster. `client` authenticates as Typha."""
 
     def __init__(self, client: ApiClient, nodes: tuple[LabNode, ...]) -> None:
-        self.remote_pods = RemotePods()
+        self.remote_pods = RemoteEndpointCache()
         self._nodes = {node.name: node for node in nodes}
         self._pods = Reflector(client, PODS, namespace=NAMESPACE, label_selector=f"k8s-app={TYPHA}")
         self._remotes = Reflector(client, REMOTE_CLUSTERS)
@@ -114,22 +114,22 @@ class Typha:
             for reflector in reflectors:
                 tasks.create_task(reflector.run())
             await synced(*reflectors)
-            running: dict[tuple[str, str], _Run] = {}
+            running: dict[tuple[str, str], _TyphaContainer] = {}
             while True:
                 changed.clear()
-                pods = dict(_running(self._pods))
+                pods = dict(_running_containers(self._pods))
                 for key in running.keys() - pods.keys():
                     running.pop(key).stop()
                 for key in pods.keys() - running.keys():
                     pod, node = key[0], self._nodes[pods[key]]
                     log = host_tree(node.name) / TYPHA_LOGS / f"{pod}.log"
-                    running[key] = _Run(node, log, self.remote_pods, tasks)
+                    running[key] = _TyphaContainer(node, log, self.remote_pods, tasks)
                 for container in running.values():
-                    container.follow(self._remotes, self._secrets)
+                    container.update_remotes(self._remotes, self._secrets)
                 await changed.wait()
 
 
-def _running(pods: Reflector) -> Iterator[tuple[tuple[str, str], str]]:
+def _running_containers(pods: Reflector) -> Iterator[tuple[tuple[str, str], str]]:
     """Yield ((pod name, container ID), node name) for each running Typha container."""
     for pod in pods:
         for container in pod.get("status", {}).get("containerStatuses") or ():
@@ -137,15 +137,15 @@ def _running(pods: Reflector) -> Iterator[tuple[tuple[str, str], str]]:
                 yield (pod["metadata"]["name"], container.get("containerID", "")), pod["spec"]["nodeName"]
 
 
-class _Run:
+class _TyphaContainer:
     """A running Typha container: its log, its health port and one sync task per remote cluster."""
 
-    def __init__(self, node: LabNode, file: Path, pods: RemotePods, tasks: asyncio.TaskGroup) -> None:
+    def __init__(self, node: LabNode, file: Path, pods: RemoteEndpointCache, tasks: asyncio.TaskGroup) -> None:
         self._node = node
         self._pods = pods
         file.parent.mkdir(parents=True, exist_ok=True)
         file.unlink(missing_ok=True)
-        self._log = _Log(file.open("w"))
+        self._log = _TyphaLog(file.open("w"))
         self._tasks = tasks
         # Typha is ready once it has synced the local cluster, which is already the case here.
         self._health = tasks.create_task(
@@ -153,26 +153,26 @@ class _Run:
         )
         self._remotes: dict[str, tuple[RemoteAccess, asyncio.Task[None]]] = {}
 
-    def follow(self, configurations: Reflector, secrets: Reflector) -> None:
+    def update_remotes(self, configurations: Reflector, secrets: Reflector) -> None:
         """Start and stop sync tasks to match the RemoteClusterConfigurations."""
         desired: dict[str, RemoteAccess] = {}
         configured = {configuration["metadata"]["name"]: configuration for configuration in configurations}
         for name, configuration in configured.items():
             try:
                 desired[name] = read_access(configuration, secrets)
-            except UnusableError as error:
-                self._log.warning(f"Unable to get datastore config: {error} {remote_name(name)}")
+            except RemoteConfigError as error:
+                self._log.warning(f"Unable to get datastore config: {error} {remote_log_name(name)}")
                 if name not in self._remotes:
-                    self._pods.forget(name)
+                    self._pods.remove_cluster(name)
         for name, (access, task) in tuple(self._remotes.items()):
             if desired.get(name) != access:
-                self._log.info(f"Stop syncer for {remote_name(name)}")
+                self._log.info(f"Stop syncer for {remote_log_name(name)}")
                 task.cancel()
                 del self._remotes[name]
                 if name not in configured:
-                    self._pods.forget(name)
+                    self._pods.remove_cluster(name)
         for name in desired.keys() - self._remotes.keys():
-            task = self._tasks.create_task(_follow_remote(name, desired[name], self._node, self._pods, self._log))
+            task = self._tasks.create_task(_sync_remote(name, desired[name], self._node, self._pods, self._log))
             self._remotes[name] = desired[name], task
 
     def stop(self) -> None:
@@ -182,9 +182,11 @@ class _Run:
         self._log.close()
 
 
-async def _follow_remote(name: str, access: RemoteAccess, node: LabNode, pods: RemotePods, log: _Log) -> None:
+async def _sync_remote(
+    name: str, access: RemoteAccess, node: LabNode, pods: RemoteEndpointCache, log: _TyphaLog
+) -> None:
     """List and watch one remote cluster until cancelled, reconnecting after errors."""
-    log_name, has_synced = remote_name(name), False
+    log_name, has_synced = remote_log_name(name), False
     while True:
         log.info(f"Creating syncer for {log_name}")
         try:
@@ -197,11 +199,13 @@ async def _follow_remote(name: str, access: RemoteAccess, node: LabNode, pods: R
                 log.info(f"Sending in-sync update for {log_name}")
                 async with asyncio.TaskGroup() as watches:
                     for resource, result in lists.items():
-                        watches.create_task(_watch(client, resource, result.resource_version, partial(pods.take, name)))
+                        watches.create_task(
+                            _watch(client, resource, result.resource_version, partial(pods.apply_event, name))
+                        )
         except* ApiError as errors:
-            log.info(f"Sending connection failed update for {log_name} error={_first(errors)}")
+            log.info(f"Sending connection failed update for {log_name} error={_first_error(errors)}")
             if not has_synced:
-                pods.forget(name)
+                pods.remove_cluster(name)
         await asyncio.sleep(RETRY_S)
 
 
@@ -218,7 +222,7 @@ async def _watch(
                 on_event(resource, change.kind, change.object)
 
 
-def _first(errors: BaseExceptionGroup[ApiError]) -> ApiError:
+def _first_error(errors: BaseExceptionGroup[ApiError]) -> ApiError:
     error: BaseException = errors
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
@@ -226,7 +230,7 @@ def _first(errors: BaseExceptionGroup[ApiError]) -> ApiError:
     return error
 
 
-class _Log:
+class _TyphaLog:
     """Writes lines in Typha's log format."""
 
     def __init__(self, file: TextIO) -> None:
@@ -247,5 +251,5 @@ class _Log:
         self._file.flush()
 
 
-def _named(entries: list[dict[str, Any]], name: str) -> dict[str, Any]:
+def _find_by_name(entries: list[dict[str, Any]], name: str) -> dict[str, Any]:
     return next(entry for entry in entries if entry["name"] == name)

@@ -17,12 +17,12 @@ import logging
 from collections.abc import Mapping
 from ipaddress import IPv4Address
 
-from lab.cilium.clustermesh_apiserver import ClusterStore
+from lab.cilium.clustermesh_apiserver import KvstoreSyncer
 from lab.cilium.endpoints import IdentityAllocator
-from lab.cilium.lifecycle import CONTAINER, AgentLife, NodeDatapath, Place
+from lab.cilium.lifecycle import CONTAINER, AgentInstance, NodeContext, NodeDatapath
 from lab.cilium.mounts import FolderWatch, SettingsMounts
-from lab.cilium.watch import NAMESPACE, ClusterWatch
-from lab.cluster.global_services import FarEndpoints
+from lab.cilium.watch import NAMESPACE, CiliumWatch
+from lab.cluster.global_services import RemoteEndpointMap
 from lab.kube.client import Change, ChangeKind, KubeObject
 from lab.runtime.agents_config import host_tree
 from lab.topology import LabTopology
@@ -45,21 +45,21 @@ class CiliumController:
     def __init__(
         self,
         topology: LabTopology,
-        watches: Mapping[str, ClusterWatch],
+        watches: Mapping[str, CiliumWatch],
         datapaths: Mapping[str, NodeDatapath],
-        remote_endpoints: FarEndpoints,
+        remote_endpoints: RemoteEndpointMap,
     ) -> None:
         self._topology = topology
         self._watches = watches
         self._datapaths = datapaths
-        self._elsewhere = remote_endpoints
-        self._agents: dict[str, _NodeAgent] = {}
+        self._remote_endpoints = remote_endpoints
+        self._agents: dict[str, _AgentSupervisor] = {}
 
     async def admit(self, pod: KubeObject, address: IPv4Address) -> None:
         """Wait until a new pod's policy is programmed. Return immediately if its node has no running agent."""
         agent = self._agents.get(pod["spec"]["nodeName"])
-        if agent is not None and agent.life is not None:
-            await agent.life.admit(pod, address)
+        if agent is not None and agent.instance is not None:
+            await agent.instance.admit(pod, address)
 
     async def run(self, fabric_ready: asyncio.Event) -> None:
         """Run until cancelled. The kernel is not modified before `fabric_ready` is set."""
@@ -69,14 +69,14 @@ class CiliumController:
                     watch = self._watches[region.name]
                     allocator = IdentityAllocator(watch)
                     contexts = [
-                        Place(
+                        NodeContext(
                             node,
                             host_tree(node.name),
                             region.nodes[0],
                             watch,
                             self._datapaths[node.name],
                             allocator,
-                            self._elsewhere,
+                            self._remote_endpoints,
                         )
                         for node in region.nodes
                     ]
@@ -84,73 +84,77 @@ class CiliumController:
                         folders.add(context.settings_folder, context.files_changed.set)
                     tasks.create_task(watch.run())
                     tasks.create_task(SettingsMounts(watch, [context.settings_folder for context in contexts]).run())
-                    tasks.create_task(ClusterStore(region.name, watch).run())
+                    tasks.create_task(KvstoreSyncer(region.name, watch).run())
                     for context in contexts:
-                        agent = self._agents[context.node.name] = _NodeAgent(context)
+                        agent = self._agents[context.node.name] = _AgentSupervisor(context)
                         tasks.create_task(agent.run(fabric_ready))
 
 
-class _NodeAgent:
+class _AgentSupervisor:
     """Supervises one node's agent. `instance` is None while the agent's container is not running."""
 
-    def __init__(self, context: Place) -> None:
-        self.life: AgentLife | None = None
-        self._place = context
+    def __init__(self, context: NodeContext) -> None:
+        self.instance: AgentInstance | None = None
+        self._context = context
         self._pod_changed = asyncio.Event()
 
     async def run(self, fabric_ready: asyncio.Event) -> None:
         """Run a new agent instance each time the container starts."""
-        context = self._place
+        context = self._context
         await context.watch.synced()
         await fabric_ready.wait()
-        context.watch.pods.add_handler(self._note_pod)
+        context.watch.pods.add_handler(self._on_pod)
         context.watch.namespaces.add_handler(lambda _change: context.pods_changed.set())
-        context.watch.endpoints.add_handler(self._note_endpoint)
+        context.watch.endpoints.add_handler(self._on_endpoint)
         context.watch.nodes.add_handler(lambda _change: context.nodes_changed.set())
-        for reflector in context.watch.meant_by_policy:
+        for reflector in context.watch.policy_inputs:
             reflector.add_handler(lambda _change: context.policy_changed.set())
         while True:
             self._pod_changed.clear()
-            pod = self._pod()
+            pod = self._running_pod()
             if pod is None:
                 await self._pod_changed.wait()
                 continue
-            self.life = agent = AgentLife(context, pod)
+            self.instance = agent = AgentInstance(context, pod)
             task = asyncio.create_task(agent.run())
             try:
-                await self._until_another(pod, task)
+                await self._wait_for_exit(pod, task)
             finally:
-                self.life = None
+                self.instance = None
                 task.cancel()
-                agent.leave()
+                agent.disconnect()
                 await asyncio.wait([task])
 
-    async def _until_another(self, pod: KubeObject, life: asyncio.Task[None]) -> None:
-        while _run_of(self._pod()) == _run_of(pod):
+    async def _wait_for_exit(self, pod: KubeObject, task: asyncio.Task[None]) -> None:
+        while _container_key(self._running_pod()) == _container_key(pod):
             change = asyncio.create_task(self._pod_changed.wait())
-            await asyncio.wait([change, life], return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait([change, task], return_when=asyncio.FIRST_COMPLETED)
             change.cancel()
             self._pod_changed.clear()
-            if life.done():
-                log.error("the agent on %s crashed", self._place.node.name, exc_info=life.exception())
+            if task.done():
+                log.error("the agent on %s crashed", self._context.node.name, exc_info=task.exception())
                 await asyncio.sleep(RETRY_S)
                 return
 
-    def _note_pod(self, change: Change) -> None:
+    def _on_pod(self, change: Change) -> None:
         for pod in (change.object, change.previous):
-            if pod is not None and pod["spec"].get("nodeName") == self._place.node.name:
-                self._place.pods_changed.set()
+            if pod is not None and pod["spec"].get("nodeName") == self._context.node.name:
+                self._context.pods_changed.set()
                 if _is_agent(pod):
                     self._pod_changed.set()
 
-    def _note_endpoint(self, change: Change) -> None:
+    def _on_endpoint(self, change: Change) -> None:
         """Trigger a sync, to recreate a CiliumEndpoint that was deleted while its pod still exists."""
         if change.kind is ChangeKind.DELETED:
-            self._place.pods_changed.set()
+            self._context.pods_changed.set()
 
-    def _pod(self) -> KubeObject | None:
-        for pod in self._place.watch.pods:
-            if _is_agent(pod) and pod["spec"].get("nodeName") == self._place.node.name and _run_of(pod) is not None:
+    def _running_pod(self) -> KubeObject | None:
+        for pod in self._context.watch.pods:
+            if (
+                _is_agent(pod)
+                and pod["spec"].get("nodeName") == self._context.node.name
+                and _container_key(pod) is not None
+            ):
                 return pod
         return None
 
@@ -160,7 +164,7 @@ def _is_agent(pod: KubeObject) -> bool:
     return meta["namespace"] == NAMESPACE and (meta.get("labels") or {}).get("k8s-app") == "cilium"
 
 
-def _run_of(pod: KubeObject | None) -> tuple[str, str] | None:
+def _container_key(pod: KubeObject | None) -> tuple[str, str] | None:
     """Return a key that changes with each restart of the agent's container, or None while it is not running."""
     if pod is None or pod["metadata"].get("deletionTimestamp"):
         return None

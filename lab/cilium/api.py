@@ -21,11 +21,11 @@ log = logging.getLogger(__name__)
 SOCKET = "var/run/cilium/cilium.sock"
 """Relative to the node's host tree."""
 
-_LONGEST_QUESTION = 1 << 20
+_MAX_REQUEST_BYTES = 1 << 20
 
 
 @dataclass(frozen=True)
-class Question:
+class CliRequest:
     """The client's command line and process ID."""
 
     argv: tuple[str, ...]
@@ -33,7 +33,7 @@ class Question:
 
 
 @dataclass(frozen=True)
-class Reply:
+class CliReply:
     """The client's stdout, stderr and exit code."""
 
     out: str = ""
@@ -41,12 +41,12 @@ class Reply:
     code: int = 0
 
 
-def failure(text: str, code: int = 1) -> Reply:
+def error_reply(text: str, code: int = 1) -> CliReply:
     """Return a reply that only prints an error."""
-    return Reply(err=text.rstrip("\n") + "\n", code=code)
+    return CliReply(err=text.rstrip("\n") + "\n", code=code)
 
 
-async def serve(path: Path, answer: Callable[[Question], Awaitable[Reply]]) -> None:
+async def serve(path: Path, handler: Callable[[CliRequest], Awaitable[CliReply]]) -> None:
     """Serve until cancelled, then remove the socket."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.unlink(missing_ok=True)
@@ -55,15 +55,15 @@ async def serve(path: Path, answer: Callable[[Question], Awaitable[Reply]]) -> N
         with suppress(OSError, ValueError):
             argv = _argv(await reader.readline())
             try:
-                reply = await answer(Question(argv, _peer(writer)))
+                reply = await handler(CliRequest(argv, _peer_pid(writer)))
             except Exception:  # a bug in one command must not stop the server
                 log.exception("command %s failed", argv)
-                reply = failure("Error: internal agent error")
+                reply = error_reply("Error: internal agent error")
             writer.write(json.dumps(asdict(reply)).encode() + b"\n")
             await writer.drain()
         writer.close()
 
-    server = await asyncio.start_unix_server(handle_connection, path, limit=_LONGEST_QUESTION)
+    server = await asyncio.start_unix_server(handle_connection, path, limit=_MAX_REQUEST_BYTES)
     path.chmod(0o600)
     try:
         async with server:
@@ -77,7 +77,7 @@ def _argv(line: bytes) -> tuple[str, ...]:
     return tuple(map(str, argv))
 
 
-def _peer(writer: asyncio.StreamWriter) -> int:
+def _peer_pid(writer: asyncio.StreamWriter) -> int:
     sock: socket.socket = writer.get_extra_info("socket")
     pid, _, _ = struct.unpack("3i", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i")))
     return int(pid)

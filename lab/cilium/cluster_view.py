@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from ipaddress import IPv4Address, IPv4Network
 
 from lab.cilium import keys
-from lab.cilium.endpoints import ClusterIdentity
+from lab.cilium.endpoints import ClusterInfo
 from lab.cilium.remote import RemoteCluster
 from lab.cilium.state import (
     HEALTH,
@@ -21,14 +21,14 @@ from lab.cilium.state import (
     ServiceEntry,
     TunnelEntry,
 )
-from lab.cilium.watch import ClusterWatch
+from lab.cilium.watch import CiliumWatch
 
-_EVERYWHERE = IPv4Network("0.0.0.0/0")
+_DEFAULT_ROUTE = IPv4Network("0.0.0.0/0")
 
 
-def ipcache(
-    watch: ClusterWatch,
-    cluster: ClusterIdentity,
+def build_ipcache(
+    watch: CiliumWatch,
+    cluster: ClusterInfo,
     nodes: Sequence[NodeEntry],
     remotes: Collection[RemoteCluster],
     tunnels: Sequence[TunnelEntry],
@@ -41,7 +41,7 @@ def ipcache(
     """
     tunnel_map = {entry.prefix: entry.endpoint for entry in tunnels}
     lengths = sorted({prefix.prefixlen for prefix in tunnel_map}, reverse=True)
-    entries = {_EVERYWHERE: IpcacheEntry(_EVERYWHERE, WORLD)}
+    entries = {_DEFAULT_ROUTE: IpcacheEntry(_DEFAULT_ROUTE, WORLD)}
     if pod_cidrs:
         entries |= {prefix: IpcacheEntry(prefix, WORLD, node_ip) for prefix, node_ip in tunnel_map.items()}
 
@@ -50,7 +50,7 @@ def ipcache(
         supernets = (IPv4Network((int(address), length), strict=False) for length in lengths)
         tunnel = next((tunnel_map[prefix] for prefix in supernets if prefix in tunnel_map), None)
         prefix = IPv4Network(int(address))
-        entries[prefix] = IpcacheEntry(prefix, identity, tunnel, cluster_id != cluster.number)
+        entries[prefix] = IpcacheEntry(prefix, identity, tunnel, cluster_id != cluster.cluster_id)
 
     for node in nodes:
         role = HOST if node.source is NodeSource.LOCAL else REMOTE_NODE
@@ -60,26 +60,26 @@ def ipcache(
         if node.health is not None:
             add(node.health, HEALTH, node.cluster_id)
     for obj in watch.endpoints:
-        if endpoint := keys.endpoint_of_object(obj):
-            add(endpoint.address, endpoint.identity, cluster.number)
+        if endpoint := keys.parse_cilium_endpoint(obj):
+            add(endpoint.address, endpoint.identity, cluster.cluster_id)
     for remote in remotes:
         remote_id = remote.state.config.cluster_id if remote.state.config else 0
-        for endpoint in remote.knowledge.endpoints.values():
+        for endpoint in remote.cache.endpoints.values():
             add(endpoint.address, endpoint.identity, remote_id)
     return tuple(entries[prefix] for prefix in sorted(entries))
 
 
-def identities(watch: ClusterWatch, remotes: Collection[RemoteCluster]) -> tuple[IdentityEntry, ...]:
+def list_identities(watch: CiliumWatch, remotes: Collection[RemoteCluster]) -> tuple[IdentityEntry, ...]:
     """Return the reserved, local and remote identities, sorted by ID."""
     labels = dict(RESERVED_LABELS)
     for obj in watch.identities:
-        labels[int(obj["metadata"]["name"])] = keys.labels_of_identity(obj)
+        labels[int(obj["metadata"]["name"])] = keys.parse_cilium_identity(obj)
     for remote in remotes:
-        labels |= dict(remote.knowledge.identities.values())
+        labels |= dict(remote.cache.identities.values())
     return tuple(IdentityEntry(identity, labels[identity]) for identity in sorted(labels))
 
 
-def services(watch: ClusterWatch, cluster: str, remotes: Collection[RemoteCluster]) -> tuple[ServiceEntry, ...]:
+def list_services(watch: CiliumWatch, cluster: str, remotes: Collection[RemoteCluster]) -> tuple[ServiceEntry, ...]:
     """Return one entry per local Service port. A global service also has the backends that remote clusters share."""
     entries: list[ServiceEntry] = []
     for obj in sorted(watch.services, key=lambda obj: (obj["metadata"]["namespace"], obj["metadata"]["name"])):
@@ -87,7 +87,7 @@ def services(watch: ClusterWatch, cluster: str, remotes: Collection[RemoteCluste
         address = spec.get("clusterIP")
         if not address or address == "None":
             continue
-        backends = keys.backends_of(watch.slices, meta["namespace"], meta["name"], cluster)
+        backends = keys.ready_backends(watch.slices, meta["namespace"], meta["name"], cluster)
         shared = keys.is_global(obj)
         if shared:
             backends += tuple(
@@ -117,4 +117,4 @@ def services(watch: ClusterWatch, cluster: str, remotes: Collection[RemoteCluste
 def shared_services(remotes: Iterable[RemoteCluster]) -> Iterator[keys.StoredService]:
     """Yield the services whose backends remote clusters share."""
     for remote in remotes:
-        yield from (service for service in remote.knowledge.services.values() if service.shared)
+        yield from (service for service in remote.cache.services.values() if service.shared)

@@ -12,10 +12,10 @@ from datetime import UTC, datetime
 from ipaddress import IPv4Address
 
 from lab.cilium import keys, names
-from lab.cilium.connection import EtcdError, PermissionDeniedError, RefusedError, Target, Tls
-from lab.cilium.etcd import Backoff, EtcdClient, Permission, prefix_end
+from lab.cilium.connection import EtcdError, EtcdRequestError, EtcdTarget, PermissionDeniedError, TlsCredentials
+from lab.cilium.etcd import Backoff, EtcdClient, EtcdPermission, prefix_end
 from lab.cilium.policy.selectors import NAMESPACE_KEY, split_label
-from lab.cilium.watch import CONFIG, NAMESPACE, ClusterWatch
+from lab.cilium.watch import CONFIG_MAP, NAMESPACE, CiliumWatch
 from lab.kube.client import Change, KubeObject
 
 log = logging.getLogger(__name__)
@@ -23,10 +23,10 @@ log = logging.getLogger(__name__)
 LOOPBACK = IPv4Address("127.0.0.1")
 PORT = 2379
 HEARTBEAT_S = 60.0
-LEASE_S = 15 * 60
-SETTLE_S = 0.02
-RETRY_FIRST_S = 0.05
-RETRY_MOST_S = 0.2
+LEASE_TTL_S = 15 * 60
+DEBOUNCE_S = 0.02
+RETRY_MIN_S = 0.05
+RETRY_MAX_S = 0.2
 
 ETCD_COMMAND = (
     "etcd",
@@ -60,21 +60,21 @@ async def initialise(client: EtcdClient, cluster: str) -> None:
     all_keys = [("\0", b"\0")]
     readable = [(prefix, prefix_end(prefix)) for prefix in remote_prefixes(cluster)]
     try:
-        await _unless_there(client.add_role("root", Permission.READ_WRITE, []))
+        await _ignore_existing(client.add_role("root", EtcdPermission.READ_WRITE, []))
     except PermissionDeniedError:
         return  # authentication is enabled last, so initialization is complete
-    await _unless_there(client.add_user("root", ["root"]))
-    await _unless_there(client.add_role("admin", Permission.READ_WRITE, all_keys))
-    await _unless_there(client.add_user(names.admin_user(cluster), ["admin"]))
-    await _unless_there(client.add_role("remote", Permission.READ, readable))
-    await _unless_there(client.add_user(names.REMOTE_USER, ["remote"]))
+    await _ignore_existing(client.add_user("root", ["root"]))
+    await _ignore_existing(client.add_role("admin", EtcdPermission.READ_WRITE, all_keys))
+    await _ignore_existing(client.add_user(names.admin_user(cluster), ["admin"]))
+    await _ignore_existing(client.add_role("remote", EtcdPermission.READ, readable))
+    await _ignore_existing(client.add_user(names.REMOTE_USER, ["remote"]))
     await client.enable_authentication()
 
 
-async def _unless_there(request: Awaitable[None]) -> None:
+async def _ignore_existing(request: Awaitable[None]) -> None:
     try:
         await request
-    except RefusedError as error:
+    except EtcdRequestError as error:
         if "already exists" not in str(error):  # left by an interrupted attempt
             raise
 
@@ -84,7 +84,7 @@ def remote_prefixes(cluster: str) -> tuple[str, ...]:
     return keys.HEARTBEAT, keys.STATE, keys.config_key(cluster), keys.synced_prefix(cluster)
 
 
-async def take_over(client: EtcdClient) -> tuple[int, Mapping[str, bytes | None]]:
+async def adopt_lease(client: EtcdClient) -> tuple[int, Mapping[str, bytes | None]]:
     """Return the lease to write with and the current keys of a kvstore that may be populated. Raises EtcdError.
 
     The live lease with the most keys is reused. Keys on any other lease would expire with it, so they map to None,
@@ -95,38 +95,38 @@ async def take_over(client: EtcdClient) -> tuple[int, Mapping[str, bytes | None]
         if await client.keep_alive(lease):
             break
     else:
-        lease = await client.grant_lease(LEASE_S)
+        lease = await client.grant_lease(LEASE_TTL_S)
     return lease, {row.key: row.value if row.lease == lease else None for row in rows}
 
 
-def contents(cluster: str, config: keys.StoredConfig, watch: ClusterWatch) -> dict[str, bytes]:
+def exported_state(cluster: str, config: keys.StoredConfig, watch: CiliumWatch) -> dict[str, bytes]:
     """Return the keys and values under cilium/state/ for the cluster's current resources."""
     state: dict[str, bytes] = {}
     hidden = keys.hidden_namespaces(watch.namespaces)
     for obj in watch.nodes:
-        if node := keys.node_of_object(obj, cluster, config.cluster_id):
+        if node := keys.parse_cilium_node(obj, cluster, config.cluster_id):
             state[keys.node_key(node)] = keys.node_value(node)
     for obj in watch.endpoints:
-        endpoint = keys.endpoint_of_object(obj)
+        endpoint = keys.parse_cilium_endpoint(obj)
         if endpoint and endpoint.namespace not in hidden:
             state[keys.endpoint_key(endpoint.address)] = keys.endpoint_value(endpoint)
     for obj in watch.identities:
-        identity, labels = int(obj["metadata"]["name"]), keys.labels_of_identity(obj)
+        identity, labels = int(obj["metadata"]["name"]), keys.parse_cilium_identity(obj)
         if hidden.isdisjoint(value for _, key, value in map(split_label, labels) if key == NAMESPACE_KEY):
             state[keys.identity_key(identity)] = keys.identity_value(labels)
     for obj in watch.services:
         if keys.is_global(obj) and obj["metadata"]["namespace"] not in hidden:
             namespace, name = obj["metadata"]["namespace"], obj["metadata"]["name"]
-            backends = keys.backends_of(watch.slices, namespace, name, cluster)
+            backends = keys.ready_backends(watch.slices, namespace, name, cluster)
             service = keys.StoredService(cluster, config.cluster_id, namespace, name, backends, keys.is_shared(obj))
             state[keys.service_key(service)] = keys.service_value(service)
     return state
 
 
-class ClusterStore:
+class KvstoreSyncer:
     """Keeps a cluster's kvstore in sync while its clustermesh-apiserver pod exists."""
 
-    def __init__(self, region: str, watch: ClusterWatch) -> None:
+    def __init__(self, region: str, watch: CiliumWatch) -> None:
         self._region = region
         self._watch = watch
         self._changed = asyncio.Event()
@@ -138,8 +138,8 @@ class ClusterStore:
         exported = (watch.nodes, watch.namespaces, watch.endpoints, watch.identities, watch.services, watch.slices)
         for reflector in (*exported, watch.secrets):
             reflector.add_handler(lambda _change: self._changed.set())
-        watch.pods.add_handler(self._note_pod)
-        backoff = Backoff(RETRY_FIRST_S, RETRY_MOST_S)
+        watch.pods.add_handler(self._on_pod)
+        backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S)
         while True:
             pod = self._pod()
             if pod is None:
@@ -149,22 +149,22 @@ class ClusterStore:
             try:
                 async with await EtcdClient.connect(self._target(pod), self._tls()) as client:
                     backoff.reset()
-                    await self._fill(client, pod)
+                    await self._sync(client, pod)
             except EtcdError as error:
                 log.debug("%s: kvstore sync failed: %s", self._region, error)
                 await backoff.wait()
 
-    async def _fill(self, client: EtcdClient, pod: KubeObject) -> None:
+    async def _sync(self, client: EtcdClient, pod: KubeObject) -> None:
         """Populate and update the kvstore until its pod is replaced or the connection is lost."""
-        settings = (self._watch.config_maps.get(CONFIG, NAMESPACE) or {}).get("data") or {}
+        settings = (self._watch.config_maps.get(CONFIG_MAP, NAMESPACE) or {}).get("data") or {}
         cluster = settings.get("cluster-name", "default")
         capacity = int(settings.get("max-connected-clusters", 255))
         config = keys.StoredConfig(int(settings.get("cluster-id", 0)), True, capacity)
         await initialise(client, cluster)
-        lease, current = await take_over(client)
+        lease, current = await adopt_lease(client)
         config_keys = {keys.config_key(cluster): keys.config_value(config), keys.HAS_CONFIG: b"true"}
         now = _now()
-        canaries = {keys.synced_key(cluster, kind): now for kind in keys.LISTS}
+        canaries = {keys.synced_key(cluster, kind): now for kind in keys.STATE_PREFIXES}
         last_heartbeat = 0.0
         while client.connected and self._pod_uid() == pod["metadata"]["uid"]:
             if time.monotonic() - last_heartbeat >= HEARTBEAT_S:
@@ -172,7 +172,7 @@ class ClusterStore:
                 await client.put(keys.HEARTBEAT, _now(), lease)
                 await client.keep_alive(lease)
             self._changed.clear()
-            desired = config_keys | contents(cluster, config, self._watch)
+            desired = config_keys | exported_state(cluster, config, self._watch)
             puts = [(key, value) for key, value in desired.items() if current.get(key) != value]
             outdated = current.keys() - desired.keys() - canaries.keys() - {keys.HEARTBEAT}
             await client.write(puts, sorted(outdated), lease)
@@ -180,42 +180,42 @@ class ClusterStore:
                 await client.write(list(canaries.items()), lease=lease)
                 log.info("%s: kvstore synced with %d keys", self._region, len(desired))
             current = desired | canaries
-            await self._news(HEARTBEAT_S - (time.monotonic() - last_heartbeat))
+            await self._wait_for_change(HEARTBEAT_S - (time.monotonic() - last_heartbeat))
 
-    async def _news(self, timeout_s: float) -> None:
+    async def _wait_for_change(self, timeout_s: float) -> None:
         try:
             async with asyncio.timeout(timeout_s):
                 await self._changed.wait()
-                await asyncio.sleep(SETTLE_S)
+                await asyncio.sleep(DEBOUNCE_S)
         except TimeoutError:
             pass
 
-    def _note_pod(self, change: Change) -> None:
-        if _is_store(change.object):
+    def _on_pod(self, change: Change) -> None:
+        if _is_apiserver_pod(change.object):
             self._changed.set()
 
     def _pod(self) -> KubeObject | None:
         """Return the newest clustermesh-apiserver pod that has an IP and is not terminating."""
-        pods = [pod for pod in self._watch.pods if _is_store(pod) and (pod.get("status") or {}).get("podIP")]
+        pods = [pod for pod in self._watch.pods if _is_apiserver_pod(pod) and (pod.get("status") or {}).get("podIP")]
         return max(pods, key=lambda pod: pod["metadata"]["creationTimestamp"], default=None)
 
     def _pod_uid(self) -> str | None:
         pod = self._pod()
         return str(pod["metadata"]["uid"]) if pod else None
 
-    def _target(self, pod: KubeObject) -> Target:
+    def _target(self, pod: KubeObject) -> EtcdTarget:
         """Return etcd's address as the apiserver container sees it: the pod's loopback."""
         meta = pod["metadata"]
         namespace = f"{self._region}.{meta['namespace']}.{meta['name']}"
-        return Target(namespace, str(LOOPBACK), (LOOPBACK,), PORT)
+        return EtcdTarget(namespace, str(LOOPBACK), (LOOPBACK,), PORT)
 
-    def _tls(self) -> Tls:
+    def _tls(self) -> TlsCredentials:
         data = (self._watch.secrets.get(names.ADMIN_SECRET, NAMESPACE) or {}).get("data") or {}
         ca, certificate, key = (base64.b64decode(data.get(name, "")) for name in ("ca.crt", "tls.crt", "tls.key"))
-        return Tls(ca, certificate, key)
+        return TlsCredentials(ca, certificate, key)
 
 
-def _is_store(pod: KubeObject) -> bool:
+def _is_apiserver_pod(pod: KubeObject) -> bool:
     meta = pod["metadata"]
     labels = meta.get("labels") or {}
     return (

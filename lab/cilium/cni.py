@@ -9,7 +9,7 @@ from hashlib import sha256
 from ipaddress import IPv4Address, IPv4Network
 from itertools import chain
 
-from lab.cilium.datapath import ENDPOINT_TABLE, HEADER
+from lab.cilium.datapath import ENDPOINT_TABLE, VXLAN_OVERHEAD
 from lab.kube.client import KubeObject, Reflector
 from lab.runtime import kernel
 
@@ -67,7 +67,7 @@ class CiliumPodNetwork:
         self._mtu = mtu
         self._admit = admit
         self._fabric_ready = fabric_ready
-        self._held: dict[str, IPv4Address] = {}
+        self._allocated: dict[str, IPv4Address] = {}
         self._freed: list[IPv4Address] = []
 
     async def attach(self, pod: KubeObject, netns: str) -> IPv4Address:
@@ -86,20 +86,20 @@ class CiliumPodNetwork:
             raise NoAddressError(f"{node} has no pod CIDR: see status.ipam.operator-status of its CiliumNode")
         address = self._assign(pod, addressing.pod_cidr)
         await self._admit(pod, address)
-        link = Link(device_name(pod), self._mtu(node))
-        await asyncio.to_thread(wire, self._nodes[node], netns, link, address, addressing.router)
+        link = Veth(device_name(pod), self._mtu(node))
+        await asyncio.to_thread(create_veth, self._nodes[node], netns, link, address, addressing.router)
         return address
 
     async def detach(self, pod: KubeObject, netns: str) -> None:
         """Delete the pod's veth pair, which removes its route, and release its IP."""
         node = pod["spec"]["nodeName"]
-        await asyncio.to_thread(kernel.forget, "ip", self._nodes[node], [f"link del {device_name(pod)}"])
-        if (address := self._held.pop(pod["metadata"]["uid"], None)) is not None:
+        await asyncio.to_thread(kernel.delete_if_present, "ip", self._nodes[node], [f"link del {device_name(pod)}"])
+        if (address := self._allocated.pop(pod["metadata"]["uid"], None)) is not None:
             self._freed.append(address)
 
     def _assign(self, pod: KubeObject, pod_cidr: IPv4Network) -> IPv4Address:
         metadata = pod["metadata"]
-        in_use = {address for uid, address in self._held.items() if uid != metadata["uid"]}
+        in_use = {address for uid, address in self._allocated.items() if uid != metadata["uid"]}
         requested = (metadata.get("annotations") or {}).get(ADDRESS_ANNOTATION)
         if requested:
             address = IPv4Address(requested)
@@ -112,7 +112,7 @@ class CiliumPodNetwork:
                 raise NoAddressError(f"pod CIDR {pod_cidr} of node {pod['spec']['nodeName']} is exhausted")
             address = free
         self._freed = [freed for freed in self._freed if freed != address]
-        self._held[metadata["uid"]] = address
+        self._allocated[metadata["uid"]] = address
         return address
 
 
@@ -122,14 +122,14 @@ def device_name(pod: KubeObject) -> str:
 
 
 @dataclass(frozen=True)
-class Link:
+class Veth:
     """The host-side name and the MTU of a pod's veth pair."""
 
     device: str
     mtu: int
 
 
-def wire(node_netns: str, pod_netns: str, link: Link, address: IPv4Address, router: IPv4Address) -> None:
+def create_veth(node_netns: str, pod_netns: str, link: Veth, address: IPv4Address, router: IPv4Address) -> None:
     """Create the veth pair, the pod's routes through the router IP, and the entry in the node's endpoint table.
 
     Raises:
@@ -151,6 +151,6 @@ def wire(node_netns: str, pod_netns: str, link: Link, address: IPv4Address, rout
             f"address add {address}/32 dev {POD_DEVICE}",
             f"link set {POD_DEVICE} up",
             f"route add {router} dev {POD_DEVICE} scope link",
-            f"route add default via {router} dev {POD_DEVICE} mtu {link.mtu - HEADER}",
+            f"route add default via {router} dev {POD_DEVICE} mtu {link.mtu - VXLAN_OVERHEAD}",
         ],
     )

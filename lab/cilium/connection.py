@@ -18,8 +18,8 @@ from grpclib.protocol import H2Protocol
 
 from lab.runtime import netns
 
-CONNECT_S = 2.0
-HANDSHAKE_S = 10.0
+CONNECT_TIMEOUT_S = 2.0
+HANDSHAKE_TIMEOUT_S = 10.0
 """Longer than the connect timeout, because a TLS handshake runs in user space and slows down under load."""
 
 _TCP_OPTIONS = (
@@ -36,7 +36,7 @@ class EtcdError(Exception):
     """An etcd connection or request failed."""
 
 
-class UnreachableError(EtcdError):
+class EtcdUnreachableError(EtcdError):
     """The connection was refused, timed out or was lost."""
 
 
@@ -48,16 +48,16 @@ class PermissionDeniedError(EtcdError):
     """The etcd user is not authorized for the request."""
 
 
-class RefusedError(EtcdError):
+class EtcdRequestError(EtcdError):
     """Any other error response, or a cluster configuration that the agent rejects."""
 
 
-class CompactedError(RefusedError):
+class CompactedError(EtcdRequestError):
     """The start revision of a watch was compacted, so the caller must list again."""
 
 
 @dataclass(frozen=True)
-class Tls:
+class TlsCredentials:
     """A CA bundle and an optional client certificate and key, all as PEM."""
 
     ca: bytes
@@ -77,7 +77,7 @@ class Tls:
 
 
 @dataclass(frozen=True)
-class Target:
+class EtcdTarget:
     """An etcd endpoint.
 
     Attributes:
@@ -96,7 +96,7 @@ class Target:
 
 
 @lru_cache(maxsize=32)
-def _context(tls: Tls) -> ssl.SSLContext:
+def _context(tls: TlsCredentials) -> ssl.SSLContext:
     """Build an SSL context. Cached, because this takes longer than a handshake and a cluster's agents share it."""
     try:
         context = ssl.create_default_context(cadata=tls.ca.decode(errors="replace"))
@@ -114,7 +114,7 @@ def _context(tls: Tls) -> ssl.SSLContext:
     return context
 
 
-class _Protocol(H2Protocol):
+class _TrackedProtocol(H2Protocol):
     """An HTTP/2 protocol that records the arrival of the server preface and the cause of a connection loss."""
 
     ended = False
@@ -122,18 +122,18 @@ class _Protocol(H2Protocol):
 
     def __init__(self, *settings: Any) -> None:
         super().__init__(*settings)
-        self._greeted = asyncio.Event()
+        self._preface_received = asyncio.Event()
 
     def data_received(self, data: bytes) -> None:
-        self._greeted.set()
+        self._preface_received.set()
         super().data_received(data)
 
     def connection_lost(self, exc: BaseException | None) -> None:
         self.ended, self.reason = True, exc
-        self._greeted.set()
+        self._preface_received.set()
         super().connection_lost(exc)
 
-    async def greeting(self) -> None:
+    async def wait_for_preface(self) -> None:
         """Wait for the server's first bytes.
 
         In TLS 1.3 the client completes the handshake before the server has verified the client certificate. A client
@@ -142,24 +142,24 @@ class _Protocol(H2Protocol):
         Raises:
             ssl.SSLError: the server rejected the client certificate.
         """
-        await self._greeted.wait()
+        await self._preface_received.wait()
         if isinstance(self.reason, ssl.SSLError):
             raise self.reason
 
 
-class StoreChannel(Channel):
+class EtcdChannel(Channel):
     """A gRPC channel that connects from a network namespace and never reconnects."""
 
-    def __init__(self, target: Target, context: ssl.SSLContext) -> None:
+    def __init__(self, target: EtcdTarget, context: ssl.SSLContext) -> None:
         super().__init__(target.host, target.port, ssl=context, config=Configuration())
         self._target = target
         self._context = context
-        self._opened: _Protocol | None = None
+        self._opened: _TrackedProtocol | None = None
         self._transport: asyncio.Transport | None = None
         self.peer = ""
 
     @property
-    def standing(self) -> bool:
+    def is_open(self) -> bool:
         """Whether the connection is established."""
         return self._opened is not None and not self._opened.ended
 
@@ -169,14 +169,14 @@ class StoreChannel(Channel):
         tls = self._transport.get_extra_info("ssl_object") if self._transport else None
         return str(tls.version()) if tls else ""
 
-    def loss(self) -> EtcdError | None:
+    def close_error(self) -> EtcdError | None:
         """Return the error that closed the connection, or None if it has not closed."""
         if self._opened is None or not self._opened.ended:
             return None
         if isinstance(self._opened.reason, ssl.SSLError):
             reason = _tls_reason(self._opened.reason)
             return BadCertificateError(f"etcd at {self._target} refused the connection: {reason}")
-        return UnreachableError(f"the connection to etcd at {self._target} was lost")
+        return EtcdUnreachableError(f"the connection to etcd at {self._target} was lost")
 
     async def open(self) -> None:
         """Connect to the first of the target's addresses that responds.
@@ -187,26 +187,28 @@ class StoreChannel(Channel):
         """
         await self.__connect__()
 
-    def _protocol_factory(self) -> _Protocol:
-        return _Protocol(Handler(), self._config, self._h2_config)
+    def _protocol_factory(self) -> _TrackedProtocol:
+        return _TrackedProtocol(Handler(), self._config, self._h2_config)
 
     async def _create_connection(self) -> H2Protocol:
         if self._opened is not None:
             raise StreamTerminatedError("Connection lost")
-        failure: EtcdError = UnreachableError(f"no address is known for {self._target.host}")
+        failure: EtcdError = EtcdUnreachableError(f"no address is known for {self._target.host}")
         for address in self._target.addresses:
             try:
                 return await self._connect_to(address)
             except ssl.SSLError as error:
                 failure = BadCertificateError(f"TLS error with etcd at {self._target}: {_tls_reason(error)}")
             except TimeoutError:
-                failure = UnreachableError(f"dial tcp {address}:{self._target.port}: i/o timeout")
+                failure = EtcdUnreachableError(f"dial tcp {address}:{self._target.port}: i/o timeout")
             except ConnectionRefusedError:
                 # The NodePort has no backend, so the other nodes would refuse the connection too.
-                raise UnreachableError(f"dial tcp {address}:{self._target.port}: connect: connection refused") from None
+                raise EtcdUnreachableError(
+                    f"dial tcp {address}:{self._target.port}: connect: connection refused"
+                ) from None
             except OSError as error:
                 reason = os.strerror(error.errno).lower() if error.errno else str(error)
-                failure = UnreachableError(f"dial tcp {address}:{self._target.port}: connect: {reason}")
+                failure = EtcdUnreachableError(f"dial tcp {address}:{self._target.port}: connect: {reason}")
         raise failure
 
     async def _connect_to(self, address: IPv4Address) -> H2Protocol:
@@ -216,19 +218,19 @@ class StoreChannel(Channel):
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             for option, value in _TCP_OPTIONS:
                 sock.setsockopt(socket.IPPROTO_TCP, option, value)
-            await asyncio.wait_for(loop.sock_connect(sock, (str(address), self._target.port)), CONNECT_S)
+            await asyncio.wait_for(loop.sock_connect(sock, (str(address), self._target.port)), CONNECT_TIMEOUT_S)
             transport, protocol = await loop.create_connection(
                 self._protocol_factory,
                 sock=sock,
                 ssl=self._context,
                 server_hostname=self._target.host,
-                ssl_handshake_timeout=HANDSHAKE_S,
+                ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S,
             )
         except BaseException:
             sock.close()
             raise
         try:
-            await asyncio.wait_for(protocol.greeting(), HANDSHAKE_S)
+            await asyncio.wait_for(protocol.wait_for_preface(), HANDSHAKE_TIMEOUT_S)
         except BaseException:
             if not protocol.ended:
                 transport.abort()

@@ -13,6 +13,6 @@ from lab.topology import LabTopology
 
 def create(folder: Path, topology: LabTopology, _pki: Mapping[str, ClusterPki]) -> dict[str, list[KubeObject]]:
     """Write new certificates under `folder` (mode 0600) and return their Secrets by region."""
-    ports = {str(region.plan.cluster_name): region.store_port for region in topology.regions}
+    ports = {str(region.plan.cluster_name): region.kvstore_port for region in topology.regions}
     pki = create_mesh_pki(folder, list(ports))
     return {region.name: mesh_secrets(pki, str(region.plan.cluster_name), ports) for region in topology.regions}

@@ -21,8 +21,8 @@ from lab.topology import CILIUM_PORT, CILIUM_VNI, UNDERLAY_MTU, vtep_mac
 HOST_DEVICE = "cilium_host"
 NET_DEVICE = "cilium_net"
 TUNNEL_DEVICE = "cilium_vxlan"
-HEADER = 50
-ROUTE_MTU = UNDERLAY_MTU - HEADER
+VXLAN_OVERHEAD = 50
+ROUTE_MTU = UNDERLAY_MTU - VXLAN_OVERHEAD
 """Cilium's devices keep the underlay MTU; the VXLAN overhead is subtracted from the route MTU."""
 
 ENDPOINT_TABLE = 1001
@@ -46,7 +46,7 @@ _TEAR_DOWN = (
 
 
 @dataclass(frozen=True)
-class LocalNode:
+class DatapathConfig:
     """The datapath configuration of a node.
 
     Attributes:
@@ -65,7 +65,7 @@ class LocalNode:
     @property
     def route_mtu(self) -> int:
         """The MTU of routes into the tunnels."""
-        return self.mtu - HEADER
+        return self.mtu - VXLAN_OVERHEAD
 
 
 class Datapath:
@@ -77,7 +77,7 @@ class Datapath:
     def __init__(self, netns: str, address: IPv4Address) -> None:
         self._netns = netns
         self._address = address
-        self._local: LocalNode | None = None
+        self._local: DatapathConfig | None = None
         self._tunnels: frozenset[TunnelEntry] = frozenset()
 
     def set_up(self, router: IPv4Address, pod_cidr: IPv4Network, settings: Mapping[str, str]) -> None:
@@ -89,17 +89,17 @@ class Datapath:
             KernelError: a command failed; partial changes are rolled back.
         """
         pools = tuple(map(IPv4Network, settings.get(POOL_SETTING, str(pod_cidr)).split()))
-        local = LocalNode(self._address, pod_cidr, router, pools, int(settings.get(MTU_SETTING) or UNDERLAY_MTU))
+        local = DatapathConfig(self._address, pod_cidr, router, pools, int(settings.get(MTU_SETTING) or UNDERLAY_MTU))
         if local == self._local:
             return
         if self._local is not None:
             self._local, self._tunnels = None, frozenset()
-            kernel.forget("ip", self._netns, _TEAR_DOWN)
+            kernel.delete_if_present("ip", self._netns, _TEAR_DOWN)
         try:
-            kernel.ip(self._netns, devices(local))
+            kernel.ip(self._netns, setup_commands(local))
             kernel.load_rules(self._netns, FILTER_TABLE, packet_filter(local))
         except kernel.KernelError:
-            kernel.forget("ip", self._netns, _TEAR_DOWN)
+            kernel.delete_if_present("ip", self._netns, _TEAR_DOWN)
             raise
         self._local = local
 
@@ -115,9 +115,9 @@ class Datapath:
         removed, added = self._tunnels - desired, desired - self._tunnels
         prefixes = {entry.prefix for entry in desired}
         commands = [command for entry in removed if entry.prefix not in prefixes for command in remove_tunnel(entry)]
-        commands += [f"neigh del {node} dev {TUNNEL_DEVICE}" for node in _ends(removed) - _ends(desired)]
+        commands += [f"neigh del {node} dev {TUNNEL_DEVICE}" for node in _node_ips(removed) - _node_ips(desired)]
         if commands:
-            kernel.forget("ip", self._netns, commands)
+            kernel.delete_if_present("ip", self._netns, commands)
         kernel.ip(self._netns, [command for entry in sorted(added) for command in add_tunnel(self._local, entry)])
         self._tunnels = desired
 
@@ -131,7 +131,7 @@ class Datapath:
         return tunnel_map(self._netns)
 
 
-def devices(local: LocalNode) -> tuple[str, ...]:
+def setup_commands(local: DatapathConfig) -> tuple[str, ...]:
     """Return the `ip` commands that create a node's devices, local routes and policy routing rules."""
     return (
         f"link add {HOST_DEVICE} mtu {local.mtu} arp off type veth peer name {NET_DEVICE} mtu {local.mtu}",
@@ -148,7 +148,7 @@ def devices(local: LocalNode) -> tuple[str, ...]:
     )
 
 
-def add_tunnel(local: LocalNode, entry: TunnelEntry) -> tuple[str, ...]:
+def add_tunnel(local: DatapathConfig, entry: TunnelEntry) -> tuple[str, ...]:
     """Return the `ip` commands that add a tunnel's neighbor entry, tunnel map entry and main table route."""
     pod_cidr, node = entry.prefix, entry.endpoint
     return (
@@ -165,11 +165,11 @@ def remove_tunnel(entry: TunnelEntry) -> tuple[str, ...]:
     return f"route del {entry.prefix} table {TUNNEL_TABLE}", f"route del {entry.prefix} dev {HOST_DEVICE}"
 
 
-def _ends(entries: Collection[TunnelEntry]) -> set[IPv4Address]:
+def _node_ips(entries: Collection[TunnelEntry]) -> set[IPv4Address]:
     return {entry.endpoint for entry in entries}
 
 
-def packet_filter(local: LocalNode) -> str:
+def packet_filter(local: DatapathConfig) -> str:
     """Render a node's nftables table: Cilium's two SNAT rules, and a rule that replaces BPF source IP verification.
 
     Pod traffic that leaves the mesh is translated to the node IP. Node traffic that enters a tunnel is translated to
@@ -206,7 +206,7 @@ def tunnel_map(netns: str) -> tuple[TunnelEntry, ...]:
         if "does not exist" in result.stderr:
             return ()
         raise kernel.KernelError(f"in {netns}: table {TUNNEL_TABLE} cannot be read: {result.stderr.strip()}")
-    rows = json.loads(result.stdout, object_pairs_hook=_distinct)
+    rows = json.loads(result.stdout, object_pairs_hook=_rename_duplicates)
     return tuple(
         sorted(
             TunnelEntry(IPv4Network(row["dst"]), IPv4Address(row["encap dst"]))
@@ -216,7 +216,7 @@ def tunnel_map(netns: str) -> tuple[TunnelEntry, ...]:
     )
 
 
-def _distinct(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _rename_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     """Keep duplicate JSON keys: iproute2 emits "dst" for the route and then again for the tunnel endpoint."""
     obj: dict[str, Any] = {}
     for key, value in pairs:

@@ -11,22 +11,22 @@ from ipaddress import IPv4Address
 from typing import Any
 
 from lab.cilium.cni import device_name
-from lab.cilium.keys import labels_of_identity
+from lab.cilium.keys import parse_cilium_identity
 from lab.cilium.state import EndpointEntry, Labels
-from lab.cilium.watch import CILIUM_ENDPOINTS, CILIUM_IDENTITIES, ClusterWatch
+from lab.cilium.watch import CILIUM_ENDPOINTS, CILIUM_IDENTITIES, CiliumWatch
 from lab.kube.client import AlreadyExists, ApiError, KubeObject, NotFound
 
 log = logging.getLogger(__name__)
 
-_OWN_LABELS = "io.cilium.k8s"
+_CILIUM_PREFIX = "io.cilium.k8s"
 _IGNORED = ("pod-template-generation", "pod-template-hash", "controller-revision-hash")
 FINISHED = frozenset({"Succeeded", "Failed"})
-_AT_ONCE = 8
-_FIRST_ENDPOINT, _ENDPOINTS = 10, 4000
+_CONCURRENCY = 8
+_FIRST_ENDPOINT_ID, _ENDPOINT_ID_COUNT = 10, 4000
 
 
 @dataclass(frozen=True)
-class ClusterIdentity:
+class ClusterInfo:
     """A cluster's name and ID in the mesh.
 
     Attributes:
@@ -34,11 +34,11 @@ class ClusterIdentity:
     """
 
     name: str
-    number: int
+    cluster_id: int
     id_bits: int = 16
 
     @classmethod
-    def of_settings(cls, settings: Mapping[str, str]) -> ClusterIdentity:
+    def from_settings(cls, settings: Mapping[str, str]) -> ClusterInfo:
         """Read the cluster's name and ID from the data of cilium-config."""
         bits = 15 if settings.get("max-connected-clusters") == "511" else 16
         return cls(settings.get("cluster-name", "default"), int(settings.get("cluster-id", 0)), bits)
@@ -49,25 +49,25 @@ class ClusterIdentity:
         It is a hash of the labels, so identities are the same in every run.
         """
         digest = hashlib.sha256(";".join(labels).encode()).digest()
-        first = 256 if self.number == 0 else 1
+        first = 256 if self.cluster_id == 0 else 1
         size = (1 << self.id_bits) - first
-        return (self.number << self.id_bits) + first + (int.from_bytes(digest[:4], "big") + attempt) % size
+        return (self.cluster_id << self.id_bits) + first + (int.from_bytes(digest[:4], "big") + attempt) % size
 
 
 def identity_labels(pod: KubeObject, namespace: KubeObject | None, cluster: str) -> Labels:
     """Return a pod's sorted security-relevant labels, which exclude per-replica and per-revision labels."""
     meta = pod["metadata"]
     account = pod["spec"].get("serviceAccountName") or "default"
-    labels = {key: value for key, value in (meta.get("labels") or {}).items() if _counts(key)}
+    labels = {key: value for key, value in (meta.get("labels") or {}).items() if _is_security_relevant(key)}
     for key, value in ((namespace or {}).get("metadata", {}).get("labels") or {}).items():
-        labels[f"{_OWN_LABELS}.namespace.labels.{key}"] = value
-    labels[f"{_OWN_LABELS}.policy.cluster"] = cluster
-    labels[f"{_OWN_LABELS}.policy.serviceaccount"] = account
+        labels[f"{_CILIUM_PREFIX}.namespace.labels.{key}"] = value
+    labels[f"{_CILIUM_PREFIX}.policy.cluster"] = cluster
+    labels[f"{_CILIUM_PREFIX}.policy.serviceaccount"] = account
     labels["io.kubernetes.pod.namespace"] = meta["namespace"]
     return tuple(sorted(f"k8s:{key}={value}" for key, value in labels.items()))
 
 
-def _counts(key: str) -> bool:
+def _is_security_relevant(key: str) -> bool:
     if key in _IGNORED:
         return False
     return key.startswith("app.kubernetes.io/") or ("kubernetes.io/" not in key and "k8s.io/" not in key)
@@ -76,18 +76,18 @@ def _counts(key: str) -> bool:
 class IdentityAllocator:
     """Allocates one numeric identity per label set. All agents of a cluster share one allocator."""
 
-    def __init__(self, watch: ClusterWatch) -> None:
+    def __init__(self, watch: CiliumWatch) -> None:
         self._watch = watch
-        self._own: dict[Labels, int] = {}
+        self._allocated: dict[Labels, int] = {}
         self._lock = asyncio.Lock()
 
-    async def number(self, labels: Labels, cluster: ClusterIdentity) -> int:
+    async def allocate(self, labels: Labels, cluster: ClusterInfo) -> int:
         """Return the identity of a label set, creating its CiliumIdentity if needed. Raises ApiError."""
         async with self._lock:
             for obj in self._watch.identities:
-                if labels_of_identity(obj) == labels and _in_range(obj, cluster):
+                if parse_cilium_identity(obj) == labels and _in_range(obj, cluster):
                     return int(obj["metadata"]["name"])
-            if (cached := self._own.get(labels)) is not None and cached >> cluster.id_bits == cluster.number:
+            if (cached := self._allocated.get(labels)) is not None and cached >> cluster.id_bits == cluster.cluster_id:
                 return cached  # not in the watch cache yet
             attempt = 0
             while True:
@@ -97,12 +97,12 @@ class IdentityAllocator:
                 except AlreadyExists:
                     attempt += 1
                     continue
-                self._own[labels] = identity
+                self._allocated[labels] = identity
                 return identity
 
 
-def _in_range(obj: KubeObject, cluster: ClusterIdentity) -> bool:
-    return int(obj["metadata"]["name"]) >> cluster.id_bits == cluster.number
+def _in_range(obj: KubeObject, cluster: ClusterInfo) -> bool:
+    return int(obj["metadata"]["name"]) >> cluster.id_bits == cluster.cluster_id
 
 
 def _identity_object(identity: int, labels: Labels) -> KubeObject:
@@ -120,8 +120,8 @@ class LocalEndpoints:
         self,
         node: str,
         address: IPv4Address,
-        cluster: ClusterIdentity,
-        watch: ClusterWatch,
+        cluster: ClusterInfo,
+        watch: CiliumWatch,
         allocator: IdentityAllocator,
     ) -> None:
         self._node = node
@@ -139,7 +139,7 @@ class LocalEndpoints:
             ApiError: a request failed; the next call retries the remaining changes.
         """
         pods = [pod for pod in self._watch.pods if self._is_local(pod)]
-        limit = asyncio.Semaphore(_AT_ONCE)
+        limit = asyncio.Semaphore(_CONCURRENCY)
 
         async def sync_pod(pod: KubeObject) -> EndpointEntry:
             async with limit:
@@ -147,7 +147,7 @@ class LocalEndpoints:
 
         results = await asyncio.gather(*map(sync_pod, pods), return_exceptions=True)
         self.entries = tuple(result for result in results if isinstance(result, EndpointEntry))
-        await self._remove_leftovers({(pod["metadata"]["namespace"], pod["metadata"]["name"]) for pod in pods})
+        await self._delete_stale({(pod["metadata"]["namespace"], pod["metadata"]["name"]) for pod in pods})
         for result in results:
             if isinstance(result, BaseException):
                 raise result
@@ -156,9 +156,9 @@ class LocalEndpoints:
         meta = pod["metadata"]
         namespace = self._watch.namespaces.get(meta["namespace"])
         labels = identity_labels(pod, namespace, self._cluster.name)
-        identity = await self._allocator.number(labels, self._cluster)
+        identity = await self._allocator.allocate(labels, self._cluster)
         cached = self._watch.endpoints.get(meta["name"], meta["namespace"])
-        endpoint_id = _endpoint_number(meta["uid"])
+        endpoint_id = _endpoint_id(meta["uid"])
         entry = EndpointEntry(
             id=endpoint_id,
             namespace=meta["namespace"],
@@ -212,7 +212,7 @@ class LocalEndpoints:
             "state": entry.state,
         }
 
-    async def _remove_leftovers(self, present: set[tuple[str, str]]) -> None:
+    async def _delete_stale(self, present: set[tuple[str, str]]) -> None:
         for obj in self._watch.endpoints:
             meta = obj["metadata"]
             is_local = ((obj.get("status") or {}).get("networking") or {}).get("node") == str(self._address)
@@ -234,6 +234,6 @@ class LocalEndpoints:
         )
 
 
-def _endpoint_number(uid: str) -> int:
+def _endpoint_id(uid: str) -> int:
     """Derive the endpoint ID from the pod's UID, so that it survives an agent restart."""
-    return _FIRST_ENDPOINT + int(hashlib.sha256(uid.encode()).hexdigest()[:8], 16) % _ENDPOINTS
+    return _FIRST_ENDPOINT_ID + int(hashlib.sha256(uid.encode()).hexdigest()[:8], 16) % _ENDPOINT_ID_COUNT

@@ -22,13 +22,13 @@ from grpclib.exceptions import GRPCError, ProtocolError, StreamTerminatedError
 
 from lab.cilium.connection import (
     CompactedError,
+    EtcdChannel,
     EtcdError,
+    EtcdRequestError,
+    EtcdTarget,
+    EtcdUnreachableError,
     PermissionDeniedError,
-    RefusedError,
-    StoreChannel,
-    Target,
-    Tls,
-    UnreachableError,
+    TlsCredentials,
 )
 
 DEADLINE_S = 5.0
@@ -47,7 +47,7 @@ class KeyValue:
 
 
 @dataclass(frozen=True)
-class Range:
+class RangeResult:
     """The result of a range request at `revision`. `cluster` is the etcd cluster ID."""
 
     items: tuple[KeyValue, ...]
@@ -56,14 +56,14 @@ class Range:
 
 
 @dataclass(frozen=True)
-class StoreChange:
+class KeyEvent:
     """A put, or a delete if `value` is None."""
 
     key: str
     value: bytes | None
 
 
-class Permission(Enum):
+class EtcdPermission(Enum):
     """A role's permission on a key range, with etcd's enum values."""
 
     READ = 0
@@ -79,26 +79,26 @@ def prefix_end(prefix: str) -> bytes:
 class EtcdClient:
     """A connection to etcd, usable as an async context manager."""
 
-    def __init__(self, channel: StoreChannel, target: Target) -> None:
+    def __init__(self, channel: EtcdChannel, target: EtcdTarget) -> None:
         self._channel = channel
         self.target = target
 
     @classmethod
-    async def connect(cls, target: Target, tls: Tls) -> EtcdClient:
+    async def connect(cls, target: EtcdTarget, tls: TlsCredentials) -> EtcdClient:
         """Connect to the first of the target's addresses that responds.
 
         Raises:
             EtcdUnreachableError: no address accepts the connection.
             BadCertificateError: the client or the server rejected the other's certificate.
         """
-        channel = StoreChannel(target, tls.context())
+        channel = EtcdChannel(target, tls.context())
         await channel.open()
         return cls(channel, target)
 
     @property
     def connected(self) -> bool:
         """Whether the connection is established."""
-        return self._channel.standing
+        return self._channel.is_open
 
     @property
     def peer(self) -> str:
@@ -127,7 +127,7 @@ class EtcdClient:
         response = await self._range(key)
         return response.items[0] if response.items else None
 
-    async def get_prefix(self, prefix: str) -> Range:
+    async def get_prefix(self, prefix: str) -> RangeResult:
         """Return all keys that start with `prefix`."""
         return await self._range(prefix, prefix_end(prefix))
 
@@ -150,7 +150,7 @@ class EtcdClient:
         for start in range(0, len(operations), BATCH):
             await self._call("KV/Txn", success=operations[start : start + BATCH])
 
-    async def watch(self, prefixes: Iterable[str], revision: int) -> AsyncGenerator[tuple[StoreChange, ...], None]:
+    async def watch(self, prefixes: Iterable[str], revision: int) -> AsyncGenerator[tuple[KeyEvent, ...], None]:
         """Yield batches of events for these prefixes from `revision` on, until the caller closes the generator.
 
         Raises:
@@ -166,12 +166,12 @@ class EtcdClient:
                     await stream.send_message(rpc.WatchRequest(create_request=create))
                 async for response in stream:
                     if response.canceled:
-                        raise _cancelled(response)
+                        raise _watch_error(response)
                     if response.events:
-                        yield tuple(map(_change, response.events))
-        except _FAILURES as error:
-            raise self._failure("Watch", error) from error
-        raise UnreachableError(f"etcd at {self.target} closed the watch")
+                        yield tuple(map(_key_event, response.events))
+        except _RPC_ERRORS as error:
+            raise self._convert_error("Watch", error) from error
+        raise EtcdUnreachableError(f"etcd at {self.target} closed the watch")
 
     async def grant_lease(self, seconds: int) -> int:
         """Create a lease with this TTL and return its ID."""
@@ -192,7 +192,7 @@ class EtcdClient:
         for role in roles:
             await self._call("Auth/UserGrantRole", user=name, role=role)
 
-    async def add_role(self, name: str, permission: Permission, ranges: Sequence[tuple[str, bytes]]) -> None:
+    async def add_role(self, name: str, permission: EtcdPermission, ranges: Sequence[tuple[str, bytes]]) -> None:
         """Add a role with one permission on (key, range end) pairs. A range end of b"" means the single key."""
         await self._call("Auth/RoleAdd", name=name)
         for key, end in ranges:
@@ -203,10 +203,10 @@ class EtcdClient:
         """Start enforcing role permissions."""
         await self._call("Auth/AuthEnable")
 
-    async def _range(self, key: str, end: bytes = b"") -> Range:
+    async def _range(self, key: str, end: bytes = b"") -> RangeResult:
         response = await self._call("KV/Range", key=key.encode(), range_end=end)
         items = (KeyValue(kv.key.decode(errors="replace"), kv.value, kv.mod_revision, kv.lease) for kv in response.kvs)
-        return Range(tuple(items), response.header.revision, response.header.cluster_id)
+        return RangeResult(tuple(items), response.header.revision, response.header.cluster_id)
 
     async def _call(self, method: str, cardinality: Cardinality = Cardinality.UNARY_UNARY, **fields: object) -> Any:
         """Call "Service/Method" of etcd's rpc.proto with a request of these fields, and return the response."""
@@ -218,20 +218,20 @@ class EtcdClient:
             async with self._channel.request(path, cardinality, request, response, timeout=DEADLINE_S) as stream:
                 await stream.send_message(request(**fields), end=True)
                 return await stream.recv_message() or response()
-        except _FAILURES as error:
-            raise self._failure(method, error) from error
+        except _RPC_ERRORS as error:
+            raise self._convert_error(method, error) from error
 
-    def _failure(self, method: str, error: BaseException) -> EtcdError:
-        _take_back_cancellation()
+    def _convert_error(self, method: str, error: BaseException) -> EtcdError:
+        _uncancel_task()
         operation = f"{method.split('/')[-1]} request to etcd at {self.target}"
         if isinstance(error, GRPCError):
-            return _refusal(operation, error)
+            return _status_error(operation, error)
         if isinstance(error, TimeoutError):
-            return UnreachableError(f"{operation}: no response within {DEADLINE_S:.0f} s")
-        return self._channel.loss() or UnreachableError(f"{operation}: the connection was lost")
+            return EtcdUnreachableError(f"{operation}: no response within {DEADLINE_S:.0f} s")
+        return self._channel.close_error() or EtcdUnreachableError(f"{operation}: the connection was lost")
 
 
-def _take_back_cancellation() -> None:
+def _uncancel_task() -> None:
     """Clear the cancellation requests that grpclib leaves on the current task.
 
     grpclib wakes the task of a failed call by cancelling it, sometimes twice, and never uncancels it. In early Python
@@ -246,41 +246,41 @@ class Backoff:
     """Exponential backoff with jitter."""
 
     def __init__(self, min_s: float, max_s: float) -> None:
-        self._first, self._most = min_s, max_s
-        self._next = min_s
+        self._min_s, self._max_s = min_s, max_s
+        self._delay_s = min_s
 
     def reset(self) -> None:
         """Reset the delay after a successful attempt."""
-        self._next = self._first
+        self._delay_s = self._min_s
 
     async def wait(self) -> None:
         """Wait before the next attempt."""
-        await asyncio.sleep(self._next * random.uniform(0.75, 1.0))  # noqa: S311 - jitter
-        self._next = min(2 * self._next, self._most)
+        await asyncio.sleep(self._delay_s * random.uniform(0.75, 1.0))  # noqa: S311 - jitter
+        self._delay_s = min(2 * self._delay_s, self._max_s)
 
 
-_FAILURES = (GRPCError, StreamTerminatedError, ProtocolError, OSError, TimeoutError)
+_RPC_ERRORS = (GRPCError, StreamTerminatedError, ProtocolError, OSError, TimeoutError)
 
 
-def _change(event: rpc.Event) -> StoreChange:
-    return StoreChange(event.kv.key.decode(errors="replace"), None if event.type == event.DELETE else event.kv.value)
+def _key_event(event: rpc.Event) -> KeyEvent:
+    return KeyEvent(event.kv.key.decode(errors="replace"), None if event.type == event.DELETE else event.kv.value)
 
 
-def _cancelled(answer: rpc.WatchResponse) -> EtcdError:
-    reason = answer.cancel_reason
-    if answer.compact_revision:
-        return CompactedError(f"etcd has compacted its history up to revision {answer.compact_revision}")
+def _watch_error(response: rpc.WatchResponse) -> EtcdError:
+    reason = response.cancel_reason
+    if response.compact_revision:
+        return CompactedError(f"etcd has compacted its history up to revision {response.compact_revision}")
     if "permission denied" in reason:
         return PermissionDeniedError("permission denied")
-    return RefusedError(f"etcd cancelled the watch: {reason or 'no reason given'}")
+    return EtcdRequestError(f"etcd cancelled the watch: {reason or 'no reason given'}")
 
 
-def _refusal(operation: str, error: GRPCError) -> EtcdError:
+def _status_error(operation: str, error: GRPCError) -> EtcdError:
     message = error.message or error.status.name
     if error.status in (Status.PERMISSION_DENIED, Status.UNAUTHENTICATED) or "permission denied" in message:
         return PermissionDeniedError(message)
     if error.status is Status.DEADLINE_EXCEEDED:
-        return UnreachableError(f"{operation}: no response within {DEADLINE_S:.0f} s")
+        return EtcdUnreachableError(f"{operation}: no response within {DEADLINE_S:.0f} s")
     if error.status is Status.UNAVAILABLE:
-        return UnreachableError(f"{operation}: {message}")
-    return RefusedError(f"{operation}: {message}")
+        return EtcdUnreachableError(f"{operation}: {message}")
+    return EtcdRequestError(f"{operation}: {message}")

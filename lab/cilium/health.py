@@ -20,13 +20,13 @@ from lab.runtime import netns
 
 PORT = 4240
 INTERVAL_S = 60.0
-FRESH_S = 1.0
-ANSWER_S = 3.0
+MAX_AGE_S = 1.0
+PROBE_TIMEOUT_S = 3.0
 """Generous, so that host load is not mistaken for an unreachable node."""
 
-_HELLO = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+_RESPONSE = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 _REQUEST = b"GET /hello HTTP/1.1\r\nHost: health\r\nConnection: close\r\n\r\n"
-_AT_ONCE = 32
+_CONCURRENCY = 32
 _ECHO_REQUEST, _ECHO_REPLY = 8, 0
 
 
@@ -44,7 +44,7 @@ class HealthProber:
         self._name = name
         self._nodes = nodes
         self._report: HealthReport | None = None
-        self._round = asyncio.Lock()
+        self._probe_lock = asyncio.Lock()
 
     @property
     def last(self) -> HealthReport | None:
@@ -56,7 +56,7 @@ class HealthProber:
         listener = netns.open_socket(self._namespace, socket.AF_INET, socket.SOCK_STREAM)
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.bind(("0.0.0.0", PORT))  # noqa: S104 - inside the node's network namespace
-        server = await asyncio.start_server(_answer, sock=listener)
+        server = await asyncio.start_server(_respond, sock=listener)
         async with server:
             while True:
                 await asyncio.sleep(INTERVAL_S)
@@ -64,19 +64,19 @@ class HealthProber:
 
     async def probe(self) -> HealthReport:
         """Return a report that is at most one second old. Concurrent callers share one round of probes."""
-        async with self._round:
-            if self._report is None or (datetime.now(UTC) - self._report.timestamp).total_seconds() > FRESH_S:
+        async with self._probe_lock:
+            if self._report is None or (datetime.now(UTC) - self._report.timestamp).total_seconds() > MAX_AGE_S:
                 self._report = await self._probe_all()
             return self._report
 
     async def _probe_all(self) -> HealthReport:
         nodes = sorted(self._nodes(), key=lambda node: (node.cluster, node.name))
         addresses = [address for node in nodes for address in (node.address, node.health) if address is not None]
-        limit = asyncio.Semaphore(_AT_ONCE)
+        limit = asyncio.Semaphore(_CONCURRENCY)
 
         async def probe_http(address: IPv4Address) -> PathHealth:
             async with limit:
-                return await self._ask(address)
+                return await self._probe_http(address)
 
         echoes, responses = await asyncio.gather(
             ping(self._namespace, addresses), asyncio.gather(*map(probe_http, addresses))
@@ -95,34 +95,36 @@ class HealthProber:
         )
         return HealthReport(self._name, health, datetime.now(UTC), INTERVAL_S)
 
-    async def _ask(self, address: IPv4Address) -> PathHealth:
+    async def _probe_http(self, address: IPv4Address) -> PathHealth:
         loop = asyncio.get_running_loop()
         started = time.monotonic_ns()
         with netns.open_socket(self._namespace, socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as sock:
             try:
-                async with asyncio.timeout(ANSWER_S):
+                async with asyncio.timeout(PROBE_TIMEOUT_S):
                     await loop.sock_connect(sock, (str(address), PORT))
                     await loop.sock_sendall(sock, _REQUEST)
                     response = await loop.sock_recv(sock, 256)
             except TimeoutError:
-                return _bad(f'Get "http://{address}:{PORT}/hello": dial tcp {address}:{PORT}: i/o timeout')
+                return _failed_probe(f'Get "http://{address}:{PORT}/hello": dial tcp {address}:{PORT}: i/o timeout')
             except OSError as error:
                 reason = os.strerror(error.errno or 0).lower()
-                return _bad(f'Get "http://{address}:{PORT}/hello": dial tcp {address}:{PORT}: connect: {reason}')
+                return _failed_probe(
+                    f'Get "http://{address}:{PORT}/hello": dial tcp {address}:{PORT}: connect: {reason}'
+                )
         if b" 200 " not in response[:16]:
-            return _bad(f'Get "http://{address}:{PORT}/hello": unexpected response')
+            return _failed_probe(f'Get "http://{address}:{PORT}/hello": unexpected response')
         return PathHealth("", time.monotonic_ns() - started, datetime.now(UTC))
 
 
-def _bad(reason: str) -> PathHealth:
+def _failed_probe(reason: str) -> PathHealth:
     return PathHealth(reason, 0, datetime.now(UTC))
 
 
-async def _answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     with suppress(OSError, TimeoutError):
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(PROBE_TIMEOUT_S):
             await reader.readline()
-        writer.write(_HELLO)
+        writer.write(_RESPONSE)
         await writer.drain()
     writer.close()
 
@@ -133,7 +135,7 @@ async def ping(namespace: str, addresses: Sequence[IPv4Address]) -> list[PathHea
     try:
         sock = netns.open_socket(namespace, socket.AF_INET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_ICMP)
     except OSError as error:
-        return [_bad(f"cannot open an ICMP socket: {error}") for _ in addresses]
+        return [_failed_probe(f"cannot open an ICMP socket: {error}") for _ in addresses]
     echo_id = os.urandom(2)
     sent: dict[int, int] = {}
     results: dict[int, PathHealth] = {}
@@ -160,14 +162,14 @@ async def ping(namespace: str, addresses: Sequence[IPv4Address]) -> list[PathHea
                 try:
                     sock.sendto(_echo(echo_id, index), (str(address), 0))
                 except OSError as error:
-                    results[index] = _bad(f"write ip {address}: {os.strerror(error.errno or 0).lower()}")
+                    results[index] = _failed_probe(f"write ip {address}: {os.strerror(error.errno or 0).lower()}")
             if len(results) < len(addresses):
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(ANSWER_S):
+                    async with asyncio.timeout(PROBE_TIMEOUT_S):
                         await done.wait()
         finally:
             loop.remove_reader(sock)
-    return [results.get(index) or _bad("Connection timed out") for index in range(len(addresses))]
+    return [results.get(index) or _failed_probe("Connection timed out") for index in range(len(addresses))]
 
 
 def _echo(echo_id: bytes, index: int) -> bytes:

@@ -21,7 +21,7 @@ NODES = "cilium/state/nodes/v1"
 ADDRESSES = "cilium/state/ip/v1"
 IDENTITIES = "cilium/state/identities/v1"
 SERVICES = "cilium/state/services/v1"
-LISTS = (NODES, ADDRESSES, IDENTITIES, SERVICES)
+STATE_PREFIXES = (NODES, ADDRESSES, IDENTITIES, SERVICES)
 
 GLOBAL_ANNOTATIONS = ("service.cilium.io/global", "io.cilium/global-service")
 NAMESPACE_ANNOTATION = "clustermesh.cilium.io/global"
@@ -246,7 +246,7 @@ def read_service(value: bytes) -> StoredService:
     return StoredService(cluster, cluster_id, str(data["namespace"]), str(data["name"]), backends, shared)
 
 
-def node_of_object(obj: Mapping[str, Any], cluster: str, cluster_id: int) -> NodeEntry | None:
+def parse_cilium_node(obj: Mapping[str, Any], cluster: str, cluster_id: int) -> NodeEntry | None:
     """Parse a CiliumNode, or return None if it has no InternalIP yet."""
     spec = obj.get("spec") or {}
     addresses = {row["type"]: row["ip"] for row in spec.get("addresses") or ()}
@@ -266,7 +266,7 @@ def node_of_object(obj: Mapping[str, Any], cluster: str, cluster_id: int) -> Nod
     )
 
 
-def endpoint_of_object(obj: Mapping[str, Any]) -> StoredEndpoint | None:
+def parse_cilium_endpoint(obj: Mapping[str, Any]) -> StoredEndpoint | None:
     """Parse a CiliumEndpoint, or return None if it has no IPv4 address or node yet."""
     status, meta = obj.get("status") or {}, obj["metadata"]
     networking = status.get("networking") or {}
@@ -278,12 +278,12 @@ def endpoint_of_object(obj: Mapping[str, Any]) -> StoredEndpoint | None:
     return StoredEndpoint(address, IPv4Address(host), identity, str(meta["namespace"]), str(meta["name"]))
 
 
-def labels_of_identity(obj: Mapping[str, Any]) -> Labels:
+def parse_cilium_identity(obj: Mapping[str, Any]) -> Labels:
     """Return the sorted labels of a CiliumIdentity."""
     return tuple(sorted(f"{key}={value}" for key, value in (obj.get("security-labels") or {}).items()))
 
 
-def backends_of(slices: Iterable[Mapping[str, Any]], namespace: str, name: str, cluster: str) -> tuple[Backend, ...]:
+def ready_backends(slices: Iterable[Mapping[str, Any]], namespace: str, name: str, cluster: str) -> tuple[Backend, ...]:
     """Return a Service's ready backends from its EndpointSlices."""
     backends = set()
     for obj in slices:

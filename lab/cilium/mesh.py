@@ -9,8 +9,8 @@ from lab.cilium.agent import CiliumController
 from lab.cilium.cni import CiliumPodNetwork
 from lab.cilium.datapath import Datapath
 from lab.cilium.operator import CiliumOperator
-from lab.cilium.watch import ClusterWatch
-from lab.cluster.global_services import FarEndpoints
+from lab.cilium.watch import CiliumWatch
+from lab.cluster.global_services import RemoteEndpointMap
 from lab.cluster.mesh import Clients
 from lab.kube.kubelet.network import PodNetwork
 from lab.runtime.identities import CILIUM, CILIUM_OPERATOR
@@ -25,10 +25,10 @@ class CiliumMesh:
     def __init__(self, topology: LabTopology, clients: Clients, fabric_ready: asyncio.Event) -> None:
         self._topology = topology
         self._fabric_ready = fabric_ready
-        self._watches = {region.name: ClusterWatch(clients[region.name, CILIUM]) for region in topology.regions}
+        self._watches = {region.name: CiliumWatch(clients[region.name, CILIUM]) for region in topology.regions}
         self._datapaths = {node.name: Datapath(node.netns, node.address) for node in topology.nodes}
-        self.elsewhere = FarEndpoints(keys.is_global)
-        self._controller = CiliumController(topology, self._watches, self._datapaths, self.elsewhere)
+        self.remote_endpoints = RemoteEndpointMap(keys.is_global)
+        self._controller = CiliumController(topology, self._watches, self._datapaths, self.remote_endpoints)
         self._operators = [
             CiliumOperator(clients[region, CILIUM_OPERATOR], watch.nodes, watch.config_maps)
             for region, watch in self._watches.items()

@@ -14,10 +14,14 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from lab.cilium.names import CLUSTERMESH_SECRET, COMMON, REMOTE_SECRET
-from lab.cilium.watch import NAMESPACE, ClusterWatch
+from lab.cilium.names import CLIENT_FILE_PREFIX, CLUSTERMESH_SECRET, REMOTE_SECRET
+from lab.cilium.watch import NAMESPACE, CiliumWatch
 
-_COMMON_FILES = {"ca.crt": f"{COMMON}-ca.crt", "tls.crt": f"{COMMON}.crt", "tls.key": f"{COMMON}.key"}
+_COMMON_FILES = {
+    "ca.crt": f"{CLIENT_FILE_PREFIX}-ca.crt",
+    "tls.crt": f"{CLIENT_FILE_PREFIX}.crt",
+    "tls.key": f"{CLIENT_FILE_PREFIX}.key",
+}
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _IN_CLOSE_WRITE, _IN_MOVED_FROM, _IN_MOVED_TO, _IN_DELETE = 8, 0x40, 0x80, 0x200
@@ -27,7 +31,7 @@ _CHANGES = _IN_CLOSE_WRITE | _IN_MOVED_FROM | _IN_MOVED_TO | _IN_DELETE
 class SettingsMounts:
     """Writes a cluster's etcd configurations and client certificate to `folders`, one per node."""
 
-    def __init__(self, watch: ClusterWatch, folders: Sequence[Path]) -> None:
+    def __init__(self, watch: CiliumWatch, folders: Sequence[Path]) -> None:
         self._watch = watch
         self._folders = folders
         self._changed = asyncio.Event()
@@ -83,7 +87,7 @@ class FolderWatch:
         self._callbacks: dict[int, Callable[[], None]] = {}
 
     def __enter__(self) -> Self:
-        asyncio.get_running_loop().add_reader(self._descriptor, self._take)
+        asyncio.get_running_loop().add_reader(self._descriptor, self._read_events)
         return self
 
     def __exit__(
@@ -104,7 +108,7 @@ class FolderWatch:
             raise OSError(ctypes.get_errno(), f"inotify: {os.strerror(ctypes.get_errno())}", str(folder))
         self._callbacks[watch] = changed
 
-    def _take(self) -> None:
+    def _read_events(self) -> None:
         data = os.read(self._descriptor, 1 << 16)
         position, triggered = 0, set()
         while position < len(data):

@@ -14,7 +14,7 @@ REMOTE_SECRET = "clustermesh-apiserver-remote-cert"  # noqa: S105
 CLUSTERMESH_SECRET = "cilium-clustermesh"  # noqa: S105
 
 REMOTE_USER = "remote"
-COMMON = "common-etcd-client"
+CLIENT_FILE_PREFIX = "common-etcd-client"
 
 
 def admin_user(cluster: str) -> str:
@@ -22,6 +22,6 @@ def admin_user(cluster: str) -> str:
     return f"admin-{cluster}"
 
 
-def mesh_name(cluster: str) -> str:
+def kvstore_host(cluster: str) -> str:
     """Return the host name at which other clusters reach a cluster's kvstore."""
     return f"{cluster}.{MESH_DOMAIN}"

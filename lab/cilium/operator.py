@@ -17,42 +17,42 @@ from lab.kube.client import NODES, ApiClient, ApiError, KubeObject, Reflector, s
 
 log = logging.getLogger(__name__)
 
-SETTLE_S = 0.02
+DEBOUNCE_S = 0.02
 RETRY_S = 1.0
 CONFIG = "cilium-config"
 NAMESPACE = "kube-system"
 
 
 @dataclass(frozen=True)
-class Pool:
+class ClusterPool:
     """The cluster pool: `cluster-pool-ipv4-cidr` and `cluster-pool-ipv4-mask-size`."""
 
-    ranges: tuple[IPv4Network, ...]
+    cidrs: tuple[IPv4Network, ...]
     mask_size: int
 
-    def free(self, allocated: Iterable[IPv4Network]) -> IPv4Network | None:
+    def first_free(self, allocated: Iterable[IPv4Network]) -> IPv4Network | None:
         """Return the first pod CIDR that overlaps no allocated one, or None if the pool is exhausted."""
         in_use = tuple(allocated)
-        return next((cidr for cidr in self._cidrs() if not any(cidr.overlaps(other) for other in in_use)), None)
+        return next((cidr for cidr in self._subnets() if not any(cidr.overlaps(other) for other in in_use)), None)
 
-    def holds(self, cidr: IPv4Network) -> bool:
+    def contains(self, cidr: IPv4Network) -> bool:
         """Return whether a CIDR is within the pool."""
-        return any(cidr.subnet_of(supernet) for supernet in self.ranges)
+        return any(cidr.subnet_of(supernet) for supernet in self.cidrs)
 
-    def _cidrs(self) -> Iterator[IPv4Network]:
-        for supernet in self.ranges:
+    def _subnets(self) -> Iterator[IPv4Network]:
+        for supernet in self.cidrs:
             yield from supernet.subnets(new_prefix=self.mask_size)
 
 
 @dataclass(frozen=True)
-class Claim:
+class NodeAllocation:
     """The pod CIDRs of one CiliumNode."""
 
     node: str
     pod_cidrs: tuple[IPv4Network, ...]
 
 
-def read_pool(config: KubeObject) -> Pool:
+def read_pool(config: KubeObject) -> ClusterPool:
     """Read the pool from the cilium-config ConfigMap.
 
     Raises:
@@ -61,25 +61,25 @@ def read_pool(config: KubeObject) -> Pool:
     """
     data = config["data"]
     cidrs = tuple(IPv4Network(text) for text in data["cluster-pool-ipv4-cidr"].split())
-    return Pool(cidrs, int(data["cluster-pool-ipv4-mask-size"]))
+    return ClusterPool(cidrs, int(data["cluster-pool-ipv4-mask-size"]))
 
 
-def read_claim(obj: KubeObject) -> Claim:
+def read_allocation(obj: KubeObject) -> NodeAllocation:
     """Read the pod CIDRs of a CiliumNode. Raises ValueError if one is invalid."""
     cidrs = ((obj.get("spec") or {}).get("ipam") or {}).get("podCIDRs") or ()
-    return Claim(obj["metadata"]["name"], tuple(IPv4Network(cidr) for cidr in cidrs))
+    return NodeAllocation(obj["metadata"]["name"], tuple(IPv4Network(cidr) for cidr in cidrs))
 
 
-def complaint(allocation: Claim, allocations: Sequence[Claim], pool: Pool) -> str:
+def allocation_error(allocation: NodeAllocation, allocations: Sequence[NodeAllocation], pool: ClusterPool) -> str:
     """Return the operator-status error for a node's pod CIDRs, or "" if there is none."""
     for cidr in allocation.pod_cidrs:
-        if not pool.holds(cidr):
-            return f"podCIDR {cidr} is not part of the cluster pool {', '.join(map(str, pool.ranges))}"
+        if not pool.contains(cidr):
+            return f"podCIDR {cidr} is not part of the cluster pool {', '.join(map(str, pool.cidrs))}"
         for other in allocations:
             if other.node != allocation.node and any(cidr.overlaps(other_cidr) for other_cidr in other.pod_cidrs):
                 return f"podCIDR {cidr} overlaps with that of node {other.node}"
-    if not allocation.pod_cidrs and pool.free(cidr for other in allocations for cidr in other.pod_cidrs) is None:
-        return f"no CIDR of size /{pool.mask_size} is left in {', '.join(map(str, pool.ranges))}"
+    if not allocation.pod_cidrs and pool.first_free(cidr for other in allocations for cidr in other.pod_cidrs) is None:
+        return f"no CIDR of size /{pool.mask_size} is left in {', '.join(map(str, pool.cidrs))}"
     return ""
 
 
@@ -104,7 +104,7 @@ class CiliumOperator:
             changed.set()
             while True:
                 await changed.wait()
-                await asyncio.sleep(SETTLE_S)
+                await asyncio.sleep(DEBOUNCE_S)
                 changed.clear()
                 try:
                     await self._reconcile()
@@ -122,16 +122,16 @@ class CiliumOperator:
         for name, address in addresses.items():
             if self._cilium_nodes.get(name) is None and address is not None:
                 await self._client.create(CILIUM_NODES, cilium_node(name, address))
-        allocations = [read_claim(obj) for obj in self._cilium_nodes if obj["metadata"]["name"] in addresses]
+        allocations = [read_allocation(obj) for obj in self._cilium_nodes if obj["metadata"]["name"] in addresses]
         for allocation in allocations:
             if not allocation.pod_cidrs and (
-                cidr := pool.free(cidr for other in allocations for cidr in other.pod_cidrs)
+                cidr := pool.first_free(cidr for other in allocations for cidr in other.pod_cidrs)
             ):
-                await self._give(allocation.node, cidr)
+                await self._assign_cidr(allocation.node, cidr)
                 return  # the next allocation must see this one in the watch cache
-            await self._tell(allocation.node, complaint(allocation, allocations, pool))
+            await self._update_status(allocation.node, allocation_error(allocation, allocations, pool))
 
-    async def _give(self, node: str, cidr: IPv4Network) -> None:
+    async def _assign_cidr(self, node: str, cidr: IPv4Network) -> None:
         obj = self._cilium_nodes.get(node)
         if obj is None:
             return
@@ -140,7 +140,7 @@ class CiliumOperator:
         spec = {"addresses": addresses, "ipam": {"podCIDRs": [str(cidr)]}}
         await self._client.patch(CILIUM_NODES, node, {"spec": spec})
 
-    async def _tell(self, node: str, error: str) -> None:
+    async def _update_status(self, node: str, error: str) -> None:
         obj = self._cilium_nodes.get(node) or {}
         current = ((obj.get("status") or {}).get("ipam") or {}).get("operator-status") or {}
         if current.get("error", "") != error:

@@ -12,19 +12,19 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from lab.cilium.names import (
     ADMIN_SECRET,
     CA_SECRET,
+    CLIENT_FILE_PREFIX,
     CLUSTERMESH_SECRET,
-    COMMON,
     REMOTE_SECRET,
     REMOTE_USER,
     SERVER_SECRET,
     admin_user,
-    mesh_name,
+    kvstore_host,
 )
 from lab.cilium.settings import FOLDER, EtcdSettings
 from lab.cilium.watch import NAMESPACE
 from lab.kube.objects import KubeObject
 from lab.topology import MESH_DOMAIN
-from provision.pki import LOOPBACK, Authority, KeyPair
+from provision.pki import LOOPBACK, CertificateAuthority, KeyPair
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +48,7 @@ class ClusterCertificates:
 class MeshPki:
     """The shared CA with its key, as in the cilium-ca Secret, and the certificates by cluster name."""
 
-    authority: KeyPair
+    ca: KeyPair
     clusters: Mapping[str, ClusterCertificates]
 
 
@@ -61,14 +61,14 @@ def create_mesh_pki(folder: Path, clusters: Sequence[str]) -> MeshPki:
     mesh_folder = folder / "mesh"
     for path in (folder, mesh_folder):
         path.mkdir(mode=0o700, exist_ok=True)
-    ca = Authority("Cilium CA", mesh_folder)
+    ca = CertificateAuthority("Cilium CA", mesh_folder)
     return MeshPki(
         KeyPair(ca.certificate_file, ca.write_key()),
         {cluster: _issue(ca, mesh_folder / cluster, cluster) for cluster in clusters},
     )
 
 
-def _issue(ca: Authority, folder: Path, cluster: str) -> ClusterCertificates:
+def _issue(ca: CertificateAuthority, folder: Path, cluster: str) -> ClusterCertificates:
     folder.mkdir(mode=0o700, exist_ok=True)
     server = ca.issue(
         "clustermesh-apiserver.cilium.io",
@@ -88,22 +88,22 @@ def mesh_secrets(pki: MeshPki, cluster: str, ports: Mapping[str, int]) -> list[K
     certificates = pki.clusters[cluster]
     remotes = {
         name: EtcdSettings(
-            endpoints=(f"https://{mesh_name(name)}:{port}",),
-            ca=FOLDER / f"{COMMON}-ca.crt",
-            certificate=FOLDER / f"{COMMON}.crt",
-            key=FOLDER / f"{COMMON}.key",
+            endpoints=(f"https://{kvstore_host(name)}:{port}",),
+            ca=FOLDER / f"{CLIENT_FILE_PREFIX}-ca.crt",
+            certificate=FOLDER / f"{CLIENT_FILE_PREFIX}.crt",
+            key=FOLDER / f"{CLIENT_FILE_PREFIX}.key",
         )
         .to_yaml()
         .encode()
         for name, port in ports.items()
         if name != cluster
     }
-    ca_data = {"ca.crt": pki.authority.certificate.read_bytes(), "ca.key": pki.authority.key.read_bytes()}
+    ca_data = {"ca.crt": pki.ca.certificate.read_bytes(), "ca.key": pki.ca.key.read_bytes()}
     return [
         _secret(CA_SECRET, ca_data),
-        _tls_secret(SERVER_SECRET, pki.authority.certificate, certificates.server),
-        _tls_secret(ADMIN_SECRET, pki.authority.certificate, certificates.admin),
-        _tls_secret(REMOTE_SECRET, pki.authority.certificate, certificates.remote),
+        _tls_secret(SERVER_SECRET, pki.ca.certificate, certificates.server),
+        _tls_secret(ADMIN_SECRET, pki.ca.certificate, certificates.admin),
+        _tls_secret(REMOTE_SECRET, pki.ca.certificate, certificates.remote),
         _secret(CLUSTERMESH_SECRET, remotes),
     ]
 

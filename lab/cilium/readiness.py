@@ -16,7 +16,7 @@ from lab.runtime.agents_config import host_tree
 from lab.runtime.kernel import KernelError
 from lab.topology import LabNode, LabTopology
 
-_ANSWER_TIMEOUT_S = 0.5
+_AGENT_TIMEOUT_S = 0.5
 _SYNCED = ("nodes", "endpoints", "identities", "services")
 
 
@@ -50,12 +50,12 @@ def check_tunnels(topology: LabTopology, node: LabNode) -> None:
 
 def check_remote_clusters(topology: LabTopology, node: LabNode) -> None:
     """Verify that the agent reports every remote cluster as ready and fully synced."""
-    status = _told(node, "status")
+    status = _query_json(node, "status")
     clusters = {cluster["name"]: cluster for cluster in status.get("cluster-mesh", {}).get("clusters", ())}
     for region in topology.regions:
         if region.name != node.region:
             name = str(region.plan.cluster_name)
-            if not _is_followed(clusters.get(name, {})):
+            if not _is_synced(clusters.get(name, {})):
                 message = clusters.get(name, {}).get("status", "not configured")
                 raise NotReadyError(f"the agent on {node.name} is not in sync with cluster {name}: {message}")
 
@@ -66,22 +66,22 @@ def check_policy(topology: LabTopology, node: LabNode) -> None:
     if intent is None:
         return
     expected = {f"k8s:{key}={value}" for key, value in intent.labels(DATABASE, node.region).items()}
-    for endpoint in _told(node, "endpoint", "list"):
+    for endpoint in _query_json(node, "endpoint", "list"):
         status = endpoint["status"]
         if expected <= set(status["identity"]["labels"]) and status["policy"]["realized"]["policy-enabled"] != "both":
             pod = status["external-identifiers"]["k8s-pod-name"]
             raise NotReadyError(f"the agent on {node.name} does not enforce policy on {pod}")
 
 
-def _told(node: LabNode, *args: str) -> Any:
+def _query_json(node: LabNode, *args: str) -> Any:
     """Return the parsed JSON output of `cilium`, the program name that exists in every version."""
     try:
-        return json.loads(ask_agent(node, "cilium", *args, "-o", "json"))
+        return json.loads(query_agent(node, "cilium", *args, "-o", "json"))
     except (OSError, ValueError) as error:
         raise NotReadyError(f"the agent on {node.name} does not respond: {error}") from None
 
 
-def ask_agent(node: LabNode, *argv: str) -> str:
+def query_agent(node: LabNode, *argv: str) -> str:
     """Send a command line to the socket of the node's agent and return its stdout.
 
     Raises:
@@ -89,13 +89,13 @@ def ask_agent(node: LabNode, *argv: str) -> str:
         ValueError: the reply is not valid JSON.
     """
     with socket.socket(socket.AF_UNIX) as sock:
-        sock.settimeout(_ANSWER_TIMEOUT_S)
+        sock.settimeout(_AGENT_TIMEOUT_S)
         sock.connect(str(host_tree(node.name) / "var/run/cilium/cilium.sock"))
         sock.sendall(json.dumps({"argv": argv}).encode() + b"\n")
         with sock.makefile("rb") as stream:
             return str(json.loads(stream.readline())["out"])
 
 
-def _is_followed(cluster: dict[str, Any]) -> bool:
+def _is_synced(cluster: dict[str, Any]) -> bool:
     synced = cluster.get("synced") or {}
     return bool(cluster.get("ready")) and all(synced.get(resource) for resource in _SYNCED)

@@ -15,8 +15,8 @@ from datetime import UTC, datetime
 from typing import TypeVar
 
 from lab.cilium import keys
-from lab.cilium.connection import EtcdError, RefusedError, Target, Tls
-from lab.cilium.etcd import Backoff, EtcdClient, Range, StoreChange
+from lab.cilium.connection import EtcdError, EtcdRequestError, EtcdTarget, TlsCredentials
+from lab.cilium.etcd import Backoff, EtcdClient, KeyEvent, RangeResult
 from lab.cilium.keys import StoredConfig, StoredEndpoint, StoredService
 from lab.cilium.state import Labels, NodeEntry, RemoteConfig, RemoteState, RemoteSync
 
@@ -24,22 +24,22 @@ log = logging.getLogger(__name__)
 
 _Value = TypeVar("_Value")
 
-RETRY_FIRST_S = 0.05
-RETRY_MOST_S = 0.5
+RETRY_MIN_S = 0.05
+RETRY_MAX_S = 0.5
 QUORUM_CHECK_S = 15.0
 WAITING = "Waiting for initial connection to be established"
 ALL_SYNCED = RemoteSync(nodes=True, endpoints=True, identities=True, services=True)
 
 
 @dataclass(frozen=True)
-class Access:
+class KvstoreAccess:
     """The endpoint and TLS credentials of a kvstore."""
 
-    target: Target
-    tls: Tls
+    target: EtcdTarget
+    tls: TlsCredentials
 
 
-class Knowledge:
+class RemoteCache:
     """The decoded state of one remote cluster, by kvstore key."""
 
     def __init__(self) -> None:
@@ -48,23 +48,23 @@ class Knowledge:
         self.identities: dict[str, tuple[int, Labels]] = {}
         self.services: dict[str, StoredService] = {}
 
-    def take(self, changes: Iterable[StoreChange]) -> None:
+    def apply_events(self, changes: Iterable[KeyEvent]) -> None:
         """Apply watch events. Malformed values are logged and skipped."""
         for change in changes:
             try:
-                self._take(change)
+                self._apply_event(change)
             except (ValueError, KeyError, TypeError, AttributeError) as error:
                 log.warning("cannot decode key %s: %r", change.key, error)
 
-    def replace(self, result: Range) -> None:
+    def replace(self, result: RangeResult) -> None:
         """Replace the cache with the result of a full list."""
         current_keys = {row.key for row in result.items}
         for cache in (self.nodes, self.endpoints, self.identities, self.services):
             for key in cache.keys() - current_keys:
                 del cache[key]
-        self.take(StoreChange(row.key, row.value) for row in result.items)
+        self.apply_events(KeyEvent(row.key, row.value) for row in result.items)
 
-    def _take(self, change: StoreChange) -> None:
+    def _apply_event(self, change: KeyEvent) -> None:
         key, value = change.key, change.value
         if key.startswith(keys.NODES + "/"):
             _set(self.nodes, key, keys.read_node(value) if value is not None else None)
@@ -92,25 +92,25 @@ class RemoteCluster:
         self,
         owner: str,
         name: str,
-        access: Callable[[], Access],
+        access: Callable[[], KvstoreAccess],
         accept: Callable[[str, StoredConfig], None],
         changed: Callable[[], None],
     ) -> None:
         self.name = name
         self._owner = owner
-        self.knowledge = Knowledge()
+        self.cache = RemoteCache()
         self._access = access
         self._accept = accept
         self._changed = changed
         self._client: EtcdClient | None = None
         self._outdated = False
-        self._left = False
+        self._stopped = False
         self._state = RemoteState(name, connected=False, ready=False, status=WAITING)
 
     @property
     def state(self) -> RemoteState:
         """The current connection status and resource counts."""
-        cache = self.knowledge
+        cache = self.cache
         return replace(
             self._state,
             nodes=len(cache.nodes),
@@ -125,15 +125,15 @@ class RemoteCluster:
         if self._client is not None:
             self._client.close()
 
-    def leave(self) -> None:
+    def disconnect(self) -> None:
         """Make `run` return. Cancelling is not enough: up to Python 3.11, `asyncio.wait_for` can swallow it."""
-        self._left = True
+        self._stopped = True
         self.reconnect()
 
     async def run(self) -> None:
         """Connect, list and watch until cancelled, reconnecting after errors."""
-        backoff = Backoff(RETRY_FIRST_S, RETRY_MOST_S)
-        while not self._left:
+        backoff = Backoff(RETRY_MIN_S, RETRY_MAX_S)
+        while not self._stopped:
             try:
                 self._outdated = False
                 access = self._access()
@@ -141,34 +141,34 @@ class RemoteCluster:
                     if self._outdated:  # the configuration changed while connecting
                         continue
                     self._client = client
-                    await self._follow(client, backoff)
+                    await self._list_and_watch(client, backoff)
             except EtcdError as error:
-                self._fail(error)
+                self._record_failure(error)
             finally:
                 self._client = None
             await backoff.wait()
 
-    async def _follow(self, client: EtcdClient, backoff: Backoff) -> None:
+    async def _list_and_watch(self, client: EtcdClient, backoff: Backoff) -> None:
         self._state = replace(self._state, connected=True, status="etcd: 1/1 connected, has-quorum=true")
         config = await self._read_config(client)
         self._accept(self.name, config)
         self._state = replace(self._state, ready=True, last_error="")
         self._changed()
         if config.synced_canaries:
-            canaries = {keys.synced_key(self.name, kind) for kind in keys.LISTS}
+            canaries = {keys.synced_key(self.name, kind) for kind in keys.STATE_PREFIXES}
             await _await_keys(client, keys.synced_prefix(self.name), canaries)
         result = await client.get_prefix(keys.STATE)
-        self.knowledge.replace(result)
-        self._state = replace(self._state, synced=ALL_SYNCED, status=_good_status(result.cluster))
+        self.cache.replace(result)
+        self._state = replace(self._state, synced=ALL_SYNCED, status=_healthy_status(result.cluster))
         self._changed()
-        log.info("%s: cluster %s synced: %d nodes", self._owner, self.name, len(self.knowledge.nodes))
+        log.info("%s: cluster %s synced: %d nodes", self._owner, self.name, len(self.cache.nodes))
         backoff.reset()
         check = asyncio.create_task(self._check_quorum(client))
         try:
             watched = (keys.STATE, keys.config_key(self.name))
             async with aclosing(client.watch(watched, result.revision + 1)) as changes:
                 async for change in changes:
-                    self._take(change)
+                    self._on_events(change)
         finally:
             check.cancel()
 
@@ -179,15 +179,15 @@ class RemoteCluster:
         try:
             config = keys.read_config(value)
         except (ValueError, TypeError) as error:
-            raise RefusedError(f"cannot decode {key}: {error}") from error
+            raise EtcdRequestError(f"cannot decode {key}: {error}") from error
         retrieved = RemoteConfig(True, True, config.cluster_id, sync_canaries=config.synced_canaries)
         self._state = replace(self._state, config=retrieved)
         return config
 
-    def _take(self, changes: tuple[StoreChange, ...]) -> None:
+    def _on_events(self, changes: tuple[KeyEvent, ...]) -> None:
         if any(change.key == keys.config_key(self.name) for change in changes):
-            raise RefusedError(f"cluster {self.name} changed its configuration")
-        self.knowledge.take(changes)
+            raise EtcdRequestError(f"cluster {self.name} changed its configuration")
+        self.cache.apply_events(changes)
         self._changed()
 
     async def _check_quorum(self, client: EtcdClient) -> None:
@@ -200,7 +200,7 @@ class RemoteCluster:
                 client.close()
                 return
 
-    def _fail(self, error: EtcdError) -> None:
+    def _record_failure(self, error: EtcdError) -> None:
         state = self._state
         if str(error) != state.last_error:
             log.info("%s: cluster %s: %s", self._owner, self.name, error)
@@ -219,25 +219,27 @@ class ClusterIds:
     """Tracks the IDs of connected clusters. They must be unique, because numeric identities embed them."""
 
     def __init__(self, name: str, local_id: int) -> None:
-        self._own_name = name
-        self._own = local_id
-        self._taken: dict[int, str] = {}
+        self._local_name = name
+        self._local_id = local_id
+        self._reserved: dict[int, str] = {}
 
     def accept(self, name: str, config: StoredConfig) -> None:
         """Reserve a cluster's ID. Raises EtcdRequestError if it is unset or belongs to another cluster."""
         cluster_id = config.cluster_id
         if not cluster_id:
-            raise RefusedError(f"cluster {name} has no cluster id")
-        if cluster_id == self._own:
-            raise RefusedError(f"cluster {name} shares cluster id {cluster_id} with the local cluster {self._own_name}")
-        if self._taken.get(cluster_id, name) != name:
-            raise RefusedError(f"cluster {name} shares cluster id {cluster_id} with {self._taken[cluster_id]}")
+            raise EtcdRequestError(f"cluster {name} has no cluster id")
+        if cluster_id == self._local_id:
+            raise EtcdRequestError(
+                f"cluster {name} shares cluster id {cluster_id} with the local cluster {self._local_name}"
+            )
+        if self._reserved.get(cluster_id, name) != name:
+            raise EtcdRequestError(f"cluster {name} shares cluster id {cluster_id} with {self._reserved[cluster_id]}")
         self.release(name)
-        self._taken[cluster_id] = name
+        self._reserved[cluster_id] = name
 
     def release(self, name: str) -> None:
         """Release a cluster's ID."""
-        self._taken = {cluster_id: other for cluster_id, other in self._taken.items() if other != name}
+        self._reserved = {cluster_id: other for cluster_id, other in self._reserved.items() if other != name}
 
 
 async def _await_keys(client: EtcdClient, prefix: str, required: set[str]) -> Mapping[str, bytes]:
@@ -258,13 +260,13 @@ async def _await_keys(client: EtcdClient, prefix: str, required: set[str]) -> Ma
     raise AssertionError("a watch can only end with an error")
 
 
-def _set(known: dict[str, _Value], key: str, value: _Value | None) -> None:
+def _set(cache: dict[str, _Value], key: str, value: _Value | None) -> None:
     if value is None:
-        known.pop(key, None)
+        cache.pop(key, None)
     else:
-        known[key] = value
+        cache[key] = value
 
 
-def _good_status(cluster: int) -> str:
+def _healthy_status(cluster: int) -> str:
     quorum = "has-quorum=true: endpoint status checks are disabled"
     return f"etcd: 1/1 connected, leases=0, lock leases=0, {quorum}, ID: {cluster:x}"

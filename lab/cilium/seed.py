@@ -14,7 +14,15 @@ from lab.cilium.clustermesh_apiserver import ETCD_COMMAND
 from lab.cilium.isolation import isolation_policy
 from lab.cilium.policy.schema import policy_schema
 from lab.cilium.settings import FOLDER
-from lab.cluster.manifests import TOLERATE_ALL, Workload, config_map, custom_kind, daemon_set, deployment, host_path
+from lab.cluster.manifests import (
+    TOLERATE_ALL,
+    WorkloadSpec,
+    config_map,
+    custom_resource_definition,
+    daemon_set,
+    deployment,
+    host_path,
+)
 from lab.kube.objects import KubeObject
 from lab.topology import LabNode, LabRegion, LabTopology
 
@@ -26,8 +34,8 @@ ETCD_IMAGE = f"{CLUSTERMESH_IMAGE.rpartition('/')[0]}/etcd:v3.5.1"
 
 GROUP = "cilium.io"
 NAMESPACE = "kube-system"
-STORE = "clustermesh-apiserver"
-STORE_PORT = 2379
+APISERVER = "clustermesh-apiserver"
+ETCD_PORT = 2379
 
 _CLUSTER_KINDS = {
     "ciliumbgppeeringpolicies": ("v2alpha1", "CiliumBGPPeeringPolicy"),
@@ -61,7 +69,7 @@ _K3S_ARGUMENTS = ("server", "--flannel-backend", "none", "--disable-network-poli
 def kinds() -> list[KubeObject]:
     """Return the CRDs of `cilium.io`."""
     return [
-        custom_kind(
+        custom_resource_definition(
             GROUP,
             version,
             plural,
@@ -176,17 +184,17 @@ def workloads(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
     return [
         *daemon_set(region, _agent(topology, region)),
         *deployment(region, _operator(), region.nodes[:1]),
-        _store_service(region),
-        *deployment(region, _store(), region.nodes[-1:]),
+        _apiserver_service(region),
+        *deployment(region, _apiserver(), region.nodes[-1:]),
     ]
 
 
 def service_accounts() -> tuple[tuple[str, str], ...]:
     """Return (namespace, name) of Cilium's ServiceAccounts."""
-    return tuple((NAMESPACE, name) for name in ("cilium", "cilium-operator", STORE))
+    return tuple((NAMESPACE, name) for name in ("cilium", "cilium-operator", APISERVER))
 
 
-def _agent(topology: LabTopology, region: LabRegion) -> Workload:
+def _agent(topology: LabTopology, region: LabRegion) -> WorkloadSpec:
     spec = {
         "containers": [
             {
@@ -200,7 +208,7 @@ def _agent(topology: LabTopology, region: LabRegion) -> Workload:
             }
         ],
         "hostAliases": [
-            {"ip": str(node.address), "hostnames": [other.store_host]}
+            {"ip": str(node.address), "hostnames": [other.kvstore_host]}
             for other in topology.regions
             if other is not region
             for node in other.nodes
@@ -212,10 +220,10 @@ def _agent(topology: LabTopology, region: LabRegion) -> Workload:
         "tolerations": TOLERATE_ALL,
         "volumes": [host_path("cilium-run", "/var/run/cilium"), host_path("clustermesh-secrets", str(FOLDER))],
     }
-    return Workload(NAMESPACE, "cilium", spec, {"k8s-app": "cilium"}, _labels("cilium-agent"))
+    return WorkloadSpec(NAMESPACE, "cilium", spec, {"k8s-app": "cilium"}, _labels("cilium-agent"))
 
 
-def _operator() -> Workload:
+def _operator() -> WorkloadSpec:
     spec = {
         "containers": [{"name": "cilium-operator", "image": OPERATOR_IMAGE}],
         "hostNetwork": True,
@@ -225,17 +233,17 @@ def _operator() -> Workload:
         "tolerations": TOLERATE_ALL,
     }
     match = {"io.cilium/app": "operator", "name": "cilium-operator"}
-    return Workload(NAMESPACE, "cilium-operator", spec, match, _labels("cilium-operator"))
+    return WorkloadSpec(NAMESPACE, "cilium-operator", spec, match, _labels("cilium-operator"))
 
 
-def _store() -> Workload:
+def _apiserver() -> WorkloadSpec:
     spec = {
         "containers": [
             {
                 "name": "etcd",
                 "image": ETCD_IMAGE,
                 "command": list(ETCD_COMMAND),
-                "ports": [{"name": "etcd", "containerPort": STORE_PORT, "protocol": "TCP"}],
+                "ports": [{"name": "etcd", "containerPort": ETCD_PORT, "protocol": "TCP"}],
                 "volumeMounts": [
                     {"name": "etcd-server-secrets", "mountPath": "/var/lib/etcd-secrets", "readOnly": True},
                     {"name": "etcd-data-dir", "mountPath": "/var/run/etcd"},
@@ -243,28 +251,28 @@ def _store() -> Workload:
             },
             {"name": "apiserver", "image": CLUSTERMESH_IMAGE},
         ],
-        "serviceAccountName": STORE,
+        "serviceAccountName": APISERVER,
         "terminationGracePeriodSeconds": 1,
         "tolerations": TOLERATE_ALL,
         "volumes": [
-            {"name": "etcd-server-secrets", "secret": {"secretName": f"{STORE}-server-cert", "defaultMode": 0o400}},
+            {"name": "etcd-server-secrets", "secret": {"secretName": f"{APISERVER}-server-cert", "defaultMode": 0o400}},
             {"name": "etcd-data-dir", "emptyDir": {}},
         ],
     }
-    return Workload(NAMESPACE, STORE, spec, {"k8s-app": STORE}, _labels(STORE))
+    return WorkloadSpec(NAMESPACE, APISERVER, spec, {"k8s-app": APISERVER}, _labels(APISERVER))
 
 
-def _store_service(region: LabRegion) -> KubeObject:
-    port: Mapping[str, Any] = {"port": STORE_PORT, "protocol": "TCP", "targetPort": STORE_PORT}
+def _apiserver_service(region: LabRegion) -> KubeObject:
+    port: Mapping[str, Any] = {"port": ETCD_PORT, "protocol": "TCP", "targetPort": ETCD_PORT}
     return {
         "apiVersion": "v1",
         "kind": "Service",
-        "metadata": {"name": STORE, "namespace": NAMESPACE, "labels": {"k8s-app": STORE} | _labels(STORE)},
+        "metadata": {"name": APISERVER, "namespace": NAMESPACE, "labels": {"k8s-app": APISERVER} | _labels(APISERVER)},
         "spec": {
-            "clusterIP": str(region.plan.service_cidr[STORE_PORT]),
-            "clusterIPs": [str(region.plan.service_cidr[STORE_PORT])],
-            "ports": [{**port, "nodePort": region.store_port}],
-            "selector": {"k8s-app": STORE},
+            "clusterIP": str(region.plan.service_cidr[ETCD_PORT]),
+            "clusterIPs": [str(region.plan.service_cidr[ETCD_PORT])],
+            "ports": [{**port, "nodePort": region.kvstore_port}],
+            "selector": {"k8s-app": APISERVER},
             "type": "NodePort",
         },
     }

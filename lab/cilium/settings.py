@@ -58,9 +58,9 @@ def read_settings(text: str) -> EtcdSettings:
     scalars: dict[str, PurePosixPath] = {}
     for line in text.splitlines():
         if item := re.match(r"\s*-\s+(\S+)\s*$", line):
-            endpoints.append(_unquoted(item[1]))
+            endpoints.append(_unquote(item[1]))
         elif (pair := re.match(r"([a-z-]+):\s*(\S+)\s*$", line)) and pair[2] != "[]":
-            scalars[pair[1]] = PurePosixPath(_unquoted(pair[2]))
+            scalars[pair[1]] = PurePosixPath(_unquote(pair[2]))
     if not endpoints:
         raise SettingsError("no endpoints are configured")
     for endpoint in endpoints:
@@ -92,5 +92,5 @@ def configured_clusters(folder: Path) -> Mapping[str, str]:
     return configs
 
 
-def _unquoted(text: str) -> str:
+def _unquote(text: str) -> str:
     return text[1:-1] if len(text) > 1 and text[0] == text[-1] and text[0] in "'\"" else text

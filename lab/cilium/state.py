@@ -97,7 +97,7 @@ class EndpointEntry:
     device: str
     container: str
     state: str = "ready"
-    policed: tuple[bool, bool] = (False, False)
+    enforcement: tuple[bool, bool] = (False, False)
 
 
 @dataclass(frozen=True)

@@ -27,10 +27,10 @@ CILIUM_CLUSTER_POLICIES = Resource(
 NETWORK_POLICIES = Resource("networking.k8s.io", "v1", "networkpolicies", "NetworkPolicy")
 
 NAMESPACE = "kube-system"
-CONFIG = "cilium-config"
+CONFIG_MAP = "cilium-config"
 
 
-class ClusterWatch:
+class CiliumWatch:
     """One cluster's reflectors, shared by its agents, CNI plugin and operator."""
 
     def __init__(self, client: ApiClient) -> None:
@@ -63,7 +63,7 @@ class ClusterWatch:
         )
 
     @property
-    def meant_by_policy(self) -> tuple[Reflector, ...]:
+    def policy_inputs(self) -> tuple[Reflector, ...]:
         """The reflectors of policies, and of the resources that their selectors resolve against."""
         return (
             self.policies,

@@ -13,7 +13,7 @@ from lab.kube.client import KubeObject
 
 
 @dataclass(frozen=True, order=True)
-class FarEndpoint:
+class RemoteEndpoint:
     """A backend of a global service in another cluster.
 
     Attributes:
@@ -29,7 +29,7 @@ class FarEndpoint:
     port: int
 
 
-class FarEndpoints:
+class RemoteEndpointMap:
     """Remote endpoints, keyed by the node's network namespace.
 
     Args:
@@ -37,18 +37,18 @@ class FarEndpoints:
     """
 
     def __init__(self, is_global: Callable[[KubeObject], bool] = lambda _service: False) -> None:
-        self.spans = is_global
-        self._known: dict[str, frozenset[FarEndpoint]] = {}
+        self.is_global = is_global
+        self._by_node: dict[str, frozenset[RemoteEndpoint]] = {}
         self._listeners: list[Callable[[], None]] = []
 
-    def of(self, node: str) -> frozenset[FarEndpoint]:
+    def for_node(self, node: str) -> frozenset[RemoteEndpoint]:
         """Return the node's remote endpoints."""
-        return self._known.get(node, frozenset())
+        return self._by_node.get(node, frozenset())
 
-    def tell(self, node: str, endpoints: frozenset[FarEndpoint]) -> None:
+    def update(self, node: str, endpoints: frozenset[RemoteEndpoint]) -> None:
         """Replace the node's remote endpoints, and notify the listeners if they changed."""
-        if endpoints != self.of(node):
-            self._known[node] = endpoints
+        if endpoints != self.for_node(node):
+            self._by_node[node] = endpoints
             for listener in self._listeners:
                 listener()
 

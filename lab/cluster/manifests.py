@@ -16,7 +16,7 @@ STORAGE_CLASS = "local-path"
 
 
 @dataclass(frozen=True)
-class Workload:
+class WorkloadSpec:
     """The parameters of a Deployment, DaemonSet or StatefulSet.
 
     Attributes:
@@ -73,7 +73,7 @@ def storage_class() -> KubeObject:
     }
 
 
-def custom_kind(
+def custom_resource_definition(
     group: str,
     version: str,
     plural: str,
@@ -122,7 +122,7 @@ def pod(
     return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec, "status": {"phase": "Pending"}}
 
 
-def daemon_set(region: LabRegion, workload: Workload) -> list[KubeObject]:
+def daemon_set(region: LabRegion, workload: WorkloadSpec) -> list[KubeObject]:
     """Return a DaemonSet and its pods, so that start-up does not wait for the controller."""
     owner = _owner("DaemonSet", workload.name, _uid(region, workload.name))
     return [
@@ -141,7 +141,7 @@ def daemon_set(region: LabRegion, workload: Workload) -> list[KubeObject]:
                 workload.namespace,
                 f"{workload.name}-{suffix(node.name)}",
                 workload.all_labels,
-                _placed(workload, node),
+                _pod_spec_on(workload, node),
                 owner,
             )
             for node in region.nodes
@@ -149,7 +149,7 @@ def daemon_set(region: LabRegion, workload: Workload) -> list[KubeObject]:
     ]
 
 
-def deployment(region: LabRegion, workload: Workload, nodes: Sequence[LabNode]) -> list[KubeObject]:
+def deployment(region: LabRegion, workload: WorkloadSpec, nodes: Sequence[LabNode]) -> list[KubeObject]:
     """Return a Deployment, its ReplicaSet and one pod for each entry of `nodes`."""
     pod_hash = sha256(workload.name.encode()).hexdigest()[:10]
     set_name = f"{workload.name}-{pod_hash}"
@@ -190,7 +190,7 @@ def deployment(region: LabRegion, workload: Workload, nodes: Sequence[LabNode]) 
                 workload.namespace,
                 f"{set_name}-{suffix(f'{node.name}/{number}')}",
                 hashed,
-                _placed(workload, node),
+                _pod_spec_on(workload, node),
                 owner,
             )
             for number, node in enumerate(nodes)
@@ -199,7 +199,7 @@ def deployment(region: LabRegion, workload: Workload, nodes: Sequence[LabNode]) 
 
 
 def stateful_set(
-    region: LabRegion, workload: Workload, service: str, nodes: Sequence[LabNode], claims: Sequence[KubeObject] = ()
+    region: LabRegion, workload: WorkloadSpec, service: str, nodes: Sequence[LabNode], claims: Sequence[KubeObject] = ()
 ) -> list[KubeObject]:
     """Return a StatefulSet and its pods or, if it has claim templates, its PVCs.
 
@@ -233,7 +233,7 @@ def stateful_set(
                 workload.namespace,
                 name,
                 {**workload.all_labels, POD_NAME_LABEL: name, POD_INDEX_LABEL: str(number)},
-                {**_placed(workload, node), "hostname": name, "subdomain": service},
+                {**_pod_spec_on(workload, node), "hostname": name, "subdomain": service},
                 owner,
             )
             for number, (name, node) in enumerate(zip(names, nodes, strict=True))
@@ -262,7 +262,7 @@ def host_path(name: str, path: str) -> dict[str, Any]:
     return {"name": name, "hostPath": {"path": path, "type": "DirectoryOrCreate"}}
 
 
-def _metadata(region: LabRegion, workload: Workload) -> dict[str, Any]:
+def _metadata(region: LabRegion, workload: WorkloadSpec) -> dict[str, Any]:
     return {
         "name": workload.name,
         "namespace": workload.namespace,
@@ -271,7 +271,7 @@ def _metadata(region: LabRegion, workload: Workload) -> dict[str, Any]:
     }
 
 
-def _claim(workload: Workload, name: str, template: KubeObject, node: LabNode) -> KubeObject:
+def _claim(workload: WorkloadSpec, name: str, template: KubeObject, node: LabNode) -> KubeObject:
     """Return a PVC pinned to the node. The class is explicit: a new API server may not know the default yet."""
     return {
         **template,
@@ -285,7 +285,7 @@ def _claim(workload: Workload, name: str, template: KubeObject, node: LabNode) -
     }
 
 
-def _placed(workload: Workload, node: LabNode) -> dict[str, Any]:
+def _pod_spec_on(workload: WorkloadSpec, node: LabNode) -> dict[str, Any]:
     return {**workload.spec, "nodeName": node.name, "restartPolicy": "Always"}
 
 

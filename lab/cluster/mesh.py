@@ -6,20 +6,20 @@ import asyncio
 from collections.abc import Mapping
 from typing import Protocol
 
-from lab.cluster.global_services import FarEndpoints
+from lab.cluster.global_services import RemoteEndpointMap
 from lab.kube.client import ApiClient
 from lab.kube.kubelet.network import PodNetwork
-from lab.runtime.identities import Identity
+from lab.runtime.identities import ApiIdentity
 from lab.topology import LabTopology
 
-Clients = Mapping[tuple[str, Identity], ApiClient]
+Clients = Mapping[tuple[str, ApiIdentity], ApiClient]
 """API clients by region and identity."""
 
 
-class Mesh(Protocol):
+class CniMesh(Protocol):
     """The simulated CNI of all clusters in a lab."""
 
-    elsewhere: FarEndpoints
+    remote_endpoints: RemoteEndpointMap
 
     def network(self, region: str) -> PodNetwork:
         """Return the region's pod network plugin."""
@@ -38,10 +38,10 @@ class MeshModule(Protocol):
     """The `mesh` module of a profile's package."""
 
     @property
-    def IDENTITIES(self) -> tuple[Identity, ...]:  # noqa: N802 - a module's constant
+    def IDENTITIES(self) -> tuple[ApiIdentity, ...]:  # noqa: N802 - a module's constant
         """The identities for which the CNI needs an API client in every cluster."""
         ...
 
-    def create(self, topology: LabTopology, clients: Clients, fabric_ready: asyncio.Event) -> Mesh:
+    def create(self, topology: LabTopology, clients: Clients, fabric_ready: asyncio.Event) -> CniMesh:
         """Create the CNI. `fabric_ready` is set once the nodes' network namespaces exist."""
         ...

@@ -13,14 +13,14 @@ from dataclasses import dataclass
 from functools import cache
 from ipaddress import IPv4Address, IPv4Network
 
-from lab.cluster.global_services import FarEndpoint, FarEndpoints
+from lab.cluster.global_services import RemoteEndpoint, RemoteEndpointMap
 from lab.kube.client import KubeObject, Reflector, synced
 from lab.runtime import kernel
 
 log = logging.getLogger(__name__)
 
 TABLE = "ip kube-proxy"
-SETTLE_S = 0.05
+DEBOUNCE_S = 0.05
 RETRY_S = 1.0
 _MASQUERADE_MARK = "0x4000"
 _PROTOCOLS = ("TCP", "UDP")
@@ -39,7 +39,7 @@ class ServicePort:
 
 
 def service_ports(
-    services: Iterable[KubeObject], slices: Iterable[KubeObject], remote_endpoints: Iterable[FarEndpoint] = ()
+    services: Iterable[KubeObject], slices: Iterable[KubeObject], remote_endpoints: Iterable[RemoteEndpoint] = ()
 ) -> tuple[ServicePort, ...]:
     """Return the TCP and UDP ports of all Services with a ClusterIP, with their ready local and remote endpoints."""
     by_service: dict[tuple[str, str], list[KubeObject]] = {}
@@ -178,27 +178,27 @@ class ServiceProxy:
         slices: Reflector,
         node_namespaces: Iterable[str],
         pod_cidr: IPv4Network,
-        remote_endpoints: FarEndpoints,
+        remote_endpoints: RemoteEndpointMap,
     ) -> None:
         self._services = services
         self._slices = slices
         self._nodes = tuple(node_namespaces)
         self._pod_cidr = pod_cidr
-        self._elsewhere = remote_endpoints
+        self._remote_endpoints = remote_endpoints
 
     async def run(self, fabric_ready: asyncio.Event) -> None:
         """Sync the rules from `fabric_ready` until cancelled. The caller runs the reflectors."""
         changed = asyncio.Event()
         for reflector in (self._services, self._slices):
             reflector.add_handler(lambda _change: changed.set())
-        self._elsewhere.add_listener(changed.set)
+        self._remote_endpoints.add_listener(changed.set)
         await synced(self._services, self._slices)
         await fabric_ready.wait()
         changed.set()
         loaded: dict[str, str] = {}
         while True:
             await changed.wait()
-            await asyncio.sleep(SETTLE_S)
+            await asyncio.sleep(DEBOUNCE_S)
             changed.clear()
             tables = self._tables()
             outdated = [node for node in self._nodes if tables[node] != loaded.get(node)]
@@ -217,12 +217,12 @@ class ServiceProxy:
         global_services = {
             (service["metadata"]["namespace"], service["metadata"]["name"])
             for service in self._services
-            if self._elsewhere.spans(service)
+            if self._remote_endpoints.is_global(service)
         }
 
         @cache
-        def table(remote: frozenset[FarEndpoint]) -> str:
+        def table(remote: frozenset[RemoteEndpoint]) -> str:
             backends = [entry for entry in remote if (entry.namespace, entry.service) in global_services]
             return proxy_table(service_ports(self._services, self._slices, backends), self._pod_cidr)
 
-        return {node: table(self._elsewhere.of(node)) for node in self._nodes}
+        return {node: table(self._remote_endpoints.for_node(node)) for node in self._nodes}

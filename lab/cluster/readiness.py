@@ -28,16 +28,16 @@ from lab.runtime.agents_config import AgentsConfig
 from lab.runtime.paths import LabFolder
 from lab.topology import EGRESS, LabNode, LabRegion, LabTopology, topology_from_spec
 
-START_DEADLINE = timedelta(seconds=120)
+START_TIMEOUT = timedelta(seconds=120)
 """Ten times the start-up time of a large lab on a busy host."""
 
-API_DEADLINE = timedelta(seconds=150)
+API_TIMEOUT = timedelta(seconds=150)
 """Ten times the start-up time of three real kube-apiservers."""
 
-_LOOK_EVERY = timedelta(milliseconds=25)
+_POLL_INTERVAL = timedelta(milliseconds=25)
 _REAL_API_INTERVAL = timedelta(milliseconds=500)
-_ANSWER_TIMEOUT_S = 0.5
-_REJECT = 0x0200
+_RESPONSE_TIMEOUT_S = 0.5
+_RTF_REJECT = 0x0200
 _PROBE_LABEL = "meshproof/run"
 
 
@@ -48,9 +48,9 @@ class NotReadyError(Exception):
 class Deadline:
     """A deadline shared by consecutive waits."""
 
-    def __init__(self, within: timedelta, interval: timedelta = _LOOK_EVERY) -> None:
+    def __init__(self, timeout: timedelta, interval: timedelta = _POLL_INTERVAL) -> None:
         self._interval = interval
-        self._end = time.monotonic() + within.total_seconds()
+        self._end = time.monotonic() + timeout.total_seconds()
 
     def wait_for(self, check: Callable[..., Any], *arguments: Any) -> None:
         """Retry a check until it passes; at the deadline, raise its last error."""
@@ -65,20 +65,20 @@ class Deadline:
 
 def await_api(folder: LabFolder, topology: LabTopology) -> None:
     """Wait for /readyz in every region. Raises UnreadableError on timeout."""
-    deadline = Deadline(API_DEADLINE)
+    deadline = Deadline(API_TIMEOUT)
     clusters = _clusters(folder)
     for region in topology.regions:
         deadline.wait_for(clusters[region.name].get, "/readyz")
 
 
-def await_mesh(folder: LabFolder, topology: LabTopology, within: timedelta = START_DEADLINE) -> None:
+def await_mesh(folder: LabFolder, topology: LabTopology, timeout: timedelta = START_TIMEOUT) -> None:
     """Wait for the CNI on every node, and for pods, DNS and egress in every region.
 
     Raises:
         NotReadyError: a condition does not hold at the deadline.
         UnreadableError: an API server does not respond.
     """
-    deadline = Deadline(within, _REAL_API_INTERVAL if topology.real_nodes else _LOOK_EVERY)
+    deadline = Deadline(timeout, _REAL_API_INTERVAL if topology.real_nodes else _POLL_INTERVAL)
     clusters = _clusters(folder)
     mesh = profile_of(topology).readiness
     plan = database_of(topology.plan)
@@ -104,7 +104,7 @@ def parse_routes(table: str) -> Iterator[IPv4Network]:
     """Yield the prefixes in /proc/net/route (hexadecimal, host byte order), except reject routes."""
     for line in table.splitlines()[1:]:
         _, destination, _, flags, _, _, _, mask, *_ = line.split()
-        if not int(flags, 16) & _REJECT:
+        if not int(flags, 16) & _RTF_REJECT:
             yield IPv4Network((_host_order(destination), str(_host_order(mask))))
 
 
@@ -124,14 +124,14 @@ def check_workloads(cluster: AdminReader, skip_namespace: str) -> None:
     """Raise NotReadyError unless all workloads outside `skip_namespace` report every replica ready."""
     for item in cluster.items("/apis/apps/v1/daemonsets"):
         status = item.get("status", {})
-        _compare(cluster, item, status.get("desiredNumberScheduled", 0), status.get("numberReady", 0))
+        _check_replicas(cluster, item, status.get("desiredNumberScheduled", 0), status.get("numberReady", 0))
     for kind in ("deployments", "statefulsets"):
         for item in cluster.items(f"/apis/apps/v1/{kind}"):
             if item["metadata"]["namespace"] != skip_namespace:
-                _compare(cluster, item, item["spec"]["replicas"], item.get("status", {}).get("readyReplicas", 0))
+                _check_replicas(cluster, item, item["spec"]["replicas"], item.get("status", {}).get("readyReplicas", 0))
 
 
-def _compare(cluster: AdminReader, workload: dict[str, Any], desired: int, ready: int) -> None:
+def _check_replicas(cluster: AdminReader, workload: dict[str, Any], desired: int, ready: int) -> None:
     if not 0 < desired <= ready:
         name = f"{workload['metadata']['namespace']}/{workload['metadata']['name']}"
         raise NotReadyError(f"{cluster.region}: {name} has {ready} of {desired} replicas ready")
@@ -142,7 +142,7 @@ def check_dns(region: LabRegion) -> None:
     name = "kubernetes.default.svc.cluster.local"
     address = region.plan.dns_address
     with netns.open_socket(region.nodes[-1].netns, socket.AF_INET, socket.SOCK_DGRAM) as client:
-        client.settimeout(_ANSWER_TIMEOUT_S)
+        client.settimeout(_RESPONSE_TIMEOUT_S)
         try:
             client.connect((str(address), 53))
             client.send(_dns_query(name))
@@ -158,7 +158,7 @@ def check_egress(region: LabRegion) -> None:
     """Raise NotReadyError unless a node reaches the egress target, SNATed to its public address."""
     node = region.nodes[-1]
     with netns.open_socket(node.netns, socket.AF_INET, socket.SOCK_STREAM) as client:
-        client.settimeout(_ANSWER_TIMEOUT_S)
+        client.settimeout(_RESPONSE_TIMEOUT_S)
         try:
             client.connect((str(EGRESS.address), EGRESS.port))
             source = client.recv(64).decode().strip()
@@ -183,10 +183,10 @@ def _dns_query(name: str) -> bytes:
     return struct.pack("!6H", 1, 0x0100, 1, 0, 0, 0) + labels + struct.pack("!BHH", 0, 1, 1)
 
 
-def main(folder: LabFolder, within: timedelta = START_DEADLINE) -> int:
+def main(folder: LabFolder, timeout: timedelta = START_TIMEOUT) -> int:
     """Wait for the lab and return the exit code; on timeout, print the unmet condition to stderr."""
     try:
-        await_mesh(folder, topology_from_spec(json.loads(folder.spec.read_text())), within)
+        await_mesh(folder, topology_from_spec(json.loads(folder.spec.read_text())), timeout)
     except (NotReadyError, UnreadableError) as error:
         print(error, file=sys.stderr)  # noqa: T201
         return 1

@@ -18,29 +18,29 @@ from analysis.facts import POSTGRESQL
 from analysis.formation.members import database_of
 from lab.kube.objects import KubeObject
 from lab.topology import LabTopology
-from provision.pki import LOOPBACK, Authority, KeyPair, node_names, pod_wildcards
+from provision.pki import LOOPBACK, CertificateAuthority, KeyPair, node_certificate_sans, pod_wildcards
 
 SUPERUSER = "root"
-STORE = "database-store"
+DCS_NAME = "database-store"
 """Name of the DCS's headless Service and StatefulSet."""
 
-STORE_NODE_SECRET, STORE_CLIENT_SECRET = f"{STORE}.node", f"{STORE}.client"
+DCS_NODE_SECRET, DCS_CLIENT_SECRET = f"{DCS_NAME}.node", f"{DCS_NAME}.client"
 
-_FOLDER, _STORE_FOLDER = "database", "database-store"
-_NODE = "node"
+_FOLDER, _DCS_FOLDER = "database", "database-store"
+_NODE_CN = "node"
 """Common name of node certificates."""
 
-_STORE_CLIENT = "cockroachdb"
-_BOTH = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
-_CLIENT = (ExtendedKeyUsageOID.CLIENT_AUTH,)
+_DCS_CLIENT_CN = "cockroachdb"
+_PEER_USAGES = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
+_CLIENT_USAGES = (ExtendedKeyUsageOID.CLIENT_AUTH,)
 
 
 def create(folder: Path, topology: LabTopology) -> dict[str, list[KubeObject]]:
     """Issue certificates into the PKI directory `folder` (mode 0600) and return their Secrets by region."""
     plan = database_of(topology.plan)
-    secrets = _database(folder / _FOLDER, topology, plan)
+    secrets = _database_secrets(folder / _FOLDER, topology, plan)
     if topology.engine == POSTGRESQL:
-        for region, dcs_secrets in _store(folder / _STORE_FOLDER, topology, plan).items():
+        for region, dcs_secrets in _dcs_secrets(folder / _DCS_FOLDER, topology, plan).items():
             secrets[region] += dcs_secrets
     return secrets
 
@@ -50,21 +50,27 @@ def database_access(folder: Path) -> DatabaseAccess:
     directory = folder / _FOLDER
     return DatabaseAccess(
         user=SUPERUSER,
-        authority=str(directory / "ca.pem"),
+        ca_file=str(directory / "ca.pem"),
         certificate=str(directory / f"{SUPERUSER}.pem"),
         key=str(directory / f"{SUPERUSER}-key.pem"),
     )
 
 
-def _database(directory: Path, topology: LabTopology, plan: DatabasePlan) -> dict[str, list[KubeObject]]:
-    ca = _authority("meshproof-lab-database", directory)
+def _database_secrets(directory: Path, topology: LabTopology, plan: DatabasePlan) -> dict[str, list[KubeObject]]:
+    ca = _create_ca("meshproof-lab-database", directory)
     # Faults sign certificates with this key.
     ca.write_key()
-    root = ca.issue(SUPERUSER, usages=_CLIENT)
+    root = ca.issue(SUPERUSER, usages=_CLIENT_USAGES)
     secrets = {}
     for region in topology.regions:
-        names = node_names(plan, region.name)
-        node = ca.issue(_NODE, usages=_BOTH, names=names, addresses=[LOOPBACK], folder=_folder(directory / region.name))
+        names = node_certificate_sans(plan, region.name)
+        node = ca.issue(
+            _NODE_CN,
+            usages=_PEER_USAGES,
+            names=names,
+            addresses=[LOOPBACK],
+            folder=_private_directory(directory / region.name),
+        )
         namespace = plan.namespace(region.name)
         secrets[region.name] = [
             _secret(namespace, plan.node_secret, ca, "node", node),
@@ -73,31 +79,37 @@ def _database(directory: Path, topology: LabTopology, plan: DatabasePlan) -> dic
     return secrets
 
 
-def _store(directory: Path, topology: LabTopology, plan: DatabasePlan) -> dict[str, list[KubeObject]]:
-    ca = _authority("meshproof-lab-database-store", directory)
-    client = ca.issue(_STORE_CLIENT, usages=_CLIENT)
+def _dcs_secrets(directory: Path, topology: LabTopology, plan: DatabasePlan) -> dict[str, list[KubeObject]]:
+    ca = _create_ca("meshproof-lab-database-store", directory)
+    client = ca.issue(_DCS_CLIENT_CN, usages=_CLIENT_USAGES)
     secrets = {}
     for region in topology.regions:
         namespace = plan.namespace(region.name)
-        names = ("localhost", STORE, *pod_wildcards(STORE, namespace))
-        node = ca.issue(STORE, usages=_BOTH, names=names, addresses=[LOOPBACK], folder=_folder(directory / region.name))
+        names = ("localhost", DCS_NAME, *pod_wildcards(DCS_NAME, namespace))
+        node = ca.issue(
+            DCS_NAME,
+            usages=_PEER_USAGES,
+            names=names,
+            addresses=[LOOPBACK],
+            folder=_private_directory(directory / region.name),
+        )
         secrets[region.name] = [
-            _secret(namespace, STORE_NODE_SECRET, ca, "node", node),
-            _secret(namespace, STORE_CLIENT_SECRET, ca, "client", client),
+            _secret(namespace, DCS_NODE_SECRET, ca, "node", node),
+            _secret(namespace, DCS_CLIENT_SECRET, ca, "client", client),
         ]
     return secrets
 
 
-def _authority(name: str, directory: Path) -> Authority:
-    return Authority(name, _folder(directory))
+def _create_ca(name: str, directory: Path) -> CertificateAuthority:
+    return CertificateAuthority(name, _private_directory(directory))
 
 
-def _folder(path: Path) -> Path:
+def _private_directory(path: Path) -> Path:
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
     return path
 
 
-def _secret(namespace: str, name: str, ca: Authority, entry: str, pair: KeyPair) -> KubeObject:
+def _secret(namespace: str, name: str, ca: CertificateAuthority, entry: str, pair: KeyPair) -> KubeObject:
     """Return a Secret with ca.crt, ENTRY.crt and ENTRY.key."""
     files: Mapping[str, Path] = {
         "ca.crt": ca.certificate_file,

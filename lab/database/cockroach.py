@@ -42,7 +42,7 @@ def command(plan: DatabasePlan, region: str, zone: str, regions: Sequence[str], 
     return ["/bin/bash", "-ec", start]
 
 
-def initialisation(plan: DatabasePlan, region: str) -> KubeObject:
+def init_pod(plan: DatabasePlan, region: str) -> KubeObject:
     """Return a pod that retries `cockroach init` against the region's first node, then idles as a root client."""
     namespace = plan.namespace(region)
     host = f"{plan.service}-0.{plan.service}.{namespace}.svc.cluster.local:{plan.sql_port}"

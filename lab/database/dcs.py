@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from analysis.core.plan import DatabasePlan
-from lab.cluster.manifests import TOLERATE_ALL, Workload, stateful_set, volume_claim
-from lab.database.certificates import STORE, STORE_NODE_SECRET
+from lab.cluster.manifests import TOLERATE_ALL, WorkloadSpec, stateful_set, volume_claim
+from lab.database.certificates import DCS_NAME, DCS_NODE_SECRET
 from lab.database.standin import UID
 from lab.kube.objects import KubeObject
 from lab.topology import LabNode, LabRegion, LabTopology
 
 CLIENT_PORT, PEER_PORT = 2379, 2380
 
-_LABELS = {"app": STORE}
+_LABELS = {"app": DCS_NAME}
 _PORTS = (("client", CLIENT_PORT), ("peer", PEER_PORT))
 _CERTIFICATES, _DATA = "/etc/database-store", "/var/lib/database-store"
 _DATA_BYTES = 64 << 20
@@ -21,7 +21,7 @@ _HEARTBEAT_MS, _ELECTION_MS = 150, 1500
 
 def member_host(plan: DatabasePlan, region: str) -> str:
     """Return the FQDN of the region's etcd member."""
-    return f"{STORE}-0.{STORE}.{plan.namespace(region)}.svc.cluster.local"
+    return f"{DCS_NAME}-0.{DCS_NAME}.{plan.namespace(region)}.svc.cluster.local"
 
 
 def objects(
@@ -32,7 +32,7 @@ def objects(
     service = {
         "apiVersion": "v1",
         "kind": "Service",
-        "metadata": {"name": STORE, "namespace": namespace, "labels": dict(_LABELS)},
+        "metadata": {"name": DCS_NAME, "namespace": namespace, "labels": dict(_LABELS)},
         "spec": {
             "clusterIP": "None",
             # Members must resolve each other before any is ready.
@@ -62,11 +62,11 @@ def objects(
         "terminationGracePeriodSeconds": 5,
         "tolerations": TOLERATE_ALL,
         "volumes": [
-            {"name": "certificates", "secret": {"secretName": STORE_NODE_SECRET, "defaultMode": 0o400}},
+            {"name": "certificates", "secret": {"secretName": DCS_NODE_SECRET, "defaultMode": 0o400}},
         ],
     }
-    workload = Workload(namespace, STORE, spec, _LABELS)
-    return [service, *stateful_set(region, workload, STORE, [node], [volume_claim("datadir", _DATA_BYTES)])]
+    workload = WorkloadSpec(namespace, DCS_NAME, spec, _LABELS)
+    return [service, *stateful_set(region, workload, DCS_NAME, [node], [volume_claim("datadir", _DATA_BYTES)])]
 
 
 def _arguments(topology: LabTopology, region: LabRegion, plan: DatabasePlan) -> list[str]:

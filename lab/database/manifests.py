@@ -12,9 +12,9 @@ import yaml
 
 from analysis.core.plan import DatabasePlan
 from analysis.facts import COCKROACHDB
-from lab.cluster.manifests import TOLERATE_ALL, Workload, config_map, stateful_set, volume_claim
+from lab.cluster.manifests import TOLERATE_ALL, WorkloadSpec, config_map, stateful_set, volume_claim
 from lab.database import cockroach, dcs, rbac, standin
-from lab.database.certificates import STORE_CLIENT_SECRET
+from lab.database.certificates import DCS_CLIENT_SECRET
 from lab.database.patroni import configuration
 from lab.database.standin import UID
 from lab.kube.objects import KubeObject
@@ -26,12 +26,16 @@ _LABELS = {"app": "cockroachdb"}
 _CERTIFICATES = "certs"
 _GRACE_S = 60
 _DATA_BYTES = 1 << 30
-_PATIENCE = {"options": [{"name": "timeout", "value": "1"}, {"name": "attempts", "value": "2"}]}
+_DNS_CONFIG = {"options": [{"name": "timeout", "value": "1"}, {"name": "attempts", "value": "2"}]}
 """A short resolver timeout: before a failover, Patroni looks up the lost member, whose region's DNS is down too."""
 
 
 def objects(
-    topology: LabTopology, region: LabRegion, plan: DatabasePlan, pause: str, images: standin.Images | None = None
+    topology: LabTopology,
+    region: LabRegion,
+    plan: DatabasePlan,
+    pause: str,
+    images: standin.StandInImages | None = None,
 ) -> list[KubeObject]:
     """Return the region's Services, StatefulSet and engine-specific objects, with pods spread over the workers.
 
@@ -42,14 +46,14 @@ def objects(
     nodes = [workers[number % len(workers)] for number in range(plan.replicas)]
     spec, engine_objects = (
         _pod_spec(topology, region, plan, pause, images),
-        _others(topology, region, plan, workers, images),
+        _engine_objects(topology, region, plan, workers, images),
     )
     claims = [volume_claim("datadir", plan.storage or _DATA_BYTES)] if topology.database else []
     cluster_ip = str(region.plan.service_cidr[plan.sql_port])
     policy = topology.plan.policy
     # Only network policies select on this label.
     region_labels = {policy.region_label: region.name} if policy and policy.region_label else {}
-    workload = Workload(namespace, plan.service, spec, _LABELS, region_labels)
+    workload = WorkloadSpec(namespace, plan.service, spec, _LABELS, region_labels)
     return [
         _service(plan, namespace, plan.service, {"clusterIP": "None", "publishNotReadyAddresses": True}),
         _service(plan, namespace, plan.public_service, {"clusterIP": cluster_ip, "clusterIPs": [cluster_ip]}),
@@ -59,7 +63,7 @@ def objects(
 
 
 def _pod_spec(
-    topology: LabTopology, region: LabRegion, plan: DatabasePlan, pause: str, images: standin.Images | None
+    topology: LabTopology, region: LabRegion, plan: DatabasePlan, pause: str, images: standin.StandInImages | None
 ) -> dict[str, Any]:
     container = {"name": "cockroachdb", "image": pause, "ports": _container_ports(plan), "resources": _resources(plan)}
     spec: dict[str, Any] = {
@@ -76,7 +80,7 @@ def _pod_spec(
     ]
     spec |= {
         "serviceAccountName": plan.service_account,
-        "dnsConfig": _PATIENCE,
+        "dnsConfig": _DNS_CONFIG,
         "securityContext": {"runAsUser": UID, "runAsGroup": UID, "fsGroup": UID},
         "terminationGracePeriodSeconds": _GRACE_S,
         "volumes": [
@@ -92,15 +96,15 @@ def _pod_spec(
         container |= {
             "image": cockroach.IMAGE,
             "command": cockroach.command(plan, region.name, f"{region.name}a", names, DATA_FOLDER),
-            "readinessProbe": _readiness("/health?ready=1"),
+            "readinessProbe": _readiness_probe("/health?ready=1"),
         }
     else:
-        _run_stand_in(spec, container, plan, region.name, images or standin.host_images())
+        _configure_patroni(spec, container, plan, region.name, images or standin.host_images())
     return spec
 
 
-def _run_stand_in(
-    spec: dict[str, Any], container: dict[str, Any], plan: DatabasePlan, region: str, images: standin.Images
+def _configure_patroni(
+    spec: dict[str, Any], container: dict[str, Any], plan: DatabasePlan, region: str, images: standin.StandInImages
 ) -> None:
     container |= {
         "image": images.member,
@@ -109,47 +113,51 @@ def _run_stand_in(
             {"name": standin.ETCD_VARIABLE, "value": f"https://{dcs.member_host(plan, region)}:{dcs.CLIENT_PORT}"},
         ],
         # /readiness would fail on every standby during a failover; surviving CockroachDB nodes stay Ready.
-        "readinessProbe": _readiness("/health"),
+        "readinessProbe": _readiness_probe("/health"),
     }
     container["volumeMounts"] += [
         {"name": "patroni", "mountPath": str(standin.CONFIGURATION.parent), "readOnly": True},
-        {"name": "store-certs", "mountPath": str(standin.STORE_CERTIFICATES), "readOnly": True},
+        {"name": "store-certs", "mountPath": str(standin.DCS_CERTIFICATES), "readOnly": True},
         {"name": "run", "mountPath": str(standin.RUN)},
     ]
     spec["securityContext"]["sysctls"] = [{"name": name, "value": value} for name, value in standin.SYSCTLS.items()]
     spec["volumes"] += [
         {"name": "patroni", "configMap": {"name": plan.service}},
-        {"name": "store-certs", "secret": {"secretName": STORE_CLIENT_SECRET, "defaultMode": 0o400}},
+        {"name": "store-certs", "secret": {"secretName": DCS_CLIENT_SECRET, "defaultMode": 0o400}},
         {"name": "run", "emptyDir": {"medium": "Memory"}},
     ]
 
 
-def _others(
-    topology: LabTopology, region: LabRegion, plan: DatabasePlan, workers: list[LabNode], images: standin.Images | None
+def _engine_objects(
+    topology: LabTopology,
+    region: LabRegion,
+    plan: DatabasePlan,
+    workers: list[LabNode],
+    images: standin.StandInImages | None,
 ) -> list[KubeObject]:
     if not topology.database:
         return []
     common = rbac.objects(plan, region.name)
     if topology.engine == COCKROACHDB:
         first = region is topology.regions[0]
-        return [*common, *([cockroach.initialisation(plan, region.name)] if first else [])]
+        return [*common, *([cockroach.init_pod(plan, region.name)] if first else [])]
     namespace = plan.namespace(region.name)
     images = images or standin.host_images()
     member = configuration(
         plan,
         region.name,
         host=f"{plan.service}-0.{plan.service}.{namespace}.svc.cluster.local",
-        store=f"{dcs.member_host(plan, region.name)}:{dcs.CLIENT_PORT}",
-        folders=standin.folders(DATA_FOLDER, images.programs),
+        dcs_endpoint=f"{dcs.member_host(plan, region.name)}:{dcs.CLIENT_PORT}",
+        folders=standin.member_paths(DATA_FOLDER, images.bin_dir),
     )
     return [
         *common,
         config_map(namespace, plan.service, {standin.CONFIGURATION.name: yaml.safe_dump(member, sort_keys=False)}),
-        *dcs.objects(topology, region, plan, workers[-1], images.store),
+        *dcs.objects(topology, region, plan, workers[-1], images.etcd),
     ]
 
 
-def _readiness(path: str) -> dict[str, Any]:
+def _readiness_probe(path: str) -> dict[str, Any]:
     """Return the vendor's readiness probe, with no initial delay and a 1 s period."""
     return {"httpGet": {"path": path, "port": "http", "scheme": "HTTPS"}, "periodSeconds": 1, "failureThreshold": 2}
 

@@ -14,25 +14,25 @@ _TIMERS = {"ttl": 20, "loop_wait": 1, "retry_timeout": 3}
 _SYSTEM_USER = "postgres"
 """The OS user in the image's /etc/passwd."""
 
-_NODE = "node"
+_NODE_CN = "node"
 """Common name of the members' certificates."""
 
 _REPLICATION, _REWIND = "replicator", "rewind"
 
 
 @dataclass(frozen=True)
-class Folders:
+class MemberPaths:
     """Directories in a member's container.
 
     Attributes:
         data: the persistent volume.
         private: mode 0700; holds copies of the keys, and the Unix socket.
-        programs: PostgreSQL's binaries.
+        bin_dir: PostgreSQL's binaries.
     """
 
     data: str
     private: str
-    programs: str
+    bin_dir: str
 
     @property
     def certificates(self) -> str:
@@ -40,7 +40,7 @@ class Folders:
         return f"{self.private}/certificates"
 
     @property
-    def store_certificates(self) -> str:
+    def dcs_certificates(self) -> str:
         """The DCS client certificates."""
         return f"{self.private}/store-certificates"
 
@@ -50,12 +50,14 @@ class Folders:
         return f"{self.private}/socket"
 
 
-def configuration(plan: DatabasePlan, region: str, host: str, store: str, folders: Folders) -> dict[str, Any]:
+def configuration(
+    plan: DatabasePlan, region: str, host: str, dcs_endpoint: str, folders: MemberPaths
+) -> dict[str, Any]:
     """Return the content of patroni.yaml for the member with FQDN `host`.
 
     `dcs_endpoint` is host:port of the region's etcd member, the only one that it uses.
     """
-    certificates, dcs_certificates = folders.certificates, folders.store_certificates
+    certificates, dcs_certificates = folders.certificates, folders.dcs_certificates
     return {
         "scope": plan.service,
         "name": f"{host.partition('.')[0]}.{region}",
@@ -75,7 +77,7 @@ def configuration(plan: DatabasePlan, region: str, host: str, store: str, folder
             "keyfile": f"{certificates}/node.key",
         },
         "etcd3": {
-            "hosts": [store],
+            "hosts": [dcs_endpoint],
             "protocol": "https",
             # Disable member discovery, which would add the other regions' endpoints.
             "use_proxies": True,
@@ -84,7 +86,7 @@ def configuration(plan: DatabasePlan, region: str, host: str, store: str, folder
             "key": f"{dcs_certificates}/client.key",
         },
         "bootstrap": {
-            "dcs": _replication(),
+            "dcs": _dynamic_configuration(),
             "initdb": [
                 {"username": SUPERUSER},
                 {"auth": "reject"},
@@ -98,18 +100,18 @@ def configuration(plan: DatabasePlan, region: str, host: str, store: str, folder
             "listen": f"0.0.0.0:{plan.sql_port}",
             "connect_address": f"{host}:{plan.sql_port}",
             "data_dir": f"{folders.data}/pgdata",
-            "bin_dir": folders.programs,
+            "bin_dir": folders.bin_dir,
             "use_unix_socket": True,
             "use_unix_socket_repl": True,
             "authentication": _authentication(folders),
             "parameters": _parameters(folders),
-            "pg_hba": _ACCESS,
-            "pg_ident": _IDENTITIES,
+            "pg_hba": _PG_HBA,
+            "pg_ident": _PG_IDENT,
         },
     }
 
 
-def _replication() -> dict[str, Any]:
+def _dynamic_configuration() -> dict[str, Any]:
     """Return the cluster-wide configuration that bootstrap writes to the DCS."""
     return {
         **_TIMERS,
@@ -139,7 +141,7 @@ def _replication() -> dict[str, Any]:
     }
 
 
-def _authentication(folders: Folders) -> dict[str, Any]:
+def _authentication(folders: MemberPaths) -> dict[str, Any]:
     """Authenticate all roles by client certificate."""
     certificates = folders.certificates
     member = {
@@ -152,7 +154,7 @@ def _authentication(folders: Folders) -> dict[str, Any]:
     return {role: {"username": user, **member} for role, user in roles.items()}
 
 
-def _parameters(folders: Folders) -> dict[str, Any]:
+def _parameters(folders: MemberPaths) -> dict[str, Any]:
     certificates = folders.certificates
     return {
         "unix_socket_directories": folders.socket,
@@ -181,7 +183,7 @@ def _parameters(folders: Folders) -> dict[str, Any]:
     }
 
 
-_ACCESS = [
+_PG_HBA = [
     f"local all {SUPERUSER} peer map=local",
     f"local replication {_REPLICATION} peer map=local",
     f"hostssl all {SUPERUSER} all cert",
@@ -190,10 +192,10 @@ _ACCESS = [
 ]
 """Certificate authentication over TCP, peer authentication over the Unix socket."""
 
-_IDENTITIES = [
+_PG_IDENT = [
     f"local {_SYSTEM_USER} {SUPERUSER}",
     f"local {_SYSTEM_USER} {_REPLICATION}",
-    f"member {_NODE} {_REPLICATION}",
-    f"member {_NODE} {_REWIND}",
+    f"member {_NODE_CN} {_REPLICATION}",
+    f"member {_NODE_CN} {_REWIND}",
 ]
 """Columns: map name, system user or common name, database role."""

@@ -10,15 +10,15 @@ from importlib.metadata import version
 from importlib.util import find_spec
 from pathlib import Path, PurePosixPath
 
-from lab.database.patroni import Folders
-from lab.runtime.host import LabUnavailableError, etcd_program, postgresql_programs, version_in_words
+from lab.database.patroni import MemberPaths
+from lab.runtime.host import LabUnavailableError, etcd_program, postgresql_bin_dir, program_version
 
-MEMBER_IMAGE_NAME, STORE_IMAGE = "meshproof/postgresql-patroni", "quay.io/coreos/etcd"
+MEMBER_IMAGE_NAME, ETCD_IMAGE = "meshproof/postgresql-patroni", "quay.io/coreos/etcd"
 UID = 1000
 """PostgreSQL refuses to run as root."""
 
 CONFIGURATION = PurePosixPath("/etc/patroni/patroni.yaml")
-STORE_CERTIFICATES = PurePosixPath("/etc/database-store")
+DCS_CERTIFICATES = PurePosixPath("/etc/database-store")
 RUN = PurePosixPath("/run/cockroachdb")
 """An in-memory emptyDir."""
 
@@ -32,22 +32,22 @@ SYSCTLS = {"net.ipv4.tcp_syn_retries": "1"}
 
 
 @dataclass(frozen=True)
-class Images:
+class StandInImages:
     """The PostgreSQL and etcd image names, and PostgreSQL's binary directory in the former."""
 
     member: str
-    store: str
-    programs: str
+    etcd: str
+    bin_dir: str
 
 
-def host_images() -> Images:
+def host_images() -> StandInImages:
     """Return the images backed by host programs. Raises LabUnavailableError if one is missing."""
-    return Images(member_image(), STORE_IMAGE, str(postgresql_programs()))
+    return StandInImages(member_image(), ETCD_IMAGE, str(postgresql_bin_dir()))
 
 
-def folders(data: str, bin_dir: str = "") -> Folders:
+def member_paths(data: str, bin_dir: str = "") -> MemberPaths:
     """Return a member's directories, with its volume mounted at `data`."""
-    return Folders(data=data, private=str(RUN / "private"), programs=bin_dir)
+    return MemberPaths(data=data, private=str(RUN / "private"), bin_dir=bin_dir)
 
 
 def member_image() -> str:
@@ -58,13 +58,13 @@ def member_image() -> str:
     """
     _packages()
     etcd_program()
-    postgresql = version_in_words(postgresql_programs() / "postgres").rpartition(" ")[2]
+    postgresql = program_version(postgresql_bin_dir() / "postgres").rpartition(" ")[2]
     return f"{MEMBER_IMAGE_NAME}:{postgresql}-{version('patroni')}"
 
 
-def version_of_member() -> str:
+def member_version() -> str:
     """Return a version string such as "PostgreSQL 15.18 with Patroni 4.1.5"."""
-    return f"{version_in_words(postgresql_programs() / 'postgres')} with Patroni {version('patroni')}"
+    return f"{program_version(postgresql_bin_dir() / 'postgres')} with Patroni {version('patroni')}"
 
 
 def entry_point(*, real_image: bool = False) -> tuple[str, ...]:
@@ -74,7 +74,7 @@ def entry_point(*, real_image: bool = False) -> tuple[str, ...]:
     exec'd so that it receives SIGTERM and releases the leader key. `-S` hides the host's site-packages. A `real_image`
     has its own Python and starts as root.
     """
-    private = folders("").private
+    private = member_paths("").private
     wait_for_etcd = shlex.quote(Path(__file__).with_name("wait_for_etcd.py").read_text())
     start, python = "exec", f"{_interpreter()} -S"
     if real_image:
@@ -85,7 +85,7 @@ set -eu
 umask 077
 mkdir -p {private}/certificates {private}/store-certificates {private}/socket
 cp -f "${CERTIFICATES_VARIABLE}"/* {private}/certificates
-cp -f {STORE_CERTIFICATES}/* {private}/store-certificates
+cp -f {DCS_CERTIFICATES}/* {private}/store-certificates
 chmod -R u=rwX,go= {private}
 export HOME={private} PYTHONPATH={_PACKAGES} PYTHONDONTWRITEBYTECODE=1 PYTHONUNBUFFERED=1
 {python} -c {wait_for_etcd} "${ETCD_VARIABLE}" {private}/store-certificates

@@ -37,7 +37,7 @@ def _records(services: Iterable[KubeObject], slices: Iterable[KubeObject]) -> It
             headless.add(name)
         elif address:
             yield f"{name} A {address}"
-            yield from _ports(name, spec.get("ports") or (), [name])
+            yield from _srv_records(name, spec.get("ports") or (), [name])
     for endpoint_slice in slices:
         meta = endpoint_slice["metadata"]
         name = f"{(meta.get('labels') or {}).get(_SERVICE_LABEL, '')}.{meta['namespace']}.svc"
@@ -51,10 +51,10 @@ def _records(services: Iterable[KubeObject], slices: Iterable[KubeObject]) -> It
                 if name in headless:
                     yield f"{name} A {address}"
         if name in headless:
-            yield from _ports(name, endpoint_slice.get("ports") or (), hosts)
+            yield from _srv_records(name, endpoint_slice.get("ports") or (), hosts)
 
 
-def _ports(name: str, ports: Iterable[KubeObject], hosts: list[str]) -> Iterator[str]:
+def _srv_records(name: str, ports: Iterable[KubeObject], hosts: list[str]) -> Iterator[str]:
     """Yield SRV records for each named port and, as CoreDNS does, for the Service name itself."""
     for port in ports:
         for host in hosts:

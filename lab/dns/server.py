@@ -10,33 +10,33 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
-from lab.dns.translation import Translation
-from lab.runtime.waiting import until_in_shell
+from lab.dns.translation import RecursorConfig
+from lab.runtime.polling import shell_wait_until
 
 FOLDER = "var/run/coredns"
 """Relative to the root directory of both the node and the pod."""
 
 COREFILE, CUSTOM = "Corefile", "custom"
-ARGUMENTS, FORWARDS, UNANSWERED, REFUSAL, LOG = "arguments", "forwards", "rcodes.lua", "config-error", "log"
+ARGUMENTS, FORWARDS, RCODES_SCRIPT, CONFIG_ERROR, LOG = "arguments", "forwards", "rcodes.lua", "config-error", "log"
 ZONES, SERVERS = "zones", "servers"
 """Directories with one file per authoritative zone, and one subdirectory per running server."""
 
-AGAIN = "restart"
+RESTART_MARKER = "restart"
 """A marker in a server's directory: restart the server when it exits."""
 
-_INSIDE = f"/{FOLDER}"
+_MOUNT_PATH = f"/{FOLDER}"
 
 _CONSTANT_ARGUMENTS = {
     "allow-from": "0.0.0.0/0",
-    "config-dir": _INSIDE,
+    "config-dir": _MOUNT_PATH,
     "daemon": "no",
     "disable-packetcache": "yes",
     "dnssec": "off",
-    "forward-zones-file": f"{_INSIDE}/{FORWARDS}",
+    "forward-zones-file": f"{_MOUNT_PATH}/{FORWARDS}",
     "hint-file": "no",
     "local-address": "0.0.0.0",  # noqa: S104 - inside the pod
     "loglevel": "3",
-    "lua-config-file": f"{_INSIDE}/recursor.lua",
+    "lua-config-file": f"{_MOUNT_PATH}/recursor.lua",
     "max-mthreads": "256",
     "network-timeout": "2000",  # CoreDNS's upstream timeout
     "nothing-below-nxdomain": "no",
@@ -53,35 +53,35 @@ LUA_CONFIGURATION = "addAllowedAdditionalQType(pdns.SRV, {pdns.A}, {mode = pdns.
 
 # As in CoreDNS, a reload empties the cache, and an invalid configuration is fatal only at start-up.
 CONTAINER_SCRIPT = f"""\
-cd {_INSIDE} || exit
+cd {_MOUNT_PATH} || exit
 dir=$PWD/{SERVERS}/$HOSTNAME
-{until_in_shell(f"test -s {ARGUMENTS} || test -s {REFUSAL}")}
+{shell_wait_until(f"test -s {ARGUMENTS} || test -s {CONFIG_ERROR}")}
 mkdir -p "$dir"
 tail -n 0 -F {LOG} 2>/dev/null & tail=$!
 trap 'rm -rf "$dir"; kill $tail $server 2>/dev/null' EXIT
 trap 'exit 143' TERM
-until test -s {REFUSAL}; do
+until test -s {CONFIG_ERROR}; do
     pdns_recursor $(cat {ARGUMENTS}) "--socket-dir=$dir" & server=$!
     wait $server
     status=$?
-    rm "$dir/{AGAIN}" 2>/dev/null || exit $status
+    rm "$dir/{RESTART_MARKER}" 2>/dev/null || exit $status
 done
-cat {REFUSAL}
+cat {CONFIG_ERROR}
 exit 1
 """
 
 REAL_CONTAINER_SCRIPT = f"""\
-cd {_INSIDE} || exit
-{until_in_shell(f"test -s {COREFILE}")}
+cd {_MOUNT_PATH} || exit
+{shell_wait_until(f"test -s {COREFILE}")}
 exec coredns -conf {COREFILE}
 """
 """The entrypoint for a real CoreDNS."""
 
 
-def files(translation: Translation) -> dict[str, str]:
+def files(translation: RecursorConfig) -> dict[str, str]:
     """Return the recursor's configuration files, except zone files, as {name: content}."""
-    zones = ",".join(f"{zone}={_INSIDE}/{ZONES}/{zone}" for zone in translation.local)
-    max_ttl = str(translation.keep_s)
+    zones = ",".join(f"{zone}={_MOUNT_PATH}/{ZONES}/{zone}" for zone in translation.local)
+    max_ttl = str(translation.cache_ttl_s)
     upstreams = {str(address) for targets in translation.forwarded.values() for address, _ in targets}
     arguments = {
         **_CONSTANT_ARGUMENTS,
@@ -89,14 +89,14 @@ def files(translation: Translation) -> dict[str, str]:
         # Like CoreDNS, keep trying upstreams that timed out. Otherwise queries sent while the mesh converges would
         # cause SERVFAIL afterwards.
         "dont-throttle-netmasks": ",".join(sorted(upstreams)),
-        "lua-dns-script": f"{_INSIDE}/{UNANSWERED}" if translation.unanswered else "",
+        "lua-dns-script": f"{_MOUNT_PATH}/{RCODES_SCRIPT}" if translation.rcodes else "",
         "max-cache-ttl": max_ttl,
         "max-negative-ttl": max_ttl,
     }
     return {
         "recursor.conf": "",  # required; also overrides the host's file
         "recursor.lua": LUA_CONFIGURATION,
-        UNANSWERED: _codes_script(translation),
+        RCODES_SCRIPT: _rcodes_script(translation),
         FORWARDS: "".join(
             f"+{zone}={';'.join(f'{address}:{port}' for address, port in targets)}\n"
             for zone, targets in translation.forwarded.items()
@@ -105,20 +105,20 @@ def files(translation: Translation) -> dict[str, str]:
     }
 
 
-def servers(folder: Path) -> Iterable[Path]:
+def server_directories(folder: Path) -> Iterable[Path]:
     """Return the control socket directory of each running or starting server on a node."""
     return tuple((folder / SERVERS).glob("*"))
 
 
-def control(command: str) -> tuple[str, ...]:
+def control_command(command: str) -> tuple[str, ...]:
     """Return a rec_control command line to run in the server's directory, which keeps the socket path short."""
     return ("rec_control", "--config-dir=.", "--socket-dir=.", command)
 
 
-def _codes_script(translation: Translation) -> str:
+def _rcodes_script(translation: RecursorConfig) -> str:
     """Render a Lua hook that returns a fixed RCODE for zones that are neither local nor forwarded."""
     zones: dict[str, str] = dict.fromkeys((*translation.local, *translation.forwarded), "false")
-    zones |= {zone: f"pdns.{code}" for zone, code in translation.unanswered.items()}
+    zones |= {zone: f"pdns.{code}" for zone, code in translation.rcodes.items()}
     table = ", ".join(f'["{zone.rstrip(".")}."] = {code}' for zone, code in zones.items())
     return f"""\
 local codes = {{ {table} }}

@@ -6,14 +6,23 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from ipaddress import AddressValueError, IPv4Address
 
-from analysis.dns.coredns import CACHE_LIMIT_S, Forward, falls_through, forwards_of, kept_for, load, own_ttl, within
-from analysis.parsers.corefile import PORTS, Address, Corefile, Problem, ServerBlock, canonical
+from analysis.dns.coredns import (
+    CACHE_MAX_TTL_S,
+    Forward,
+    falls_through,
+    forwards_of,
+    in_zone,
+    kubernetes_ttl,
+    load_corefile,
+    max_cache_seconds,
+)
+from analysis.parsers.corefile import PORTS, Corefile, CorefileProblem, ServerAddress, ServerBlock, normalize_dns_name
 
-PIECE = "coredns/Corefile"
+COREFILE_KEY = "coredns/Corefile"
 PATH = "/etc/coredns/Corefile"
 """The path that CoreDNS prints in error messages."""
 
-_SILENT = frozenset({"bind", "health", "pprof", "ready", "reload", "root", "tls"})
+_NON_QUERY_PLUGINS = frozenset({"bind", "health", "pprof", "ready", "reload", "root", "tls"})
 """Plugins that do not handle queries."""
 
 _REVERSE = ("in-addr.arpa", "ip6.arpa")
@@ -32,62 +41,62 @@ class CorefileError(Exception):
 
 
 @dataclass(frozen=True)
-class Translation:
+class RecursorConfig:
     """The behaviour of a Corefile by zone; the longest matching zone applies.
 
     Attributes:
         local: record TTL in seconds for each zone served by the `kubernetes` plugin.
         forwarded: (address, port) upstreams for each forwarded zone.
-        unanswered: RCODE for other zones: REFUSED without plugins, SERVFAIL if the plugin chain ends without a
+        rcodes: RCODE for other zones: REFUSED without plugins, SERVFAIL if the plugin chain ends without a
             response.
-        keep_s: maximum cache TTL for forwarded responses.
+        cache_ttl_s: maximum cache TTL for forwarded responses.
     """
 
     local: Mapping[str, int] = field(default_factory=dict)
     forwarded: Mapping[str, tuple[tuple[IPv4Address, int], ...]] = field(default_factory=dict)
-    unanswered: Mapping[str, str] = field(default_factory=dict)
-    keep_s: int = 0
+    rcodes: Mapping[str, str] = field(default_factory=dict)
+    cache_ttl_s: int = 0
 
 
 def translate(
     files: Sequence[tuple[str, str]], resolv_conf: str, own_addresses: Sequence[IPv4Address] = ()
-) -> Translation:
+) -> RecursorConfig:
     """Translate a CoreDNS configuration.
 
     Args:
-        files: (name, text) of the Corefile, named `PIECE`, and of the files that it can import.
+        files: (name, text) of the Corefile, named `COREFILE_KEY`, and of the files that it can import.
         resolv_conf: the content of /etc/resolv.conf.
         own_addresses: the server's addresses, for loop detection.
 
     Raises:
         CorefileError: CoreDNS would reject the configuration.
     """
-    corefile = load(files)
+    corefile = load_corefile(files)
     if corefile.errors:
-        raise CorefileError(_in_corednss_words(corefile.errors[0]))
+        raise CorefileError(_format_parse_error(corefile.errors[0]))
     servers = _nameservers(resolv_conf)
     local: dict[str, int] = {}
     forwarded: dict[str, tuple[tuple[IPv4Address, int], ...]] = {}
     rcodes = {".": "REFUSED"}
     for block, address in _plain_addresses(corefile):
-        local |= {zone: own_ttl(corefile, zone) for zone in _kubernetes_zones(block, address.zone)}
+        local |= {zone: kubernetes_ttl(corefile, zone) for zone in _kubernetes_zones(block, address.zone)}
         for forward in forwards_of(block):
-            zone = address.zone if within(address.zone, forward.base) else forward.base
+            zone = address.zone if in_zone(address.zone, forward.base) else forward.base
             targets = _targets(forward, servers)
-            _refuse_loop(block, zone, targets, own_addresses)
+            _check_loop(block, zone, targets, own_addresses)
             if zone not in local:
                 forwarded.setdefault(zone, targets)
-        rcodes[address.zone] = "REFUSED" if _is_idle(block) else "SERVFAIL"
+        rcodes[address.zone] = "REFUSED" if _has_no_handler(block) else "SERVFAIL"
     limits = [
-        kept_for(block, CACHE_LIMIT_S, address.zone)
+        max_cache_seconds(block, CACHE_MAX_TTL_S, address.zone)
         for block, address in _plain_addresses(corefile)
         if address.zone != "."
     ]
     rcodes = {zone: code for zone, code in rcodes.items() if zone not in local and zone not in forwarded}
-    return Translation(local, forwarded, rcodes, max(limits, default=0))
+    return RecursorConfig(local, forwarded, rcodes, max(limits, default=0))
 
 
-def _plain_addresses(corefile: Corefile) -> list[tuple[ServerBlock, Address]]:
+def _plain_addresses(corefile: Corefile) -> list[tuple[ServerBlock, ServerAddress]]:
     """Return the zones served over plain DNS on port 53, with their blocks."""
     return [
         (block, address)
@@ -97,8 +106,8 @@ def _plain_addresses(corefile: Corefile) -> list[tuple[ServerBlock, Address]]:
     ]
 
 
-def _is_idle(block: ServerBlock) -> bool:
-    return all(directive.name in _SILENT for directive in block.directives)
+def _has_no_handler(block: ServerBlock) -> bool:
+    return all(directive.name in _NON_QUERY_PLUGINS for directive in block.directives)
 
 
 def _kubernetes_zones(block: ServerBlock, zone: str) -> list[str]:
@@ -106,9 +115,9 @@ def _kubernetes_zones(block: ServerBlock, zone: str) -> list[str]:
     kubernetes = block.first("kubernetes")
     if kubernetes is None:
         return []
-    zones = [canonical(argument) for argument in kubernetes.arguments] or [zone]
+    zones = [normalize_dns_name(argument) for argument in kubernetes.arguments] or [zone]
     reverse = [name for name in zones if name.endswith(_REVERSE) and falls_through(kubernetes, name)]
-    return [name for name in zones if name not in reverse and within(name, zone)]
+    return [name for name in zones if name not in reverse and in_zone(name, zone)]
 
 
 def _targets(forward: Forward, nameservers: tuple[IPv4Address, ...]) -> tuple[tuple[IPv4Address, int], ...]:
@@ -122,7 +131,7 @@ def _targets(forward: Forward, nameservers: tuple[IPv4Address, ...]) -> tuple[tu
     return targets
 
 
-def _refuse_loop(
+def _check_loop(
     block: ServerBlock, zone: str, targets: Sequence[tuple[IPv4Address, int]], own_addresses: Sequence[IPv4Address]
 ) -> None:
     looped = next((target for target in targets if target[0].is_loopback or target[0] in own_addresses), None)
@@ -147,6 +156,6 @@ def _nameservers(resolv_conf: str) -> tuple[IPv4Address, ...]:
     return tuple(servers)
 
 
-def _in_corednss_words(problem: Problem) -> str:
-    position = str(problem.position).replace(PIECE, PATH, 1)
+def _format_parse_error(problem: CorefileProblem) -> str:
+    position = str(problem.position).replace(COREFILE_KEY, PATH, 1)
     return f"{position} - Error during parsing: {problem.text}"

@@ -15,8 +15,8 @@ from tenacity import RetryError, Retrying, retry_if_result, stop_after_delay, wa
 
 from analysis.core.plan import Plan
 from lab import state
-from lab.entry import Entry, environment
-from lab.faults.model import FaultError, Finished
+from lab.access import LabAccess, environment
+from lab.faults.model import CommandOutput, FaultError
 from lab.runtime.paths import LabFolder
 from provision.errors import ProvisionError
 
@@ -24,7 +24,7 @@ COMMAND_TIMEOUT = timedelta(seconds=30)
 _POLL_S = 0.1
 
 
-def wait_for(ready: Callable[[], bool], within: timedelta, what: str) -> None:
+def wait_for(ready: Callable[[], bool], timeout: timedelta, what: str) -> None:
     """Poll until `ready` returns True.
 
     Raises:
@@ -32,13 +32,13 @@ def wait_for(ready: Callable[[], bool], within: timedelta, what: str) -> None:
     """
     attempts = Retrying(
         retry=retry_if_result(lambda done: not done),
-        stop=stop_after_delay(within),
+        stop=stop_after_delay(timeout),
         wait=wait_fixed(_POLL_S),
     )
     try:
         attempts(ready)
     except RetryError:
-        raise FaultError(f"timed out after {within.total_seconds():.0f} s waiting for {what}") from None
+        raise FaultError(f"timed out after {timeout.total_seconds():.0f} s waiting for {what}") from None
 
 
 class LabControl:
@@ -46,7 +46,7 @@ class LabControl:
 
     def __init__(self, name: str) -> None:
         self._lab = state.find_lab(name)
-        self._entry = Entry(self._lab)
+        self._entry = LabAccess(self._lab)
         # Cached per instance: a later lab of the same name has the same kubeconfig path but different ports.
         self._clients: dict[str, client.ApiClient] = {}
 
@@ -65,13 +65,13 @@ class LabControl:
         """The lab's intended configuration."""
         return self._entry.topology.plan
 
-    def run(self, location: str, argv: Sequence[str], *, text: str | None = None, check: bool = True) -> Finished:
+    def run(self, location: str, argv: Sequence[str], *, text: str | None = None, check: bool = True) -> CommandOutput:
         """Run a command on a node, in a pod or on a router; see `Control.run`."""
         try:
             command = self._entry.command(location, argv)
         except ProvisionError as error:
             raise FaultError(str(error)) from error
-        return _finish(command, f"{location}: {' '.join(argv)}", text, check)
+        return _run_command(command, f"{location}: {' '.join(argv)}", text, check)
 
     def get(self, region: str, path: str) -> dict[str, Any] | None:
         """Return the object at an API path, or None if it does not exist."""
@@ -84,18 +84,18 @@ class LabControl:
 
     def create(self, region: str, path: str, manifest: dict[str, Any]) -> None:
         """Create an object; a `status` in the manifest is written to its status subresource."""
-        self._ask(region, "POST", path, manifest)
+        self._write(region, "POST", path, manifest)
         if "status" in manifest:
             self.patch(region, f"{path}/{manifest['metadata']['name']}/status", {"status": manifest["status"]})
 
     def replace(self, region: str, path: str, manifest: dict[str, Any]) -> None:
         """Replace an object regardless of its resourceVersion and UID."""
         metadata = {key: value for key, value in manifest["metadata"].items() if key not in ("resourceVersion", "uid")}
-        self._ask(region, "PUT", path, {**manifest, "metadata": metadata})
+        self._write(region, "PUT", path, {**manifest, "metadata": metadata})
 
     def patch(self, region: str, path: str, patch: dict[str, Any]) -> None:
         """Apply a JSON merge patch."""
-        self._ask(region, "PATCH", path, patch, content_type="application/merge-patch+json")
+        self._write(region, "PATCH", path, patch, content_type="application/merge-patch+json")
 
     def delete(self, region: str, path: str) -> None:
         """Delete an object without a grace period, ignoring 404."""
@@ -105,17 +105,19 @@ class LabControl:
             if error.status != HTTPStatus.NOT_FOUND:
                 raise FaultError(f"{region}: DELETE {path}: {error.reason} {error.body}") from error
 
-    def wait_healthy(self, within: timedelta) -> None:
+    def wait_healthy(self, timeout: timedelta) -> None:
         """Wait until the lab passes its start-up readiness checks.
 
         Raises:
             FaultError: the timeout expired. The message names the failing check.
         """
-        command = self._entry.module("lab.cluster.readiness", str(self.folder.path), str(within.total_seconds()))
+        command = self._entry.module_command(
+            "lab.cluster.readiness", str(self.folder.path), str(timeout.total_seconds())
+        )
         # Let the child's timeout expire first, because its error names the failing check.
-        _finish(command, "lab readiness check", None, check=True, within=2 * within)
+        _run_command(command, "lab readiness check", None, check=True, timeout=2 * timeout)
 
-    def _ask(
+    def _write(
         self, region: str, method: str, path: str, body: dict[str, Any], content_type: str = "application/json"
     ) -> None:
         try:
@@ -151,27 +153,27 @@ class LabControl:
         return self._clients[region]
 
 
-def _finish(
+def _run_command(
     command: Sequence[str],
     description: str,
     stdin: str | None,
     check: bool,
-    within: timedelta = COMMAND_TIMEOUT,
-) -> Finished:
+    timeout: timedelta = COMMAND_TIMEOUT,
+) -> CommandOutput:
     try:
         result = subprocess.run(
             command,
             input=stdin if stdin is not None else "",
             capture_output=True,
             text=True,
-            timeout=within.total_seconds(),
+            timeout=timeout.total_seconds(),
             env=environment(),
             check=False,
         )
     except subprocess.TimeoutExpired as error:
-        raise FaultError(f"{description} timed out after {within.total_seconds():.0f} s") from error
+        raise FaultError(f"{description} timed out after {timeout.total_seconds():.0f} s") from error
     if check and result.returncode:
         raise FaultError(
             f"{description} exited with {result.returncode}: {(result.stderr or result.stdout).strip()[-800:]}"
         )
-    return Finished(result.returncode, result.stdout, result.stderr)
+    return CommandOutput(result.returncode, result.stdout, result.stderr)

@@ -9,12 +9,12 @@ from typing import Any
 from analysis.core.layer import Layer
 from analysis.facts import POSTGRESQL, SecurityRule
 from lab.dns import server
-from lab.faults.model import Confirm, Control, Create, Fault, FaultError, Filter, Patch
-from lab.faults.steps.cloud import group_changed, group_says, with_rule
-from lab.faults.steps.node import dropped_in, place, table_is_loaded
-from lab.faults.steps.objects import object_says
+from lab.faults.model import Confirm, Control, Create, Fault, FaultError, NftFilter, Patch
+from lab.faults.steps.cloud import edit_security_group, security_group_has, with_rule
+from lab.faults.steps.node import drop_in_region, node_location, table_is_loaded
+from lab.faults.steps.objects import field_equals
 from lab.kube.objects import is_ready
-from lab.network.cloud import ANYBODY, UDP
+from lab.network.cloud import ANY_SOURCE, UDP
 from lab.runtime.agents_config import host_tree
 from lab.topology import DATABASE_REPLICAS, LabNode, LabRegion, LabTopology
 
@@ -24,23 +24,23 @@ DOMAIN = "svc.cluster.local"
 _SYSTEM_SERVICES = "/api/v1/namespaces/kube-system/services"
 _STALE_PORT = 32123
 _OPENED_PORT = 30053
-_NOBODY = "198.51.100.99"
+_UNREACHABLE_RESOLVER = "198.51.100.99"
 
-UNRESOLVED = frozenset({"NET-DNS-006", "NET-DNS-007", "NET-DNS-008", "NET-DNS-014"})
+_ZONE_UNRESOLVED = frozenset({"NET-DNS-006", "NET-DNS-007", "NET-DNS-008", "NET-DNS-014"})
 """Affected when queries for a remote zone fail immediately."""
 
-SILENT = UNRESOLVED | {"NET-DNS-005", "NET-DNS-010", "NET-DNS-013"}
+_ZONE_TIMES_OUT = _ZONE_UNRESOLVED | {"NET-DNS-005", "NET-DNS-010", "NET-DNS-013"}
 """Affected when queries for a remote zone time out."""
 
-Change = Callable[[str], str]
+CorefileEdit = Callable[[str], str]
 
 
 @dataclass(frozen=True)
-class CorefileChanged:
+class EditCorefile:
     """Edit a cluster's Corefile."""
 
     region: LabRegion
-    change: Change
+    change: CorefileEdit
 
     def apply(self, control: Control) -> dict[str, Any]:
         """Write the Corefile and return the previous ConfigMap."""
@@ -71,7 +71,7 @@ def _server_block(text: str, region: LabRegion) -> str:
     return text[start : text.index("\n}\n", start) + len("\n}\n")]
 
 
-def _add_block(name: str, targets: Iterable[str]) -> Change:
+def _add_block(name: str, targets: Iterable[str]) -> CorefileEdit:
     block = f"{name}:53 {{\n    errors\n    cache 2\n    forward . {' '.join(targets)}\n}}\n"
     return lambda text: text + block
 
@@ -83,7 +83,7 @@ def _upstream_addresses(lab: LabTopology, region: LabRegion) -> list[str]:
     return [f"{node.address}:{region.dns_port}" for node in region.nodes]
 
 
-def _set_upstreams(region: LabRegion, targets: Iterable[str]) -> Change:
+def _set_upstreams(region: LabRegion, targets: Iterable[str]) -> CorefileEdit:
 
     def change(text: str) -> str:
         block = _server_block(text, region)
@@ -93,7 +93,7 @@ def _set_upstreams(region: LabRegion, targets: Iterable[str]) -> Change:
     return change
 
 
-_ASK = """
+_QUERY_SCRIPT = """
 import socket, struct, sys
 server, port, name, tcp = sys.argv[1], int(sys.argv[2]), sys.argv[3], sys.argv[4] == "tcp"
 labels = b"".join(bytes([len(word)]) + word.encode() for word in name.split("."))
@@ -124,7 +124,7 @@ def _query_returns(
 ) -> Confirm:
     """Confirm the result of an A query from a pod in `source`, sent to its cluster DNS by default."""
     address, port = server_at or (str(source.plan.dns_address), 53)
-    argv = ["python3", "-I", "-S", "-c", _ASK, address, str(port), name, "tcp" if tcp else "udp"]
+    argv = ["python3", "-I", "-S", "-c", _QUERY_SCRIPT, address, str(port), name, "tcp" if tcp else "udp"]
     return lambda control: predicate(control.run(f"{source.name}/cockroachdb-0", argv).out.strip())
 
 
@@ -138,24 +138,26 @@ def _resolves(source: LabRegion, name: str) -> Confirm:
 
 def _reload_failed(node: LabNode) -> Confirm:
     log = host_tree(node.name) / server.FOLDER / server.LOG
-    return lambda control: "reload failed" in control.run(place(node), ["tail", "-n", "1", str(log)], check=False).out
+    return lambda control: (
+        "reload failed" in control.run(node_location(node), ["tail", "-n", "1", str(log)], check=False).out
+    )
 
 
 def faults(lab: LabTopology) -> tuple[Fault, ...]:
     """Return the DNS faults for a lab."""
     first, second, third = lab.regions[:3]
     return (
-        *_told(lab, first, second, third),
-        *_upstreams(lab, first, second, third),
-        *_answers(lab, first, second, third),
-        *_members(second),
-        _falls_over(first, second),
-        _last_falls_over(third, second),
+        *_corefile_faults(lab, first, second, third),
+        *_upstream_faults(lab, first, second, third),
+        *_transport_faults(lab, first, second, third),
+        *_pod_record_faults(second),
+        _restart_fails(first, second),
+        _single_replica_restart_fails(third, second),
     )
 
 
-def _told(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRegion) -> tuple[Fault, ...]:
-    typo = _misspelt(third.name)
+def _corefile_faults(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRegion) -> tuple[Fault, ...]:
+    typo = _misspell(third.name)
     k3s_faults = () if lab.plan.services_routed else (_belongs_to_k3s(second),)
     return (
         *k3s_faults,
@@ -164,18 +166,18 @@ def _told(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRegio
             summary=f"{second.name} has no server block for the zone of {third.name}",
             layer=Layer.DNS,
             requirement="NET-DNS-001",
-            steps=(CorefileChanged(second, lambda text: text.replace(_server_block(text, third), "")),),
+            steps=(EditCorefile(second, lambda text: text.replace(_server_block(text, third), "")),),
             confirm=_unresolved(second, _pod_fqdn(third)),
-            follows=UNRESOLVED,
+            follows=_ZONE_UNRESOLVED,
         ),
         Fault(
             name="own-zone-forwarded",
             summary=f"{second.name} forwards its own zone to {first.name}, which forwards it back",
             layer=Layer.DNS,
             requirement="NET-DNS-002",
-            steps=(CorefileChanged(second, _add_block(_zone(second), _upstream_addresses(lab, first))),),
+            steps=(EditCorefile(second, _add_block(_zone(second), _upstream_addresses(lab, first))),),
             confirm=_unresolved(second, _pod_fqdn(second)),
-            follows=SILENT | {"NET-DNS-011", "NET-DNS-016"},
+            follows=_ZONE_TIMES_OUT | {"NET-DNS-011", "NET-DNS-016"},
         ),
         Fault(
             name="forwarding-loop",
@@ -183,20 +185,20 @@ def _told(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRegio
             layer=Layer.DNS,
             requirement="NET-DNS-002",
             steps=(
-                CorefileChanged(first, _set_upstreams(third, _upstream_addresses(lab, second))),
-                CorefileChanged(second, _set_upstreams(third, _upstream_addresses(lab, first))),
+                EditCorefile(first, _set_upstreams(third, _upstream_addresses(lab, second))),
+                EditCorefile(second, _set_upstreams(third, _upstream_addresses(lab, first))),
             ),
             confirm=_unresolved(second, _pod_fqdn(third)),
-            follows=SILENT | {"NET-DNS-016"},
+            follows=_ZONE_TIMES_OUT | {"NET-DNS-016"},
         ),
         Fault(
             name="zone-typo",
             summary=f"{second.name} misspells the zone of {third.name} as {typo!r}",
             layer=Layer.DNS,
             requirement="NET-DNS-003",
-            steps=(CorefileChanged(second, lambda text: text.replace(_zone(third), f"{typo}.{DOMAIN}")),),
+            steps=(EditCorefile(second, lambda text: text.replace(_zone(third), f"{typo}.{DOMAIN}")),),
             confirm=_unresolved(second, _pod_fqdn(third)),
-            follows=UNRESOLVED | {"NET-DNS-001"},
+            follows=_ZONE_UNRESOLVED | {"NET-DNS-001"},
         ),
         Fault(
             name="extra-brace",
@@ -204,7 +206,7 @@ def _told(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRegio
             layer=Layer.DNS,
             requirement="NET-DNS-004",
             steps=(
-                CorefileChanged(
+                EditCorefile(
                     second, lambda text: text.replace(_server_block(text, first), _server_block(text, first) + "}\n")
                 ),
             ),
@@ -215,7 +217,7 @@ def _told(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRegio
             summary=f"{second.name} forwards the zone of kube-system to {third.name}",
             layer=Layer.DNS,
             requirement="NET-DNS-018",
-            steps=(CorefileChanged(second, _add_block(f"kube-system.{DOMAIN}", _upstream_addresses(lab, third))),),
+            steps=(EditCorefile(second, _add_block(f"kube-system.{DOMAIN}", _upstream_addresses(lab, third))),),
             # The name of kube-dns is forwarded too, so it no longer identifies the responding cluster.
             confirm=_query_returns(
                 second, f"kube-dns.kube-system.{DOMAIN}", lambda response: response.startswith("0 1")
@@ -228,8 +230,8 @@ def _told(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRegio
             layer=Layer.DNS,
             requirement="NET-DNS-011",
             steps=(
-                CorefileChanged(first, lambda text: text.replace("ttl 2\n", "ttl 3600\n")),
-                CorefileChanged(
+                EditCorefile(first, lambda text: text.replace("ttl 2\n", "ttl 3600\n")),
+                EditCorefile(
                     third,
                     lambda text: text.replace(
                         _server_block(text, first), _server_block(text, first).replace("cache 2", "cache 3600")
@@ -249,11 +251,11 @@ def _belongs_to_k3s(region: LabRegion) -> Fault:
         layer=Layer.DNS,
         requirement="NET-DNS-016",
         steps=(Patch(region.name, COREFILE, {"metadata": {"annotations": {annotation: addon}}}),),
-        confirm=object_says(region.name, COREFILE, ("metadata", "annotations", annotation), addon),
+        confirm=field_equals(region.name, COREFILE, ("metadata", "annotations", annotation), addon),
     )
 
 
-def _upstreams(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRegion) -> tuple[Fault, ...]:
+def _upstream_faults(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRegion) -> tuple[Fault, ...]:
     routed = lab.plan.services_routed
     stale = [str(third.plan.service_cidr[99])] if routed else [f"{n.address}:{_STALE_PORT}" for n in third.nodes]
     port = 53 if routed else third.dns_port
@@ -266,25 +268,25 @@ def _upstreams(lab: LabTopology, first: LabRegion, second: LabRegion, third: Lab
             summary=f"{second.name} forwards the zone of {third.name} to a stale address",
             layer=Layer.DNS,
             requirement="NET-DNS-005",
-            steps=(CorefileChanged(second, _set_upstreams(third, stale)),),
+            steps=(EditCorefile(second, _set_upstreams(third, stale)),),
             confirm=_unresolved(second, _pod_fqdn(third)),
-            follows=SILENT,
+            follows=_ZONE_TIMES_OUT,
         ),
         Fault(
             name="all-forwarders-dead",
             summary=f"pods in {second.name} cannot reach any DNS server of {third.name}",
             layer=Layer.DNS,
             requirement="NET-DNS-005",
-            steps=dropped_in(second, queries),
+            steps=drop_in_region(second, queries),
             confirm=_unresolved(second, f"nonexistent.{_zone(third)}"),
-            follows=SILENT | service_checks,
+            follows=_ZONE_TIMES_OUT | service_checks,
         ),
         Fault(
             name="external-names-broken",
             summary=f"{second.name} forwards external names to a resolver that does not exist",
             layer=Layer.DNS,
             requirement="NET-DNS-012",
-            steps=(CorefileChanged(second, lambda text: text.replace("/etc/resolv.conf", _NOBODY)),),
+            steps=(EditCorefile(second, lambda text: text.replace("/etc/resolv.conf", _UNREACHABLE_RESOLVER)),),
             confirm=_unresolved(second, str(lab.plan.external_name)),
             follows=frozenset({"NET-DNS-015"}),
         ),
@@ -294,7 +296,7 @@ def _upstreams(lab: LabTopology, first: LabRegion, second: LabRegion, third: Lab
             layer=Layer.DNS,
             requirement="NET-DNS-015",
             steps=(
-                CorefileChanged(
+                EditCorefile(
                     second, lambda text: text.replace("/etc/resolv.conf", " ".join(_upstream_addresses(lab, third)))
                 ),
             ),
@@ -306,7 +308,7 @@ def _upstreams(lab: LabTopology, first: LabRegion, second: LabRegion, third: Lab
             layer=Layer.DNS,
             requirement="NET-DNS-014",
             steps=(Patch(third.name, DEPLOYMENT, {"spec": {"replicas": 1}}),),
-            confirm=object_says(third.name, DEPLOYMENT, ("status", "replicas"), 1),
+            confirm=field_equals(third.name, DEPLOYMENT, ("status", "replicas"), 1),
         ),
     )
     if routed:
@@ -320,13 +322,13 @@ def _upstreams(lab: LabTopology, first: LabRegion, second: LabRegion, third: Lab
             layer=Layer.DNS,
             requirement="NET-DNS-005",
             steps=(
-                Filter(
-                    place(node),
+                NftFilter(
+                    node_location(node),
                     "  chain prerouting { type filter hook prerouting priority raw; "
                     f"ip daddr {node.address} udp dport {third.dns_port} counter drop; }}",
                 ),
             ),
-            confirm=table_is_loaded(place(node)),
+            confirm=table_is_loaded(node_location(node)),
             follows=frozenset({"NET-DNS-006", "NET-DNS-008", "NET-DNS-010", "NET-DNS-014", "NET-DNS-016"}),
         ),
         Fault(
@@ -334,26 +336,26 @@ def _upstreams(lab: LabTopology, first: LabRegion, second: LabRegion, third: Lab
             summary=f"{second.name} forwards the zone of {third.name} to a single node",
             layer=Layer.DNS,
             requirement="NET-DNS-014",
-            steps=(CorefileChanged(second, _set_upstreams(third, _upstream_addresses(lab, third)[:1])),),
+            steps=(EditCorefile(second, _set_upstreams(third, _upstream_addresses(lab, third)[:1])),),
             confirm=_resolves(second, _pod_fqdn(third)),
         ),
     )
 
 
-def _answers(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRegion) -> tuple[Fault, ...]:
+def _transport_faults(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRegion) -> tuple[Fault, ...]:
     routed = lab.plan.services_routed
     port = 53 if routed else third.dns_port
     address = str(third.plan.dns_address) if routed else "{ " + ", ".join(str(n.address) for n in third.nodes) + " }"
     nxdomain = f"ip saddr {address} udp sport {port} @th,92,4 3"
     node_port = third.dns_port if not routed else _OPENED_PORT
-    rule = SecurityRule("DnsForAll", True, UDP, (ANYBODY,), ports=(node_port, node_port), priority=340)
+    rule = SecurityRule("DnsForAll", True, UDP, (ANY_SOURCE,), ports=(node_port, node_port), priority=340)
     service = f"{_SYSTEM_SERVICES}/{'kube-dns' if routed else 'kube-dns-lb'}"
     ports = [
         {"name": "dns", "port": 53, "protocol": "UDP", "targetPort": 53, "nodePort": _OPENED_PORT},
         {"name": "dns-tcp", "port": 53, "protocol": "TCP", "targetPort": 53},
     ]
     tcp_lost = (
-        dropped_in(second, f"ip daddr {address} tcp dport 53")
+        drop_in_region(second, f"ip daddr {address} tcp dport 53")
         if routed
         else (Patch(third.name, service, {"spec": {"ports": [_udp_port(third)]}}),)
     )
@@ -363,7 +365,7 @@ def _answers(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRe
             summary=f"NXDOMAIN responses from {third.name} to {second.name} are dropped",
             layer=Layer.DNS,
             requirement="NET-DNS-010",
-            steps=dropped_in(second, nxdomain),
+            steps=drop_in_region(second, nxdomain),
             confirm=_query_returns(
                 second, f"nonexistent.{_zone(third)}", lambda response: not response.startswith("3 ")
             ),
@@ -392,15 +394,15 @@ def _answers(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRe
             requirement="NET-DNS-017",
             steps=(
                 *((Patch(third.name, service, {"spec": {"type": "NodePort", "ports": ports}}),) if routed else ()),
-                group_changed(lab, third, with_rule(rule)),
+                edit_security_group(lab, third, with_rule(rule)),
             ),
-            confirm=group_says(lab, third, r"DnsForAll"),
+            confirm=security_group_has(lab, third, r"DnsForAll"),
             follows=frozenset({"NET-UNDR-013", "NET-UNDR-014", "NET-UNDR-015"}),
         ),
     )
 
 
-def _members(region: LabRegion) -> tuple[Fault, ...]:
+def _pod_record_faults(region: LabRegion) -> tuple[Fault, ...]:
     services = f"/api/v1/namespaces/{region.name}/services"
     slices = f"/apis/discovery.k8s.io/v1/namespaces/{region.name}/endpointslices"
     stateful_set = f"/apis/apps/v1/namespaces/{region.name}/statefulsets/cockroachdb"
@@ -414,7 +416,7 @@ def _members(region: LabRegion) -> tuple[Fault, ...]:
             summary=f"a stale EndpointSlice gives cockroachdb-0 in {region.name} a second A record",
             layer=Layer.DNS,
             requirement="NET-DNS-006",
-            steps=(Create(region.name, slices, _slice("stray-member", stale_address, "cockroachdb-0")),),
+            steps=(Create(region.name, slices, _endpoint_slice("stray-member", stale_address, "cockroachdb-0")),),
             confirm=_query_returns(region, _pod_fqdn(region), lambda response: response == "0 2"),
             follows=frozenset({"NET-DNS-007", "NET-DNS-008"}),
         ),
@@ -428,14 +430,14 @@ def _members(region: LabRegion) -> tuple[Fault, ...]:
                     region.name, stateful_set, {"spec": {**last_only, "template": {"spec": {"dnsPolicy": "Default"}}}}
                 ),
             ),
-            confirm=_rolled(region, last_pod, ("spec", "dnsPolicy"), "Default"),
+            confirm=_pod_recreated(region, last_pod, ("spec", "dnsPolicy"), "Default"),
         ),
         Fault(
             name="stale-headless-endpoint",
             summary=f"the headless Service of {region.name} lists an address that no database pod has",
             layer=Layer.DNS,
             requirement="NET-DNS-008",
-            steps=(Create(region.name, slices, _slice("stray-address", stale_address, None)),),
+            steps=(Create(region.name, slices, _endpoint_slice("stray-address", stale_address, None)),),
             confirm=_query_returns(
                 region, f"cockroachdb.{_zone(region)}", lambda response: response == f"0 {replicas + 1}"
             ),
@@ -446,7 +448,7 @@ def _members(region: LabRegion) -> tuple[Fault, ...]:
             layer=Layer.DNS,
             requirement="NET-DNS-009",
             steps=(Patch(region.name, f"{services}/cockroachdb", {"spec": {"publishNotReadyAddresses": False}}),),
-            confirm=object_says(region.name, f"{services}/cockroachdb", ("spec", "publishNotReadyAddresses"), False),
+            confirm=field_equals(region.name, f"{services}/cockroachdb", ("spec", "publishNotReadyAddresses"), False),
         ),
         Fault(
             name="wrong-subdomain",
@@ -466,14 +468,14 @@ def _members(region: LabRegion) -> tuple[Fault, ...]:
                     },
                 ),
             ),
-            confirm=_rolled(region, last_pod, ("spec", "subdomain"), "cockroachdb-public"),
+            confirm=_pod_recreated(region, last_pod, ("spec", "subdomain"), "cockroachdb-public"),
             follows=frozenset({"NET-DNS-006", "NET-DNS-007", "NET-DNS-008"}),
         ),
     )
 
 
-def _last_falls_over(region: LabRegion, other: LabRegion) -> Fault:
-    base = _falls_over(region, other)
+def _single_replica_restart_fails(region: LabRegion, other: LabRegion) -> Fault:
+    base = _restart_fails(region, other)
     return replace(
         base,
         name="single-dns-server-fails-on-restart",
@@ -484,14 +486,14 @@ def _last_falls_over(region: LabRegion, other: LabRegion) -> Fault:
     )
 
 
-def _falls_over(region: LabRegion, other: LabRegion) -> Fault:
+def _restart_fails(region: LabRegion, other: LabRegion) -> Fault:
     return Fault(
         name="dns-servers-fail-on-restart",
         summary=f"the DNS servers of {region.name} failed to reload their Corefile and cannot restart with it",
         layer=Layer.DNS,
         requirement="NET-DNS-016",
         steps=(
-            CorefileChanged(
+            EditCorefile(
                 region,
                 lambda text: text.replace(
                     _server_block(text, other), _server_block(text, other).replace("errors", "erorrs")
@@ -503,7 +505,7 @@ def _falls_over(region: LabRegion, other: LabRegion) -> Fault:
     )
 
 
-def _misspelt(name: str) -> str:
+def _misspell(name: str) -> str:
     """Transpose two letters, as in "northeurpoe"."""
     return name.replace("west", "wset") if "west" in name else f"{name[:-3]}{name[-2]}{name[-3]}{name[-1]}"
 
@@ -512,7 +514,7 @@ def _udp_port(region: LabRegion) -> dict[str, Any]:
     return {"name": "dns", "port": 53, "protocol": "UDP", "targetPort": 53, "nodePort": region.dns_port}
 
 
-def _slice(name: str, address: str, hostname: str | None) -> dict[str, Any]:
+def _endpoint_slice(name: str, address: str, hostname: str | None) -> dict[str, Any]:
     endpoint = {"addresses": [address], "conditions": {"ready": True}}
     return {
         "apiVersion": "discovery.k8s.io/v1",
@@ -524,9 +526,9 @@ def _slice(name: str, address: str, hostname: str | None) -> dict[str, Any]:
     }
 
 
-def _rolled(region: LabRegion, pod: str, keys: tuple[str, ...], value: object) -> Confirm:
+def _pod_recreated(region: LabRegion, pod: str, keys: tuple[str, ...], value: object) -> Confirm:
     """Confirm that a pod was recreated with the field value and is Ready."""
-    has_value = object_says(region.name, pod, keys, value)
+    has_value = field_equals(region.name, pod, keys, value)
 
     def confirm(control: Control) -> bool:
         return has_value(control) and is_ready(control.get(region.name, pod) or {})

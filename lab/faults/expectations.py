@@ -5,13 +5,13 @@ An id that a profile does not check has no effect there.
 
 from __future__ import annotations
 
-BETWEEN_REGIONS = frozenset({"NET-POL-005", "NET-POL-006"})
+CROSS_REGION_FLOWS = frozenset({"NET-POL-005", "NET-POL-006"})
 """Allowed flows between database pods of different regions."""
 
 DENIALS = frozenset({"NET-POL-007", "NET-POL-011", "NET-POL-013", "NET-POL-015", "NET-POL-017"})
 """Denied flows: violated without enforcement, inconclusive if their positive control fails."""
 
-REMOTE_NAMES = frozenset(
+REMOTE_DNS = frozenset(
     {
         "NET-DNS-005",
         "NET-DNS-006",
@@ -28,15 +28,15 @@ REMOTE_NAMES = frozenset(
 )
 """Affected when DNS queries to a remote region, or their responses, are lost."""
 
-BETWEEN_PODS = BETWEEN_REGIONS | DENIALS | {"NET-POL-001", "NET-POL-012"}
+CROSS_REGION_POLICY = CROSS_REGION_FLOWS | DENIALS | {"NET-POL-001", "NET-POL-012"}
 """Policy requirements that need pod connectivity between regions."""
 
-SENDERS_HIDDEN = BETWEEN_PODS | {"NET-POD-004", "NET-POL-008"}
+POD_SNAT = CROSS_REGION_POLICY | {"NET-POD-004", "NET-POL-008"}
 """Affected by SNAT between pods, because policy identifies a pod by its source IP."""
 
 MESH_PATHS = (
-    REMOTE_NAMES
-    | BETWEEN_PODS
+    REMOTE_DNS
+    | CROSS_REGION_POLICY
     | {
         "NET-POD-001",
         "NET-POD-002",
@@ -52,7 +52,7 @@ MESH_PATHS = (
 )
 """Affected when any pod-to-pod path between two regions fails."""
 
-OVERLAY_SEVERED = MESH_PATHS | {
+OVERLAY_DOWN = MESH_PATHS | {
     "NET-ROUTE-006",
     "NET-ROUTE-014",
     "NET-ROUTE-017",
@@ -68,7 +68,7 @@ OVERLAY_SEVERED = MESH_PATHS | {
 }
 """Affected when tunnel packets between two regions are dropped."""
 
-UNTRIED = frozenset(
+NEEDS_UNDERLAY = frozenset(
     {
         *("NET-MTU-005", "NET-MTU-008", "NET-MTU-009", "NET-MTU-010", "NET-UNDR-014"),
         *("NET-POL-008", "NET-POL-009", "NET-POL-010", "NET-POL-021", "MESH-CP-018"),
@@ -76,9 +76,9 @@ UNTRIED = frozenset(
 )
 """Not run while the underlay between two regions is down; see `fixtures.requirements`."""
 
-SEVERED = (
-    OVERLAY_SEVERED
-    | UNTRIED
+UNDERLAY_DOWN = (
+    OVERLAY_DOWN
+    | NEEDS_UNDERLAY
     | {
         "NET-UNDR-006",
         "NET-UNDR-007",
@@ -96,24 +96,24 @@ SEVERED = (
 )
 """Affected when all packets between two regions are dropped, including endpoint updates for policy."""
 
-FORMED = frozenset(f"DB-FORM-{number:03}" for number in (1, 2, 3, 8, 9, 10, 11, 12, 13, 14, 18, 19, 22))
+FORMATION_QUERIES = frozenset(f"DB-FORM-{number:03}" for number in (1, 2, 3, 8, 9, 10, 11, 12, 13, 14, 18, 19, 22))
 """Formation requirements that query every database node."""
 
-KNOCKED = frozenset(f"SEC-TLS-{number:03}" for number in (1, 2, 5, 6, 13, 14, 15))
+TLS_PROBES = frozenset(f"SEC-TLS-{number:03}" for number in (1, 2, 5, 6, 13, 14, 15))
 """TLS requirements that connect to every database pod."""
 
-SERVED = frozenset({"DB-SURV-012", "NET-MTU-010"})
+SQL_WRITES = frozenset({"DB-SURV-012", "NET-MTU-010"})
 """Requirements that need a writable SQL session. Outages are omitted: only DB-SURV faults run them."""
 
-DOWN = (
-    FORMED
-    | KNOCKED
-    | SERVED
+DATABASE_POD_DOWN = (
+    FORMATION_QUERIES
+    | TLS_PROBES
+    | SQL_WRITES
     | {"DB-FORM-004", "DB-FORM-015", "DB-FORM-020", "SEC-TLS-008", "SEC-TLS-010", "SEC-TLS-011", "SEC-TLS-012"}
 )
 """Affected when a database pod is down."""
 
-CUT_OFF = MESH_PATHS | {
+BGP_DOWN = MESH_PATHS | {
     "NET-POD-006",
     "NET-POD-008",
     "NET-POD-010",
@@ -137,8 +137,8 @@ CUT_OFF = MESH_PATHS | {
 }
 """Affected when a node or region loses its BGP sessions."""
 
-UNCONNECTED = (
-    BETWEEN_REGIONS
+FEDERATION_DOWN = (
+    CROSS_REGION_FLOWS
     | DENIALS
     | {
         "MESH-CP-002",
@@ -153,7 +153,7 @@ UNCONNECTED = (
 )
 """Affected when Calico cannot access a remote cluster, and so does not learn its new pods."""
 
-UNREACHED_STORE = BETWEEN_PODS | frozenset(
+KVSTORE_UNREACHABLE = CROSS_REGION_POLICY | frozenset(
     {
         "NET-POL-016",
         "NET-ROUTE-006",
@@ -173,8 +173,8 @@ UNREACHED_STORE = BETWEEN_PODS | frozenset(
 )
 """Affected when a Cilium kvstore is unreachable: mesh state is incomplete and policy misses new remote pods."""
 
-LOST_ON_RESTART = (
-    UNREACHED_STORE
+REMOTE_STATE_LOST = (
+    KVSTORE_UNREACHABLE
     | MESH_PATHS
     | {
         "NET-ROUTE-007",

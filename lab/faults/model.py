@@ -24,7 +24,7 @@ PLANTED_TABLE = ("inet", "planted")
 
 
 @dataclass(frozen=True)
-class Finished:
+class CommandOutput:
     """The exit code, stdout and stderr of a command."""
 
     code: int
@@ -49,7 +49,7 @@ class Control(Protocol):
         """The directory of the lab's keys and certificates."""
         ...
 
-    def run(self, location: str, argv: Sequence[str], *, text: str | None = None, check: bool = True) -> Finished:
+    def run(self, location: str, argv: Sequence[str], *, text: str | None = None, check: bool = True) -> CommandOutput:
         """Run a command with `text` on stdin. With `check`, a non-zero exit code raises `FaultError`."""
         ...
 
@@ -151,37 +151,37 @@ class Delete:
 
 
 @dataclass(frozen=True)
-class Filter:
+class NftFilter:
     """Load an nftables table whose chains and sets are given in `body`."""
 
-    place: str
+    location: str
     body: str
 
     def apply(self, control: Control) -> None:
         """Load the table."""
         ruleset = f"table {' '.join(PLANTED_TABLE)} {{\n{self.body}\n}}\n"
-        control.run(self.place, ["nft", "-f", "-"], text=ruleset)
+        control.run(self.location, ["nft", "-f", "-"], text=ruleset)
 
     def heal(self, control: Control, saved: None) -> None:
         """Delete the table if it exists."""
-        control.run(self.place, ["nft", "delete", "table", *PLANTED_TABLE], check=False)
+        control.run(self.location, ["nft", "delete", "table", *PLANTED_TABLE], check=False)
 
 
 @dataclass(frozen=True)
-class Command:
+class RunCommand:
     """Run one command to inject a fault and another to revert it."""
 
-    place: str
-    breaking: tuple[str, ...]
-    mending: tuple[str, ...]
+    location: str
+    inject: tuple[str, ...]
+    revert: tuple[str, ...]
 
     def apply(self, control: Control) -> None:
         """Run `inject`."""
-        control.run(self.place, self.breaking)
+        control.run(self.location, self.inject)
 
     def heal(self, control: Control, saved: None) -> None:
         """Run `revert`, ignoring its exit code."""
-        control.run(self.place, self.mending, check=False)
+        control.run(self.location, self.revert, check=False)
 
 
 Confirm = Callable[[Control], bool]
@@ -213,13 +213,13 @@ class Fault:
     database: bool = False
 
 
-class Planted:
+class PlantedFault:
     """Applies a fault and tracks its completed steps, so that they can be reverted even if a later step fails."""
 
     def __init__(self, fault: Fault, control: Control) -> None:
         self.fault = fault
         self._control = control
-        self._done: list[tuple[Step, Any]] = []
+        self._applied: list[tuple[Step, Any]] = []
 
     def apply(self) -> None:
         """Apply the steps in order.
@@ -228,13 +228,13 @@ class Planted:
             FaultError: a step failed. `heal` reverts the earlier steps, but not the failed one.
         """
         for step in self.fault.steps:
-            self._done.append((step, step.apply(self._control)))
+            self._applied.append((step, step.apply(self._control)))
 
     def heal(self) -> None:
         """Revert the applied steps in reverse order, then raise `FaultError` if any of them failed."""
         errors = []
-        while self._done:
-            step, saved = self._done.pop()
+        while self._applied:
+            step, saved = self._applied.pop()
             try:
                 step.heal(self._control, saved)
             except FaultError as error:

@@ -10,17 +10,17 @@ from analysis.core.plan import Cni
 from analysis.formation.members import database_of
 from lab.faults.model import Control, Fault, Patch
 from lab.faults.steps.database import (
-    ClientsKeptAtHome,
-    EndsWithOthers,
-    StandbysTagged,
-    Statements,
+    BlockClientFailover,
+    KillOnPeerLoss,
+    RunSql,
+    TagStandbys,
     database_fault,
-    replicated,
+    patroni_config_fault,
     stateful_set_path,
 )
-from lab.faults.steps.database_client import members, pod_place, primary_region, rows_of, run_sql
-from lab.faults.steps.node import WATCHDOG_NAME, DropsUnlessServed, command_succeeds, place, table_is_loaded
-from lab.faults.steps.objects import object_says
+from lab.faults.steps.database_client import list_members, parse_rows, pod_location, primary_region, run_sql
+from lab.faults.steps.node import WATCHDOG_NAME, ForwardingWatchdog, command_succeeds, node_location, table_is_loaded
+from lab.faults.steps.objects import field_equals
 from lab.topology import API_SERVER_PORT, LabNode, LabRegion, LabTopology
 
 BGP_PORT = 179
@@ -51,7 +51,7 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
 
 def _zone_survival_goal() -> Fault:
     """Disable strict synchronous mode, the stand-in's equivalent of SURVIVE ZONE FAILURE."""
-    return replicated(
+    return patroni_config_fault(
         "database-zone-survival-goal",
         "the database accepts writes without a synchronous standby in another region",
         "DB-SURV-012",
@@ -65,16 +65,16 @@ def _failover_disabled(name: str, requirement: str) -> Fault:
         name,
         "failover is disabled on all standbys",
         requirement,
-        StandbysTagged(lambda _primary: {"nofailover": True}),
+        TagStandbys(lambda _primary: {"nofailover": True}),
         confirm=lambda control: (
-            sum(bool((member.get("tags") or {}).get("nofailover")) for member in members(control))
+            sum(bool((member.get("tags") or {}).get("nofailover")) for member in list_members(control))
             == len(control.plan.regions) - 1
         ),
     )
 
 
 def _paused(name: str, requirement: str) -> Fault:
-    return replicated(
+    return patroni_config_fault(
         name,
         "Patroni is paused, so a recovered member needs a manual start",
         requirement,
@@ -83,7 +83,7 @@ def _paused(name: str, requirement: str) -> Fault:
 
 
 def _failover_slow() -> Fault:
-    return replicated(
+    return patroni_config_fault(
         "database-failover-slow",
         "failover takes two minutes",
         "DB-SURV-002",
@@ -92,7 +92,7 @@ def _failover_slow() -> Fault:
 
 
 def _acknowledges_unreplicated() -> Fault:
-    return replicated(
+    return patroni_config_fault(
         "database-acknowledges-unreplicated",
         "writes are acknowledged before replication and are lost with their region",
         "DB-SURV-005",
@@ -106,14 +106,14 @@ def _acknowledges_unwritten() -> Fault:
         "database-acknowledges-unwritten",
         "writes are acknowledged before the WAL is flushed (synchronous_commit is off)",
         "DB-SURV-005",
-        Statements(
+        RunSql(
             "",
             (f"ALTER ROLE {user} SET synchronous_commit = off",),
             (f"ALTER ROLE {user} RESET synchronous_commit",),
             replicated=True,
         ),
         confirm=lambda control: (
-            rows_of(
+            parse_rows(
                 run_sql(
                     control,
                     primary_region(control),
@@ -127,7 +127,7 @@ def _acknowledges_unwritten() -> Fault:
 
 
 def _split_brain(name: str, requirement: str) -> Fault:
-    return replicated(
+    return patroni_config_fault(
         name,
         "a partitioned primary keeps acknowledging writes",
         requirement,
@@ -142,7 +142,7 @@ def _no_grace_period(lab: LabTopology) -> Fault:
 
     def rolled_out(control: Control) -> bool:
         return all(
-            object_says(
+            field_equals(
                 region.name,
                 f"/api/v1/namespaces/{plan.namespace(region.name)}/pods/{plan.service}-0",
                 ("spec", "terminationGracePeriodSeconds"),
@@ -168,11 +168,11 @@ def _failures_propagate(region: LabRegion, other: LabRegion) -> Fault:
         "database-failures-propagate",
         f"the database member in {region.name} is killed when the one in {other.name} is unreachable",
         "DB-SURV-010",
-        EndsWithOthers(region.name, other.name),
+        KillOnPeerLoss(region.name, other.name),
         confirm=lambda control: (
             "create_connection"
             in control.run(
-                pod_place(database_of(control.plan), region.name),
+                pod_location(database_of(control.plan), region.name),
                 ["sh", "-c", "cat /proc/[0-9]*/cmdline 2> /dev/null"],
                 check=False,
             ).out
@@ -181,7 +181,7 @@ def _failures_propagate(region: LabRegion, other: LabRegion) -> Fault:
 
 
 def _depends_on_api_server(lab: LabTopology) -> Fault:
-    return _forwards_only_while_served(
+    return _watchdog_fault(
         lab,
         "database-depends-on-api-server",
         "nodes stop forwarding while their API server is down",
@@ -192,26 +192,26 @@ def _depends_on_api_server(lab: LabTopology) -> Fault:
 
 def _depends_on_mesh_control_plane(lab: LabTopology) -> Fault:
     calico = lab.plan.cni is Cni.CALICO_BGP
-    return _forwards_only_while_served(
+    return _watchdog_fault(
         lab,
         "database-depends-on-mesh-control-plane",
         "nodes stop forwarding during a restart of their region's mesh control plane and for 5 s afterwards",
         "DB-SURV-009",
         lambda region: (
             [node for node in region.nodes if node.is_reflector or not calico],
-            BGP_PORT if calico else region.store_port,
+            BGP_PORT if calico else region.kvstore_port,
         ),
-        settled=timedelta(seconds=5),
+        hold_down=timedelta(seconds=5),
     )
 
 
-def _forwards_only_while_served(
+def _watchdog_fault(
     lab: LabTopology,
     name: str,
     summary: str,
     requirement: str,
     watched: Callable[[LabRegion], tuple[Sequence[LabNode], int]],
-    settled: timedelta = timedelta(0),
+    hold_down: timedelta = timedelta(0),
 ) -> Fault:
     """Run the watchdog in every region, because outages target the region of the current primary."""
     steps = []
@@ -219,23 +219,23 @@ def _forwards_only_while_served(
         nodes, port = watched(region)
         addresses = tuple(node.address for node in nodes)
         workers = [node for node in region.nodes if not node.is_control_plane] or list(region.nodes)
-        steps += [DropsUnlessServed(node, addresses, port, settled) for node in workers]
+        steps += [ForwardingWatchdog(node, addresses, port, hold_down) for node in workers]
     return database_fault(
         name,
         summary,
         requirement,
         *steps,
-        confirm=command_succeeds(place(steps[-1].node), ("pgrep", "-f", WATCHDOG_NAME)),
+        confirm=command_succeeds(node_location(steps[-1].node), ("pgrep", "-f", WATCHDOG_NAME)),
     )
 
 
 def _client_failover_blocked(lab: LabTopology) -> Fault:
-    nodes = {region.name: tuple(place(node) for node in region.nodes) for region in lab.regions}
+    nodes = {region.name: tuple(node_location(node) for node in region.nodes) for region in lab.regions}
     return database_fault(
         "database-client-failover-blocked",
         "clients of the primary's region cannot connect to the databases of other regions",
         "DB-SURV-014",
-        ClientsKeptAtHome(nodes),
+        BlockClientFailover(nodes),
         confirm=lambda control: any(table_is_loaded(location)(control) for location, *_ in nodes.values()),
         layer=Layer.POLICY,
     )

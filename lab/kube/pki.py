@@ -16,9 +16,9 @@ from pathlib import Path
 
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from lab.runtime.identities import IDENTITIES, Identity
+from lab.runtime.identities import IDENTITIES, ApiIdentity
 from provision.files import write_secret
-from provision.pki import LOOPBACK, Authority, KeyPair
+from provision.pki import LOOPBACK, CertificateAuthority, KeyPair
 
 API_SERVER_NAMES = (
     "localhost",
@@ -50,7 +50,7 @@ class ClusterPki:
     tokens_file: Path
     tokens: Mapping[str, str] = field(repr=False)
 
-    def token(self, identity: Identity) -> str:
+    def token(self, identity: ApiIdentity) -> str:
         """The bearer token of `identity`. Raises KeyError for one that was not asked for."""
         return self.tokens[identity.user]
 
@@ -89,7 +89,7 @@ def create_cluster_pki(
     home = folder / region
     for each in (folder, home):
         each.mkdir(mode=0o700, exist_ok=True)
-    authority = Authority(f"meshproof-lab-{region}", home)
+    authority = CertificateAuthority(f"meshproof-lab-{region}", home)
     if keep_ca_key:
         authority.write_key()
     tokens = write_tokens(home / "tokens.json", IDENTITIES)
@@ -116,7 +116,7 @@ def create_cluster_pki(
     )
 
 
-def write_tokens(path: Path, identities: Iterable[Identity]) -> dict[str, str]:
+def write_tokens(path: Path, identities: Iterable[ApiIdentity]) -> dict[str, str]:
     """Draw a random token for each identity, write the API server's token file, return the tokens by user."""
     tokens = {identity: secrets.token_urlsafe(32) for identity in identities}
     entries = [{"token": token, "user": who.user, "groups": list(who.groups)} for who, token in tokens.items()]

@@ -7,16 +7,16 @@ import sys
 from datetime import timedelta
 from functools import partial
 
-from lab.boot.container import Container, ContainerConfig, Part, StartError
+from lab.boot.container import ContainerConfig, Daemon, LabContainer, StartError
 from lab.cluster import readiness
 from lab.kube.reader import UnreadableError
 from lab.kubeadm import nodes, rootfs, routes, workloads
-from lab.kubeadm.settings import Settings, Until
+from lab.kubeadm.settings import InstallStage, KubeadmSettings
 from lab.runtime import netns
 from lab.runtime.stages import Stage
 from lab.topology import INTERNET, LabNode, LabRegion
 from provision.bootstrap.cluster import bootstrap
-from provision.bootstrap.ssh import Remote
+from provision.bootstrap.ssh import RemoteHost
 from provision.cluster_spec import ClusterSpec
 from provision.errors import ProvisionError
 from provision.progress import NoProgress
@@ -25,28 +25,28 @@ from provision.steps import Step, StepRunner
 _READY_TIMEOUT = timedelta(minutes=4)
 
 
-class KubeadmContainer(Container):
+class KubeadmContainer(LabContainer):
     """An init process that boots real nodes instead of the simulated API server and agents."""
 
-    own_sysfs = False  # nodes need the host's /sys/fs/cgroup
+    private_sysfs = False  # nodes need the host's /sys/fs/cgroup
 
     def __init__(self, config: ContainerConfig) -> None:
         super().__init__(config)
-        self._settings = Settings.read(self._folder)
+        self._settings = KubeadmSettings.read(self._folder)
 
-    def _start_parts(self) -> None:
-        self._fork("fabric", self._build_fabric, then=self._start_nodes)
+    def _start_daemons(self) -> None:
+        self._fork("fabric", self._build_fabric, on_success=self._start_nodes)
 
     def _build_fabric(self) -> None:
         super()._build_fabric()
-        if self._settings.until != Until.KUBERNETES:
+        if self._settings.until != InstallStage.KUBERNETES:
             routes.add_routes(self._topology)
         nodes.write_disks(self._folder, self._topology)
 
     def _start_nodes(self) -> None:
         self._start_internet()
         arguments = (str(self._folder.agents), *map(str, self._config.listeners))
-        self._start(Part("agents", "lab.kubeadm.agents", arguments, listeners=True))
+        self._start(Daemon("agents", "lab.kubeadm.agents", arguments, listeners=True))
         for node in self._topology.nodes:
             self._fork(node.name, partial(self._run_node, node))
         self._fork("bootstrap", self._install)
@@ -60,7 +60,7 @@ class KubeadmContainer(Container):
         try:
             with netns.inside(INTERNET):  # the steps' threads inherit it and end before it is left
                 self._bootstrap()
-            if self._settings.until == Until.WORKLOADS:
+            if self._settings.until == InstallStage.WORKLOADS:
                 workloads.install(self._folder)
                 readiness.await_mesh(self._folder, self._topology, _READY_TIMEOUT)
         except (ProvisionError, readiness.NotReadyError, UnreadableError) as error:
@@ -70,11 +70,11 @@ class KubeadmContainer(Container):
 
     def _bootstrap(self) -> None:
         clusters = [self._cluster(region) for region in self._topology.regions]
-        if self._settings.until != Until.NODES:
+        if self._settings.until != InstallStage.NODES:
             bootstrap(clusters, self._folder.path, NoProgress())
             return
         StepRunner(self._folder.logs, NoProgress()).run(
-            Step("wait for SSH", host.name, Remote.of(host, self._folder.path / "host-keys" / host.name).wait)
+            Step("wait for SSH", host.name, RemoteHost.of(host, self._folder.path / "host-keys" / host.name).wait)
             for cluster in clusters
             for host in cluster.hosts
         )
@@ -88,7 +88,7 @@ class KubeadmContainer(Container):
             service_cidr=region.plan.service_cidr,
             version=rootfs.KUBERNETES,
             node_prefix=region.plan.block_size,
-            native_routing=self._settings.until == Until.WORKLOADS,
+            native_routing=self._settings.until == InstallStage.WORKLOADS,
             no_snat=tuple(cidr for plan in plans for cidr in (plan.node_cidr, plan.pod_cidr, plan.service_cidr)),
         )
 

@@ -21,10 +21,10 @@ from provision.errors import ProvisionError
 from provision.lab_options import IMAGES_VARIABLE
 
 PAUSE = "lab.test/pause:3.10.1"
-STAND_IN = standin.Images(
+STAND_IN = standin.StandInImages(
     member=f"lab.test/postgresql-patroni:{POSTGRESQL}",
-    store="lab.test/etcd:3.5.16-0",
-    programs=f"/usr/lib/postgresql/{POSTGRESQL}/bin",
+    etcd="lab.test/etcd:3.5.16-0",
+    bin_dir=f"/usr/lib/postgresql/{POSTGRESQL}/bin",
 )
 
 _NAME = "io.containerd.image.name"
@@ -32,7 +32,7 @@ _CONFIGS: Mapping[str, Mapping[str, Any]] = {
     **{f"lab.test/kube-{name}:v{KUBERNETES}": {} for name in ("apiserver", "controller-manager", "scheduler", "proxy")},
     f"lab.test/coredns:v{COREDNS}": {"Entrypoint": ["coredns"]},
     PAUSE: {"Entrypoint": ["catatonit", "-P"], "User": "65535:65535"},
-    STAND_IN.store: {"Entrypoint": ["etcd"]},
+    STAND_IN.etcd: {"Entrypoint": ["etcd"]},
     STAND_IN.member: {"Entrypoint": standin.entry_point(real_image=True)},
     "docker.io/library/python:3.12-slim": {"Cmd": ["python3"]},  # the default probe image, by name only
 }
@@ -66,7 +66,7 @@ def user_directory() -> Path | None:
     return Path(configured).expanduser().resolve() if configured else None
 
 
-def names_in(directory: Path | None) -> list[str]:
+def list_images(directory: Path | None) -> list[str]:
     """Return the image names in a directory's `*.tar` files, which are OCI or `docker save` archives.
 
     Raises:
@@ -80,9 +80,9 @@ def names_in(directory: Path | None) -> list[str]:
     return [name for file in archives for name in _names(file)]
 
 
-def cockroachdb(directory: Path | None) -> str | None:
-    """Return the name of the directory's CockroachDB image, if any. Raises as `names_in`."""
-    return next((name for name in names_in(directory) if f"/{cockroach.IMAGE_NAME}:" in f"/{name}"), None)
+def find_cockroachdb(directory: Path | None) -> str | None:
+    """Return the name of the directory's CockroachDB image, if any. Raises as `list_images`."""
+    return next((name for name in list_images(directory) if f"/{cockroach.IMAGE_NAME}:" in f"/{name}"), None)
 
 
 def _names(file: Path) -> list[str]:

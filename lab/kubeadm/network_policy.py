@@ -14,13 +14,13 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface
 from pathlib import Path
 
-from lab.calico.policy.endpoints import endpoints
+from lab.calico.policy.compiler import PolicyCompiler, WorkloadEndpoint
+from lab.calico.policy.endpoints import pod_endpoints
 from lab.calico.policy.kubernetes import NETWORK_POLICIES, read_network_policy
-from lab.calico.policy.objects import standing_tiers
-from lab.calico.policy.translate import LocalPod, Translation
+from lab.calico.policy.objects import builtin_tiers
 from lab.calico.resources import read_all
 from lab.kube.client import NAMESPACES, PODS, ApiClient, Reflector, synced
-from lab.policy.rules import PolicedPod
+from lab.policy.rules import PodRules
 from lab.policy.table import policy_table
 from lab.runtime import kernel, netns
 from lab.runtime.agents_config import host_tree
@@ -33,7 +33,7 @@ POLL_S = 0.1
 
 
 @dataclass(frozen=True)
-class Sandbox:
+class CniSandbox:
     """A pod's network. `pod` is "NAMESPACE.NAME", `device` the node's end of the veth pair."""
 
     uid: str
@@ -43,7 +43,7 @@ class Sandbox:
     netns: Path
 
     @classmethod
-    def parse(cls, cached: str, node_root: Path) -> Sandbox:
+    def parse(cls, cached: str, node_root: Path) -> CniSandbox:
         """Read a file of libcni's result cache, which has the address well before the pod's status does."""
         entry = json.loads(cached)
         arguments, interfaces = dict(entry["cniArgs"]), entry["result"]["interfaces"]
@@ -68,10 +68,10 @@ class Enforcer:
     def __init__(self, region: LabRegion, client: ApiClient) -> None:
         self._region = region
         self._watched = [Reflector(client, kind) for kind in (PODS, NAMESPACES, NETWORK_POLICIES)]
-        self.pods: list[LocalPod] = []
+        self.pods: list[WorkloadEndpoint] = []
         self.policies = self._watched[-1]
         self.generation = 0
-        self._sandboxes: dict[Path, Sandbox] = {}
+        self._sandboxes: dict[Path, CniSandbox] = {}
         self._loaded: dict[str, tuple[Path, dict[str, str]]] = {}
 
     async def run(self) -> None:
@@ -106,7 +106,7 @@ class Enforcer:
             with suppress(OSError):
                 for file in (root / "var/lib/cni/results").glob("*-eth0"):
                     with suppress(OSError, ValueError, LookupError):  # partially written, or another CNI's
-                        sandbox = self._sandboxes.get(file) or Sandbox.parse(file.read_text(), root)
+                        sandbox = self._sandboxes.get(file) or CniSandbox.parse(file.read_text(), root)
                         if file in self._sandboxes or sandbox.netns.exists():  # else from before a reboot
                             current[file] = sandbox
         previous, self._sandboxes = self._sandboxes, current
@@ -129,22 +129,22 @@ class Enforcer:
             if (sandbox := sandboxes.get(pod["metadata"]["uid"]))
         ]
         local = [
-            LocalPod(pod["spec"]["nodeName"], sandbox.device, sandbox.address, endpoint)
-            for pod, endpoint in endpoints(connected, namespaces, ())
+            WorkloadEndpoint(pod["spec"]["nodeName"], sandbox.device, sandbox.address, endpoint)
+            for pod, endpoint in pod_endpoints(connected, namespaces, ())
             for sandbox in (sandboxes[pod["metadata"]["uid"]],)
         ]
         self.pods, self.generation = local, self.generation + 1
         rules = read_all(read_network_policy, policies, log.warning)
-        translation = Translation(standing_tiers(), rules, [pod.known for pod in local])
+        translation = PolicyCompiler(builtin_tiers(), rules, [pod.selectable for pod in local])
         for node, root in roots.items():
-            policed = [translation.pod(pod) for pod in local if pod.node == node]
-            tables = {POLICY_TABLE: policy_table(POLICY_TABLE, policed), GUARD_TABLE: _guard(policed)}
+            policed = [translation.compile_pod(pod) for pod in local if pod.node == node]
+            tables = {POLICY_TABLE: policy_table(POLICY_TABLE, policed), GUARD_TABLE: _guard_table(policed)}
             if self._loaded.get(node) != (root, tables):
                 await asyncio.to_thread(kernel.load_tables, node, tables)
                 self._loaded[node] = root, tables
 
 
-def _guard(pods: list[PolicedPod]) -> str:
+def _guard_table(pods: list[PodRules]) -> str:
     """Drop spoofed sources, and all traffic of a pod until its rules are loaded."""
     elements = ", ".join(sorted(f'"{pod.device}" . {pod.address}' for pod in pods))
     return f"""\

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
 from lab.kubeadm import images, workloads
-from lab.kubeadm.settings import Settings
+from lab.kubeadm.settings import KubeadmSettings
 from lab.network.resolver import RESOLV_CONF
 from lab.runtime import netns
 from lab.runtime.agents_config import host_tree
@@ -69,7 +69,7 @@ def write_disks(folder: LabFolder, topology: LabTopology) -> None:
     (folder.ssh / "known_hosts").write_text("".join(known_hosts))
 
 
-def command(node: LabNode, settings: Settings) -> list[str]:
+def command(node: LabNode, settings: KubeadmSettings) -> list[str]:
     """Return the command line that boots and supervises the node."""
     arguments = (str(host_tree(node.name)), settings.rootfs, settings.images, *settings.cgroups)
     return netns.command(node.netns, ["bash", str(_HERE / "machine.sh"), *arguments])

@@ -38,7 +38,7 @@ async def sync(plan: Plan, region: RegionPlan, client: ApiClient, enforcers: Map
 
     def cidrs(role: PolicyRole, remote: RegionPlan) -> list[str]:
         pods = enforcers[remote.name].pods
-        return sorted(f"{pod.address}/32" for pod in pods if pod.known.labels.get(role.key) == role.value)
+        return sorted(f"{pod.address}/32" for pod in pods if pod.selectable.labels.get(role.key) == role.value)
 
     synced = None
     while True:

@@ -110,7 +110,10 @@ def _build(root: Path, progress: Progress) -> None:
         staging, conda = Path(scratch, "root"), Path(scratch, "conda")
         StepRunner(root.parent / "logs", progress).run(
             Step("install node packages, first start only", source, action, _BUILD_TIMEOUT_S)
-            for source, action in (("conda-forge", partial(_conda, conda)), ("Debian", partial(_debian, staging)))
+            for source, action in (
+                ("conda-forge", partial(_install_conda, conda)),
+                ("Debian", partial(_install_debian, staging)),
+            )
         )
         for folder, programs in _PROGRAMS.items():
             (staging / folder).mkdir(parents=True, exist_ok=True)
@@ -123,7 +126,7 @@ def _build(root: Path, progress: Progress) -> None:
         staging.rename(root)
 
 
-def _debian(target: Path, step: StepContext) -> None:
+def _install_debian(target: Path, step: StepContext) -> None:
     if not shutil.which("mmdebstrap"):
         raise LabUnavailableError("mmdebstrap is not installed", remedy="make setup, or apt-get install mmdebstrap")
     # The namespaces clean up mmdebstrap's mounts and processes even if this process is killed.
@@ -132,7 +135,7 @@ def _debian(target: Path, step: StepContext) -> None:
     step.run([*contained, *_MMDEBSTRAP, _SUITE, str(target), *mirror], env={"PATH": search_path()})
 
 
-def _conda(target: Path, step: StepContext) -> None:
+def _install_conda(target: Path, step: StepContext) -> None:
     target.mkdir()
     with ThreadPoolExecutor() as pool:
         list(pool.map(partial(_unpack, target, step), _CONDA))

@@ -9,7 +9,7 @@ from enum import StrEnum
 from lab.runtime.paths import LabFolder
 
 
-class Until(StrEnum):
+class InstallStage(StrEnum):
     """The last installation stage to run (`--until`)."""
 
     NODES = "nodes"
@@ -23,7 +23,7 @@ class Until(StrEnum):
 
 
 @dataclass(frozen=True)
-class Settings:
+class KubeadmSettings:
     """Paths are absolute; `images` is the user's directory of image archives, or empty."""
 
     rootfs: str
@@ -36,6 +36,6 @@ class Settings:
         (folder.path / "kubeadm.json").write_text(json.dumps(asdict(self)))
 
     @classmethod
-    def read(cls, folder: LabFolder) -> Settings:
+    def read(cls, folder: LabFolder) -> KubeadmSettings:
         """Load the settings from the lab's directory."""
         return cls(**json.loads((folder.path / "kubeadm.json").read_text()))

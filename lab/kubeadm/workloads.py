@@ -20,7 +20,7 @@ from lab.cluster.manifests import STORAGE_CLASS, config_map, namespace, service_
 from lab.database import cockroach, standin
 from lab.kube.objects import SELECTED_NODE, KubeObject
 from lab.kubeadm import images, remote_pods
-from lab.kubeadm.settings import Settings
+from lab.kubeadm.settings import KubeadmSettings
 from lab.runtime.namespace_exec import command_at
 from lab.runtime.paths import LabFolder
 from lab.topology import LabRegion, LabTopology, topology_from_spec
@@ -70,8 +70,8 @@ def _apply(folder: LabFolder, topology: LabTopology, region: LabRegion, step: St
             command_at(node, ["install", "--directory", f"--owner={standin.UID}", volume["spec"]["local"]["path"]])
         )
     manifest = json.dumps({"apiVersion": "v1", "kind": "List", "items": items})
-    directory = Settings.read(folder).images
-    if directory and (image := images.cockroachdb(Path(directory))):
+    directory = KubeadmSettings.read(folder).images
+    if directory and (image := images.find_cockroachdb(Path(directory))):
         manifest = manifest.replace(cockroach.IMAGE, image)
     step.run(command_at(region.nodes[0].name, _APPLY), stdin=manifest)
 

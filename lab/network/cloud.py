@@ -14,7 +14,7 @@ from ipaddress import IPv4Network
 
 from analysis.core.plan import Cni
 from analysis.facts import SecurityGroup, SecurityRule
-from lab.topology import AZURE, CILIUM_PORT, INTERNET, OPERATOR, VXLAN_PORT, LabRegion, LabTopology
+from lab.topology import ADMIN_ADDRESS, AZURE, CILIUM_PORT, INTERNET, VXLAN_PORT, LabRegion, LabTopology
 
 SUBNET_BRIDGE = "subnet"
 """The router's bridge that connects the region's nodes."""
@@ -26,12 +26,12 @@ CHECKED = "checked"
 PUBLIC = "public"
 """The map from private to public addresses."""
 
-TRAFFIC, FORWARDED = "allowVirtualNetworkAccess", "allowForwardedTraffic"
+VNET_ACCESS, FORWARDED = "allowVirtualNetworkAccess", "allowForwardedTraffic"
 """Azure's peering settings, used as rule comments."""
 
 NOT_TRANSITIVE = "peerings are not transitive"
 
-ANYBODY = IPv4Network("0.0.0.0/0")
+ANY_SOURCE = IPv4Network("0.0.0.0/0")
 FIRST_BUILTIN_PRIORITY = 65000
 NODE_PORTS = (30000, 32767)
 PROBE_PORTS = (20257, 20258)
@@ -45,7 +45,7 @@ _LOAD_BALANCER = IPv4Network("168.63.129.16/32")
 """The source of Azure Load Balancer health probes."""
 
 _TCP_IDLE, _UDP_IDLE, _PING_IDLE = "1h", "3m", "30s"
-_TCP_OVER = "10s"
+_TCP_CLOSING = "10s"
 
 
 def security_group(topology: LabTopology, region: LabRegion) -> SecurityGroup:
@@ -70,13 +70,13 @@ def gateway_name(topology: LabTopology, region: str) -> str:
 
 def tables(topology: LabTopology, region: LabRegion) -> dict[str, str]:
     """Render the router's nftables tables, keyed by "FAMILY NAME"."""
-    return {f"bridge {TABLE}": _ports(topology, region), f"ip {TABLE}": _legs(topology, region)}
+    return {f"bridge {TABLE}": _bridge_table(topology, region), f"ip {TABLE}": _ip_table(topology, region)}
 
 
 def rule_text(rule: SecurityRule) -> str:
     """Render a security group rule for nftables, with "[PRIORITY ]NAME" as its comment."""
     matches = []
-    if ANYBODY not in rule.sources:
+    if ANY_SOURCE not in rule.sources:
         matches.append(f"ip saddr {_one_of(map(str, rule.sources))}")
     if rule.icmp is not None:
         kind, code = rule.icmp
@@ -91,7 +91,7 @@ def rule_text(rule: SecurityRule) -> str:
     return " ".join([*matches, "counter", "accept" if rule.allow else "drop", f'comment "{name}"'])
 
 
-def _ports(topology: LabTopology, region: LabRegion) -> str:
+def _bridge_table(topology: LabTopology, region: LabRegion) -> str:
     group = security_group(topology, region)
     ports = [f'"{node.alias}"' for node in region.nodes]
     instances = (f'"{node.alias}" . {node.address}' for node in region.nodes)
@@ -126,9 +126,9 @@ table bridge {TABLE} {{
     }}
     chain track {{
         udp dport {{ {VXLAN_PORT}, {CILIUM_PORT} }} return comment "tunnel replies do not reverse the ports"
-        tcp flags & (fin | rst) == 0 update @connections {{ {_turned_round("tcp")} timeout {_TCP_IDLE} }}
-        tcp flags & (fin | rst) != 0 update @connections {{ {_turned_round("tcp")} timeout {_TCP_OVER} }}
-        ip protocol udp update @connections {{ {_turned_round("udp")} timeout {_UDP_IDLE} }}
+        tcp flags & (fin | rst) == 0 update @connections {{ {_reply_tuple("tcp")} timeout {_TCP_IDLE} }}
+        tcp flags & (fin | rst) != 0 update @connections {{ {_reply_tuple("tcp")} timeout {_TCP_CLOSING} }}
+        ip protocol udp update @connections {{ {_reply_tuple("udp")} timeout {_UDP_IDLE} }}
         icmp type echo-request update @pings {{ ip daddr . ip saddr }}
     }}
     chain destination {{
@@ -150,10 +150,10 @@ table bridge {TABLE} {{
 """
 
 
-def _legs(topology: LabTopology, region: LabRegion) -> str:
+def _ip_table(topology: LabTopology, region: LabRegion) -> str:
     public = ", ".join(f"{node.address} : {node.public_address}" for node in region.nodes)
     private = ", ".join(f"{node.public_address} : {node.address}" for node in region.nodes)
-    peering_rules = "\n".join(f"        {line}" for line in _admissions(topology, region))
+    peering_rules = "\n".join(f"        {line}" for line in _peering_rules(topology, region))
     return f"""\
 table ip {TABLE} {{
     map {PUBLIC} {{
@@ -175,7 +175,7 @@ table ip {TABLE} {{
     }}
     chain inbound-unmapped {{
         type filter hook prerouting priority dstnat + 1
-        iifname "{INTERNET}" ip daddr {region.public_network} counter drop
+        iifname "{INTERNET}" ip daddr {region.public_cidr} counter drop
     }}
     chain outbound-nat {{
         type nat hook postrouting priority srcnat
@@ -193,7 +193,7 @@ table ip {TABLE} {{
 """
 
 
-def _admissions(topology: LabTopology, region: LabRegion) -> Iterator[str]:
+def _peering_rules(topology: LabTopology, region: LabRegion) -> Iterator[str]:
     """Yield rules that block transit over peerings and implement Azure's two peering settings."""
     others = topology.neighbours(region.name)
     devices = _one_of(f'"{other.name}"' for other in others)
@@ -201,24 +201,24 @@ def _admissions(topology: LabTopology, region: LabRegion) -> Iterator[str]:
     if topology.cloud != AZURE:
         return
     for other in others:
-        yield f'iifname "{other.name}" ip saddr {other.plan.network} accept comment "{TRAFFIC}"'
+        yield f'iifname "{other.name}" ip saddr {other.plan.network} accept comment "{VNET_ACCESS}"'
         yield f'iifname "{other.name}" ip saddr != {other.plan.network} accept comment "{FORWARDED}"'
         yield f'iifname "{other.name}" counter drop'
 
 
 def _azure_rules(topology: LabTopology) -> Iterator[SecurityRule]:
-    admin = (IPv4Network((OPERATOR, 32)),)
+    admin = (IPv4Network((ADMIN_ADDRESS, 32)),)
     vnets = tuple(region.plan.network for region in topology.regions if region.plan.network)
     yield SecurityRule("NsgRuleSSH", True, TCP, admin, ports=(22, 22), priority=100)
     yield SecurityRule("NsgRulek8sAPI", True, TCP, admin, ports=(6443, 6443), priority=200)
     yield SecurityRule("NsgRuleNodePorts", True, TCP, admin, ports=NODE_PORTS, priority=300)
     yield SecurityRule("AllowVNetInBound", True, None, vnets, priority=FIRST_BUILTIN_PRIORITY, builtin=True)
     yield SecurityRule("AllowAzureLoadBalancerInBound", True, None, (_LOAD_BALANCER,), priority=65001, builtin=True)
-    yield SecurityRule("DenyAllInbound", False, None, (ANYBODY,), priority=65500, builtin=True)
+    yield SecurityRule("DenyAllInbound", False, None, (ANY_SOURCE,), priority=65500, builtin=True)
 
 
 def _aws_rules(topology: LabTopology, region: LabRegion) -> Iterator[SecurityRule]:
-    admin = (IPv4Network((OPERATOR, 32)),)
+    admin = (IPv4Network((ADMIN_ADDRESS, 32)),)
     local_nodes = (region.plan.node_cidr,)
     nodes = tuple(each.plan.node_cidr for each in topology.regions)
     yield SecurityRule("ssh", True, TCP, admin, ports=(22, 22))
@@ -241,7 +241,7 @@ def _aws_rules(topology: LabTopology, region: LabRegion) -> Iterator[SecurityRul
     yield SecurityRule("probes-udp", True, UDP, nodes, ports=PROBE_PORTS)
 
 
-def _turned_round(protocol: str) -> str:
+def _reply_tuple(protocol: str) -> str:
     return f"ip daddr . ip protocol . {protocol} dport . ip saddr . {protocol} sport"
 
 

@@ -10,12 +10,12 @@ from itertools import product
 from typing import Any
 
 from analysis.facts import (
+    CloudNetworks,
     CloudRoute,
+    CloudVpc,
     Gap,
     Instance,
     InternetGateway,
-    Network,
-    Networks,
     PeeringEnd,
     RouteTable,
     RouteTarget,
@@ -23,7 +23,7 @@ from analysis.facts import (
     SecurityRule,
 )
 from lab.network.cloud import (
-    ANYBODY,
+    ANY_SOURCE,
     CHECKED,
     FIRST_BUILTIN_PRIORITY,
     FORWARDED,
@@ -32,8 +32,8 @@ from lab.network.cloud import (
     SUBNET_BRIDGE,
     TABLE,
     TCP,
-    TRAFFIC,
     UDP,
+    VNET_ACCESS,
 )
 from lab.topology import AZURE, INTERNET
 from provision.json_documents import json_documents
@@ -51,10 +51,10 @@ COMMAND = ("sh", "-ec", "; ".join(_COMMANDS))
 """Runs on a router and prints a sequence of JSON documents."""
 
 _TRANSPORT = {"tcp": TCP, "udp": UDP}
-_KINDS = {"==": (TRAFFIC,), "!=": (FORWARDED,)}
+_SETTINGS_BY_OPERATOR = {"==": (VNET_ACCESS,), "!=": (FORWARDED,)}
 """The peering setting that a rule implements, by the operator of its source match."""
 
-_HOST = 32
+_HOST_PREFIX = 32
 
 Json = dict[str, Any]
 
@@ -86,14 +86,14 @@ class RouterState:
         return self.addresses.get(SUBNET_BRIDGE, ())
 
     @cached_property
-    def ranges(self) -> tuple[IPv4Network, ...]:
+    def vpc_cidrs(self) -> tuple[IPv4Network, ...]:
         """The VPC CIDRs: blackhole routes that cover a subnet."""
         return tuple(
             destination
             for route in self.routes
             if route.get("type") == "blackhole"
             for destination in (_destination(route),)
-            if destination != ANYBODY and any(subnet.subnet_of(destination) for subnet in self.subnets)
+            if destination != ANY_SOURCE and any(subnet.subnet_of(destination) for subnet in self.subnets)
         )
 
     @cached_property
@@ -111,14 +111,14 @@ class RouterState:
         """Return the name of the cloud resource that the device connects to."""
         return str(self.links[device].get("ifalias") or device)
 
-    def carries(self, device: str) -> bool:
+    def has_carrier(self, device: str) -> bool:
         """Return whether the link is up at both ends."""
         return {"UP", "LOWER_UP"} <= set(self.links.get(device, {}).get("flags", ()))
 
 
-def read_state(region: str, answer: str) -> RouterState:
+def read_state(region: str, output: str) -> RouterState:
     """Parse the output of `COMMAND`. Raises ValueError if it is incomplete or malformed."""
-    documents = list(json_documents(answer))
+    documents = list(json_documents(output))
     if len(documents) != len(_COMMANDS):
         raise ValueError(f"the router returned {len(documents)} of {len(_COMMANDS)} JSON documents")
     try:
@@ -146,9 +146,9 @@ def read_state(region: str, answer: str) -> RouterState:
         raise ValueError(f"cannot parse the router's output: {error!r}") from error
 
 
-def networks(cloud: str, states: Sequence[RouterState]) -> Networks:
+def networks(cloud: str, states: Sequence[RouterState]) -> CloudNetworks:
     """Convert router states to facts in the terms of `cloud` (AWS or AZURE); unsupported rules become gaps."""
-    vpc_cidrs = {state.region: state.ranges[0] for state in states if state.ranges}
+    vpc_cidrs = {state.region: state.vpc_cidrs[0] for state in states if state.vpc_cidrs}
     groups, gaps = [], []
     for state in states:
         for name in _group_ports(state):
@@ -156,12 +156,12 @@ def networks(cloud: str, states: Sequence[RouterState]) -> Networks:
                 groups.append(SecurityGroup(state.region, name, tuple(_group_rules(state, name))))
             except (ValueError, KeyError, TypeError) as error:
                 gaps.append(Gap(state.region, f"security group {name}", f"unsupported rule: {error}"))
-    return Networks(
-        networks=tuple(network for state in states for network in _networks(state)),
+    return CloudNetworks(
+        networks=tuple(network for state in states for network in _vpcs(state)),
         route_tables=tuple(_route_table(state) for state in states),
         peerings=tuple(end for state in states for end in _peering_ends(cloud, state, vpc_cidrs)),
         gateways=tuple(
-            InternetGateway(state.region, state.name_of(INTERNET), state.carries(INTERNET))
+            InternetGateway(state.region, state.name_of(INTERNET), state.has_carrier(INTERNET))
             for state in states
             if INTERNET in state.links
         ),
@@ -171,12 +171,12 @@ def networks(cloud: str, states: Sequence[RouterState]) -> Networks:
     )
 
 
-def _networks(state: RouterState) -> Iterator[Network]:
+def _vpcs(state: RouterState) -> Iterator[CloudVpc]:
     """Yield the VPCs. A subnet outside all VPC CIDRs is listed under the first VPC."""
-    orphans = [subnet for subnet in state.subnets if not any(subnet.subnet_of(vpc) for vpc in state.ranges)]
-    for cidr in state.ranges:
+    orphans = [subnet for subnet in state.subnets if not any(subnet.subnet_of(vpc) for vpc in state.vpc_cidrs)]
+    for cidr in state.vpc_cidrs:
         inside = (subnet for subnet in state.subnets if subnet.subnet_of(cidr))
-        yield Network(state.region, cidr, (*inside, *(orphans if cidr == state.ranges[0] else ())))
+        yield CloudVpc(state.region, cidr, (*inside, *(orphans if cidr == state.vpc_cidrs[0] else ())))
 
 
 def _route_table(state: RouterState) -> RouteTable:
@@ -190,10 +190,10 @@ def _route_table(state: RouterState) -> RouteTable:
 
 def _route(state: RouterState, route: Json) -> CloudRoute:
     destination, device = _destination(route), route.get("dev", "")
-    if destination in state.ranges:
+    if destination in state.vpc_cidrs:
         return CloudRoute(destination, RouteTarget.LOCAL)
-    if route.get("type", "unicast") != "unicast" or not state.carries(device):
-        return CloudRoute(destination, RouteTarget.NOWHERE)
+    if route.get("type", "unicast") != "unicast" or not state.has_carrier(device):
+        return CloudRoute(destination, RouteTarget.BLACKHOLE)
     if device == INTERNET:
         return CloudRoute(destination, RouteTarget.INTERNET, state.name_of(device))
     if device in state.peerings:
@@ -214,33 +214,33 @@ def _peering_ends(cloud: str, state: RouterState, vpc_cidrs: Mapping[str, IPv4Ne
         if cloud == AZURE:
             if "UP" not in state.links[device]["flags"]:
                 continue
-            status = "Connected" if state.carries(device) else "Initiated"
-            allows_traffic, allows_forwarded = _admitted(state, device)
+            status = "Connected" if state.has_carrier(device) else "Initiated"
+            allows_traffic, allows_forwarded = _peering_settings(state, device)
         else:
-            status = "active" if state.carries(device) else "pending-acceptance"
+            status = "active" if state.has_carrier(device) else "pending-acceptance"
         yield PeeringEnd(
             region=state.region,
             name=state.name_of(device),
             peer_region=device,
             peer_network=vpc_cidrs.get(device),
-            active=state.carries(device),
+            active=state.has_carrier(device),
             state=status,
             allows_traffic=allows_traffic,
             allows_forwarded=allows_forwarded,
         )
 
 
-def _admitted(state: RouterState, device: str) -> tuple[bool, bool]:
+def _peering_settings(state: RouterState, device: str) -> tuple[bool, bool]:
     """Return (allowVirtualNetworkAccess, allowForwardedTraffic), each from its first matching rule."""
     verdicts: dict[str, bool] = {}
     for rule in state.rules.get(("ip", TABLE, "peerings"), ()):
-        matches = {_subject(each): each for each in _each(rule, "match")}
+        matches = {_match_field(each): each for each in _statements(rule, "match")}
         if ("meta", "oifname") in matches or device not in _values(matches["meta", "iifname"]["right"]):
             continue
         source = matches.get(("ip", "saddr"))
-        for kind in _KINDS[source["op"]] if source else (TRAFFIC, FORWARDED):
+        for kind in _SETTINGS_BY_OPERATOR[source["op"]] if source else (VNET_ACCESS, FORWARDED):
             verdicts.setdefault(kind, any("accept" in each for each in rule["expr"]))
-    return verdicts.get(TRAFFIC, True), verdicts.get(FORWARDED, True)
+    return verdicts.get(VNET_ACCESS, True), verdicts.get(FORWARDED, True)
 
 
 def _instances(state: RouterState) -> Iterator[Instance]:
@@ -261,15 +261,19 @@ def _group_ports(state: RouterState) -> dict[str, frozenset[str]]:
     """Return the bridge ports that each security group is attached to."""
     attachments: dict[str, frozenset[str]] = {}
     for rule in state.rules.get(("bridge", TABLE, "destination"), ()):
-        for jump in _each(rule, "jump"):
-            ports = (_values(each["right"]) for each in _each(rule, "match") if _subject(each) == ("meta", "oifname"))
+        for jump in _statements(rule, "jump"):
+            ports = (
+                _values(each["right"])
+                for each in _statements(rule, "match")
+                if _match_field(each) == ("meta", "oifname")
+            )
             attachments[jump["target"]] = frozenset(next(ports, state.ports))
     return attachments
 
 
 def _group_rules(state: RouterState, group: str) -> Iterator[SecurityRule]:
     for rule in state.rules.get(("bridge", TABLE, group), ()):
-        if "comment" in rule or list(_each(rule, "match")):  # skip the implicit final drop
+        if "comment" in rule or list(_statements(rule, "match")):  # skip the implicit final drop
             yield from _security_rules(rule)
 
 
@@ -279,23 +283,23 @@ def _security_rules(rule: Json) -> Iterator[SecurityRule]:
     Raises:
         ValueError: the rule has a match that security groups cannot express.
     """
-    sources: tuple[IPv4Network, ...] = (ANYBODY,)
+    sources: tuple[IPv4Network, ...] = (ANY_SOURCE,)
     protocols: list[int | None] = [None]
     ports: list[tuple[int, int] | None] = [None]
     icmp_types: list[int | None] = [None]
     icmp_codes: list[int | None] = [None]
-    for match in _each(rule, "match"):
+    for match in _statements(rule, "match"):
         values = _values(match["right"])
         if match["op"] != "==":
             raise ValueError(f"rule {rule['handle']} uses operator {match['op']!r}")
-        protocol, field = _subject(match)
+        protocol, field = _match_field(match)
         if (protocol, field) == ("ip", "saddr"):
-            sources = tuple(network for value in values for network in _address_ranges(value))
+            sources = tuple(network for value in values for network in _cidrs(value))
         elif (protocol, field) in (("ip", "protocol"), ("meta", "l4proto")):
             protocols = [int(value) for value in values]
         elif field == "dport":
             protocols = [_TRANSPORT[protocol]] if protocol in _TRANSPORT else protocols
-            ports = [_span(value) for value in values]
+            ports = [_port_range(value) for value in values]
         elif (protocol, field) == ("icmp", "type"):
             protocols, icmp_types = [ICMP], [int(value) for value in values]
         elif (protocol, field) == ("icmp", "code"):
@@ -321,11 +325,11 @@ def _priority_and_name(comment: str) -> tuple[int | None, str]:
     return (int(first), rest) if first.isdecimal() and rest else (None, comment)
 
 
-def _each(rule: Json, kind: str) -> Iterator[Json]:
+def _statements(rule: Json, kind: str) -> Iterator[Json]:
     return (statement[kind] for statement in rule["expr"] if kind in statement)
 
 
-def _subject(match: Json) -> tuple[str, str]:
+def _match_field(match: Json) -> tuple[str, str]:
     """Return the left side of a match as (protocol, field) or ("meta", key)."""
     left = match["left"]
     if "payload" in left:
@@ -339,22 +343,22 @@ def _values(right: Any) -> list[Any]:
     return list(right["set"]) if isinstance(right, dict) and "set" in right else [right]
 
 
-def _address_ranges(value: Any) -> Iterable[IPv4Network]:
+def _cidrs(value: Any) -> Iterable[IPv4Network]:
     if isinstance(value, dict) and "range" in value:
         first, last = map(IPv4Address, value["range"])
         return summarize_address_range(first, last)
     if isinstance(value, dict):
         return (IPv4Network((value["prefix"]["addr"], value["prefix"]["len"])),)
-    return (IPv4Network((value, _HOST)),)
+    return (IPv4Network((value, _HOST_PREFIX)),)
 
 
-def _span(value: Any) -> tuple[int, int]:
+def _port_range(value: Any) -> tuple[int, int]:
     first, last = value["range"] if isinstance(value, dict) else (value, value)
     return int(first), int(last)
 
 
 def _destination(route: Json) -> IPv4Network:
-    return ANYBODY if route["dst"] == "default" else IPv4Network(route["dst"])
+    return ANY_SOURCE if route["dst"] == "default" else IPv4Network(route["dst"])
 
 
 def _elements(listing: Json) -> list[Any]:

@@ -20,14 +20,14 @@ from lab.network import cloud
 from lab.network.cloud import SUBNET_BRIDGE
 from lab.runtime import kernel, netns
 from lab.runtime.node_files import write_node_files
-from lab.topology import EGRESS, INTERNET, OPERATOR, STRANGER, UNDERLAY_MTU, LabRegion, LabTopology
+from lab.topology import ADMIN_ADDRESS, EGRESS, INTERNET, UNAUTHORIZED_ADDRESS, UNDERLAY_MTU, LabRegion, LabTopology
 
 NODE_INTERFACE = "eth0"
 
 PEERING_RATE = "300mbit"
 """Without a rate limit, pod throughput relative to node throughput would measure only CPU speed."""
 
-_SIDE_BY_SIDE = 4
+_WORKERS = 4
 _GATEWAY_LINKS = int(IPv4Address("169.254.200.0"))
 
 _SYSCTLS = {
@@ -89,17 +89,17 @@ def build(topology: LabTopology) -> None:
         with netns.inside(name):
             for key, value in _SYSCTLS.items():
                 _write_sysctl(key, value)
-            _allow_ping_to_all()
+            _allow_unprivileged_ping()
     for region in topology.regions:
-        _links(topology, region)
-    _internet(topology)
+        _create_links(topology, region)
+    _configure_internet(topology)
     for region in topology.regions:
-        _router(topology, region)
+        _configure_router(topology, region)
         for node in region.nodes:
             with netlink(node.netns) as ip:
-                _configure(ip, NODE_INTERFACE, IPv4Interface((node.address, region.plan.node_cidr.prefixlen)))
-                _route(ip, gateway=str(region.gateway))
-    with ThreadPoolExecutor(_SIDE_BY_SIDE) as pool:
+                _configure_interface(ip, NODE_INTERFACE, IPv4Interface((node.address, region.plan.node_cidr.prefixlen)))
+                _add_route(ip, gateway=str(region.gateway))
+    with ThreadPoolExecutor(_WORKERS) as pool:
         list(pool.map(partial(_load_rules, topology), topology.regions))
         list(pool.map(partial(_limit_peerings, topology), topology.regions))
 
@@ -124,7 +124,7 @@ def peering_ends(topology: LabTopology, region: LabRegion) -> Iterator[tuple[Lab
         yield other, local, remote
 
 
-def _links(topology: LabTopology, region: LabRegion) -> None:
+def _create_links(topology: LabTopology, region: LabRegion) -> None:
     """Create the router's bridge and veth pairs; side `a` creates a peering's pair."""
     pairs = (
         *((node.alias, NODE_INTERFACE, node.netns) for node in region.nodes),
@@ -139,40 +139,40 @@ def _links(topology: LabTopology, region: LabRegion) -> None:
                 ip.link("add", ifname=name, kind="veth", mtu=UNDERLAY_MTU, peer=peer)
 
 
-def _router(topology: LabTopology, region: LabRegion) -> None:
+def _configure_router(topology: LabTopology, region: LabRegion) -> None:
     """Configure the router's interfaces and routes, and blackhole the unused part of the VPC CIDR."""
     gateway = gateway_links(topology)[region.index]
     with netlink(region.router) as ip:
-        _configure(ip, SUBNET_BRIDGE, IPv4Interface((region.gateway, region.plan.node_cidr.prefixlen)))
+        _configure_interface(ip, SUBNET_BRIDGE, IPv4Interface((region.gateway, region.plan.node_cidr.prefixlen)))
         bridge = if_nametoindex(SUBNET_BRIDGE)
         for node in region.nodes:
             ip.link("set", index=if_nametoindex(node.alias), ifalias=node.name, master=bridge, state="up")
-        _configure(ip, INTERNET, gateway.router_address, ifalias=cloud.gateway_name(topology, region.name))
-        _route(ip, gateway=str(gateway.internet_address.ip))
-        _route(ip, dst=str(region.plan.network), type="blackhole")
+        _configure_interface(ip, INTERNET, gateway.router_address, ifalias=cloud.gateway_name(topology, region.name))
+        _add_route(ip, gateway=str(gateway.internet_address.ip))
+        _add_route(ip, dst=str(region.plan.network), type="blackhole")
         for other, local, remote in peering_ends(topology, region):
-            _configure(ip, other.name, local, ifalias=cloud.peering_name(topology, region.name, other.name))
-            _route(ip, dst=str(other.plan.network), gateway=str(remote.ip))
+            _configure_interface(ip, other.name, local, ifalias=cloud.peering_name(topology, region.name, other.name))
+            _add_route(ip, dst=str(other.plan.network), gateway=str(remote.ip))
 
 
-def _internet(topology: LabTopology) -> None:
+def _configure_internet(topology: LabTopology) -> None:
     """Configure the external hosts, with routes to the instances' public addresses only."""
-    source = {"prefsrc": str(OPERATOR)} if topology.real_nodes else {}  # ssh and kubectl do not bind a source
+    source = {"prefsrc": str(ADMIN_ADDRESS)} if topology.real_nodes else {}  # ssh and kubectl do not bind a source
     with netlink(INTERNET) as ip:
-        for address in (EGRESS.address, OPERATOR, STRANGER):
-            _configure(ip, "lo", IPv4Interface(address))
+        for address in (EGRESS.address, ADMIN_ADDRESS, UNAUTHORIZED_ADDRESS):
+            _configure_interface(ip, "lo", IPv4Interface(address))
         for link, region in zip(gateway_links(topology), topology.regions, strict=True):
-            _configure(ip, link.region, link.internet_address)
-            _route(ip, dst=str(region.public_network), gateway=str(link.router_address.ip), **source)
+            _configure_interface(ip, link.region, link.internet_address)
+            _add_route(ip, dst=str(region.public_cidr), gateway=str(link.router_address.ip), **source)
 
 
-def _configure(ip: Any, device: str, address: IPv4Interface, **attributes: str) -> None:
+def _configure_interface(ip: Any, device: str, address: IPv4Interface, **attributes: str) -> None:
     index = if_nametoindex(device)
     ip.addr("add", index=index, address=str(address.ip), prefixlen=address.network.prefixlen)
     ip.link("set", index=index, state="up", **attributes)
 
 
-def _route(ip: Any, **attributes: str) -> None:
+def _add_route(ip: Any, **attributes: str) -> None:
     ip.route("add", proto="boot", **attributes)  # match `ip route add`, which faults use to restore routes
 
 
@@ -185,7 +185,7 @@ def _write_sysctl(key: str, value: str) -> None:
             raise
 
 
-def _allow_ping_to_all() -> None:
+def _allow_unprivileged_ping() -> None:
     """Allow unprivileged ICMP echo sockets, as container runtimes do."""
     try:
         _write_sysctl(_PING_GROUPS, "0 2147483647")

@@ -11,7 +11,7 @@ from lab.topology import EGRESS, INTERNET
 _DRAIN_TIMEOUT_S = 2.0
 
 
-class WhatIsMyAddress(socketserver.BaseRequestHandler):
+class SourceAddressHandler(socketserver.BaseRequestHandler):
     """Replies with the client's address on one line."""
 
     request: socket.socket
@@ -26,7 +26,7 @@ class WhatIsMyAddress(socketserver.BaseRequestHandler):
             pass
 
 
-class Server(socketserver.ThreadingTCPServer):
+class EgressServer(socketserver.ThreadingTCPServer):
     """A TCP server with one thread per connection."""
 
     allow_reuse_address = True
@@ -39,7 +39,7 @@ class Server(socketserver.ThreadingTCPServer):
 def serve() -> None:
     """Serve in the `internet` namespace until the lab stops."""
     with netns.inside(INTERNET):
-        server = Server((str(EGRESS.address), EGRESS.port), WhatIsMyAddress)
+        server = EgressServer((str(EGRESS.address), EGRESS.port), SourceAddressHandler)
     server.serve_forever()
 
 

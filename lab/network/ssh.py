@@ -99,7 +99,7 @@ async def _run_on_pipes(
         start_new_session=True,
     )
     await session.redirect(stdin=child.stdin, stdout=child.stdout, stderr=child.stderr)
-    code = await _until_over(child, session)
+    code = await _wait_for_exit(child, session)
     await session.stdout.drain()
     await session.stderr.drain()
     return code
@@ -120,10 +120,10 @@ async def _run_on_terminal(
     finally:
         os.close(tty_fd)
     await session.redirect(stdin=os.fdopen(os.dup(pty_fd), "wb", 0), stdout=os.fdopen(pty_fd, "rb", 0))
-    return await _until_over(child, session)
+    return await _wait_for_exit(child, session)
 
 
-async def _until_over(child: asyncio.subprocess.Process, session: asyncssh.SSHServerProcess[bytes]) -> int:
+async def _wait_for_exit(child: asyncio.subprocess.Process, session: asyncssh.SSHServerProcess[bytes]) -> int:
     """Return the command's exit code, killing it if the client disconnects first."""
     exited = asyncio.ensure_future(child.wait())
     disconnected = asyncio.ensure_future(session.wait_closed())

@@ -7,7 +7,7 @@ from enum import Enum
 from ipaddress import IPv4Address, IPv4Network
 
 
-class Action(str, Enum):
+class FilterAction(str, Enum):
     """The verdict for a matching packet."""
 
     ACCEPT = "accept"
@@ -17,7 +17,7 @@ class Action(str, Enum):
 
 
 @dataclass(frozen=True)
-class Match:
+class PacketMatch:
     """The match criteria of a rule. All must match; None matches anything and an empty collection nothing.
 
     The `not_` fields list exclusions.
@@ -40,28 +40,28 @@ class Match:
 
 
 @dataclass(frozen=True)
-class Rule:
+class FilterRule:
     """A packet filter rule. `comment` names the originating policy in `nft list` output."""
 
-    action: Action
-    match: Match
+    action: FilterAction
+    match: PacketMatch
     comment: str = ""
 
 
 @dataclass(frozen=True)
-class Chain:
+class FilterChain:
     """The rules of one direction. The first match wins, and `default_action` applies if there is none.
 
     PASS continues with `next_chain`, or accepts if that is None.
     """
 
-    rules: tuple[Rule, ...]
-    otherwise: Action = Action.DROP
-    then: Chain | None = None
+    rules: tuple[FilterRule, ...]
+    default_action: FilterAction = FilterAction.DROP
+    next_chain: FilterChain | None = None
 
 
 @dataclass(frozen=True)
-class PolicedPod:
+class PodRules:
     """The compiled policy of one pod.
 
     Attributes:
@@ -71,5 +71,5 @@ class PolicedPod:
 
     device: str
     address: IPv4Address
-    ingress: Chain | None
-    egress: Chain | None
+    ingress: FilterChain | None
+    egress: FilterChain | None

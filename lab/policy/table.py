@@ -12,15 +12,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import IPv4Network, collapse_addresses
 
-from lab.policy.rules import Action, Chain, Match, PolicedPod, Rule
+from lab.policy.rules import FilterAction, FilterChain, FilterRule, PacketMatch, PodRules
 
-_WITH_PORTS = "{ tcp, udp, sctp }"
-_LONGEST_COMMENT = 127
+_PORT_PROTOCOLS = "{ tcp, udp, sctp }"
+_MAX_COMMENT_BYTES = 127
 
 _Sets = Mapping[frozenset[IPv4Network], str]
 
 
-def policy_table(name: str, pods: Iterable[PolicedPod], to_host: Action = Action.ACCEPT) -> str:
+def policy_table(name: str, pods: Iterable[PodRules], to_host: FilterAction = FilterAction.ACCEPT) -> str:
     """Return the table in nft syntax.
 
     Args:
@@ -39,13 +39,13 @@ def policy_table(name: str, pods: Iterable[PolicedPod], to_host: Action = Action
         parts += _chains(f"egress-{device}", "daddr", chain, sets)
     from_pods, to_pods = _jump("iifname", "egress", egress), _jump("oifname", "ingress", ingress)
     parts += _hook("forward", [*from_pods, *to_pods])
-    blocked = [f'"{pod.device}"' for pod in ordered] if to_host is Action.DROP else []
+    blocked = [f'"{pod.device}"' for pod in ordered] if to_host is FilterAction.DROP else []
     drop_rules = [f"iifname {{ {', '.join(blocked)} }} counter drop"] if blocked else []
     parts += _hook("input", [*from_pods, *drop_rules])
     return f"table {name} {{\n{''.join(parts)}}}\n"
 
 
-def _named_sets(chains: Iterable[Chain]) -> _Sets:
+def _named_sets(chains: Iterable[FilterChain]) -> _Sets:
     """Name each distinct CIDR set, so that rules with the same peers share one nftables set."""
     names: dict[frozenset[IPv4Network], str] = {}
     for rule in (rule for first in chains for chain in _sequence(first) for rule in chain.rules):
@@ -61,41 +61,41 @@ def _set(name: str, cidrs: frozenset[IPv4Network]) -> str:
     return _block(f"set {name}", ["type ipv4_addr", "flags interval", f"elements = {{ {elements} }}"])
 
 
-def _sequence(chain: Chain | None) -> Iterator[Chain]:
+def _sequence(chain: FilterChain | None) -> Iterator[FilterChain]:
     while chain is not None:
         yield chain
-        chain = chain.then
+        chain = chain.next_chain
 
 
-def _chains(name: str, peer_field: str, first: Chain, sets: _Sets) -> Iterator[str]:
-    names = [name, *(f"{name}-{number}" for number, _ in enumerate(_sequence(first.then), 2))]
+def _chains(name: str, peer_field: str, first: FilterChain, sets: _Sets) -> Iterator[str]:
+    names = [name, *(f"{name}-{number}" for number, _ in enumerate(_sequence(first.next_chain), 2))]
     for current, following, chain in zip(names, [*names[1:], None], _sequence(first), strict=True):
         # `return` resumes the base chain, which then checks the other pod. `goto` adds no frame to return to.
         verdicts = {
-            Action.ACCEPT: "return",
-            Action.DROP: "drop",
-            Action.PASS: f"goto {following}" if following else "return",
+            FilterAction.ACCEPT: "return",
+            FilterAction.DROP: "drop",
+            FilterAction.PASS: f"goto {following}" if following else "return",
         }
         lines = [_rule(rule, peer_field, sets, verdicts) for rule in chain.rules if not _matches_nothing(rule.match)]
-        if chain.otherwise is Action.DROP:
+        if chain.default_action is FilterAction.DROP:
             lines.append('counter drop comment "no rule allows it"')
-        elif chain.otherwise is Action.PASS:
-            lines.append(verdicts[Action.PASS])
+        elif chain.default_action is FilterAction.PASS:
+            lines.append(verdicts[FilterAction.PASS])
         yield _block(f"chain {current}", lines)
 
 
-def _matches_nothing(match: Match) -> bool:
+def _matches_nothing(match: PacketMatch) -> bool:
     """Return whether a criterion is empty. Such a rule is omitted, since nft rejects empty anonymous sets."""
     return any(values is not None and not values for values in (match.peers, match.ports, match.source_ports))
 
 
-def _rule(rule: Rule, peer_field: str, sets: _Sets, verdicts: Mapping[Action, str]) -> str:
-    comment = rule.comment.replace('"', "'").encode()[:_LONGEST_COMMENT].decode(errors="ignore")
+def _rule(rule: FilterRule, peer_field: str, sets: _Sets, verdicts: Mapping[FilterAction, str]) -> str:
+    comment = rule.comment.replace('"', "'").encode()[:_MAX_COMMENT_BYTES].decode(errors="ignore")
     tokens = [*_conditions(rule.match, peer_field, sets), "counter", verdicts[rule.action]]
     return " ".join([*tokens, f'comment "{comment}"'] if comment else tokens)
 
 
-def _conditions(match: Match, peer_field: str, sets: _Sets) -> Iterator[str]:
+def _conditions(match: PacketMatch, peer_field: str, sets: _Sets) -> Iterator[str]:
     if match.peers is not None:
         yield f"ip {peer_field} @{sets[match.peers]}"
     if match.not_peers:
@@ -105,7 +105,7 @@ def _conditions(match: Match, peer_field: str, sets: _Sets) -> Iterator[str]:
         yield f"meta l4proto {match.protocol}"
     elif by_port:
         # Otherwise nft would read the first header bytes of any protocol as ports.
-        yield f"meta l4proto {_WITH_PORTS}"
+        yield f"meta l4proto {_PORT_PROTOCOLS}"
     if match.not_protocol is not None:
         yield f"meta l4proto != {match.not_protocol}"
     if match.ports is not None:

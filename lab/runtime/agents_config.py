@@ -8,12 +8,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from lab.runtime.identities import Identity
-from lab.runtime.paths import INSIDE
-from lab.runtime.waiting import wait_until
+from lab.runtime.identities import ApiIdentity
+from lab.runtime.paths import RUNTIME_DIR
+from lab.runtime.polling import wait_until
 from lab.topology import LabTopology, topology_from_spec
 
-FABRIC_READY = INSIDE / "fabric.ready"
+FABRIC_READY = RUNTIME_DIR / "fabric.ready"
 """A marker file, created once the nodes' namespaces and links exist."""
 
 FIRST_KUBELET_PORT = 10250
@@ -47,7 +47,7 @@ class ClusterAccess:
     kubelet_certificate: Path
     kubelet_key: Path
 
-    def token(self, identity: Identity) -> str:
+    def token(self, identity: ApiIdentity) -> str:
         """Return the identity's bearer token. Raises KeyError if it has none."""
         for entry in json.loads(self.tokens.read_text()):
             if entry["user"] == identity.user:
@@ -111,4 +111,4 @@ class AgentsConfig:
 
 def host_tree(node: str) -> Path:
     """Return the directory that serves as the node's root for hostPath volumes."""
-    return INSIDE / "nodes" / node
+    return RUNTIME_DIR / "nodes" / node

@@ -15,8 +15,8 @@ from lab.runtime.host import LabUnavailableError
 ROOT = Path("/sys/fs/cgroup")
 
 _PREFIX = "meshproof-"
-_KUBELET_NEEDS = frozenset({"cpu", "cpuset", "memory", "pids"})
-_STARTING_S = 300
+_REQUIRED_CONTROLLERS = frozenset({"cpu", "cpuset", "memory", "pids"})
+_STARTUP_GRACE_S = 300
 _REAPER = """\
 cat
 for group; do
@@ -48,7 +48,7 @@ def parents(membership: str, root: Path = ROOT) -> list[Path]:
                 # A container without a cgroup namespace has only its own subtree mounted.
                 directories.append(mount / current[1:] if (mount / current[1:]).is_dir() else mount)
                 available.update(controllers.split(","))
-    if missing := sorted(_KUBELET_NEEDS - available):
+    if missing := sorted(_REQUIRED_CONTROLLERS - available):
         raise LabUnavailableError(
             f"the kubelet needs cgroup controllers that are not enabled: {', '.join(missing)}",
             remedy=f"with cgroup v2: echo +{' +'.join(missing)} > {root}/cgroup.subtree_control "
@@ -89,7 +89,7 @@ def create(nodes: int) -> tuple[list[Path], int]:
     os.close(reader)
     try:
         for group in groups:
-            remove(filter(_abandoned, group.parent.glob(f"{_PREFIX}*")))
+            remove(filter(_is_abandoned, group.parent.glob(f"{_PREFIX}*")))
             _create(group, min(nodes, 100))
     except OSError as error:
         os.close(writer)
@@ -121,10 +121,10 @@ def _create(group: Path, weight: int) -> None:
             (group / name).write_text(value)
 
 
-def _abandoned(group: Path) -> bool:
+def _is_abandoned(group: Path) -> bool:
     """Return whether the cgroup was left by a lab that was killed together with its reaper."""
     try:
-        old = time.time() - group.stat().st_mtime > _STARTING_S
+        old = time.time() - group.stat().st_mtime > _STARTUP_GRACE_S
         return old and not any(file.read_text() for file in group.rglob("cgroup.procs"))
     except OSError:
         return False

@@ -22,10 +22,10 @@ from provision.lab_options import (
 
 USER_NAMESPACE_OPTION = "--user"
 
-_NO_COREDNS = f"correct the path; without {COREDNS_VARIABLE} or coredns on PATH, the lab uses PowerDNS Recursor"
-_NO_COCKROACH = f"correct the path; without {COCKROACH_VARIABLE} or cockroach on PATH, the lab uses PostgreSQL"
+_COREDNS_REMEDY = f"correct the path; without {COREDNS_VARIABLE} or coredns on PATH, the lab uses PowerDNS Recursor"
+_COCKROACH_REMEDY = f"correct the path; without {COCKROACH_VARIABLE} or cockroach on PATH, the lab uses PostgreSQL"
 _TIMEOUT_S = 30.0
-_SYSTEM_FOLDERS = ("/usr/local/sbin", "/usr/sbin", "/sbin")
+_SBIN_DIRECTORIES = ("/usr/local/sbin", "/usr/sbin", "/sbin")
 _TOOLS = {
     "unshare": "util-linux",
     "nsenter": "util-linux",
@@ -36,12 +36,12 @@ _TOOLS = {
     "dnsmasq": "dnsmasq-base",
     "pdns_recursor": "pdns-recursor",
 }
-_DEBIANS_POSTGRESQL = Path("/usr/lib/postgresql")
+_DEBIAN_POSTGRESQL = Path("/usr/lib/postgresql")
 """Has one directory per major version, none of them on $PATH."""
-_OWN_WORDS = re.compile(r"(?P<name>[A-Za-z]+(?: Recursor)?)\)?(?: [Vv]ersion:?)? (?P<version>\d+(?:\.\d+)+)")
+_VERSION_PATTERN = re.compile(r"(?P<name>[A-Za-z]+(?: Recursor)?)\)?(?: [Vv]ersion:?)? (?P<version>\d+(?:\.\d+)+)")
 """Not anchored: some programs print a timestamp first."""
 _USER_NAMESPACE = (USER_NAMESPACE_OPTION, "--map-root-user")
-_IDENTITIES = f"0 0 1\n1 {1 << 31} {(1 << 31) - 1}\n"
+_ID_MAP = f"0 0 1\n1 {1 << 31} {(1 << 31) - 1}\n"
 """uid_map when run as root: root maps to itself to access the lab's files, all others to unused host IDs."""
 _NAMESPACES = ("--net", "--mount", "--pid", "--fork", "--kill-child", "--propagation", "private")
 
@@ -51,7 +51,7 @@ class LabUnavailableError(ProvisionError):
 
 
 @cache
-def isolation(*, privileged: bool = False) -> tuple[str, ...]:
+def unshare_options(*, privileged: bool = False) -> tuple[str, ...]:
     """Return the `unshare` options that work on this host.
 
     Args:
@@ -72,11 +72,11 @@ def isolation(*, privileged: bool = False) -> tuple[str, ...]:
             f"the lab needs tools that are not installed: {', '.join(missing)}",
             remedy=f"make setup, or sudo apt-get install {' '.join(sorted(set(missing.values())))}",
         )
-    error = "not root" if privileged else _refusal(_USER_NAMESPACE)
+    error = "not root" if privileged else _try_unshare(_USER_NAMESPACE)
     if error is None:
         return (*_USER_NAMESPACE, *_NAMESPACES)
     if os.geteuid() == 0:
-        error = _refusal(())
+        error = _try_unshare(())
         if error is None:
             return _NAMESPACES
     raise LabUnavailableError(
@@ -89,7 +89,7 @@ def isolation(*, privileged: bool = False) -> tuple[str, ...]:
 
 
 @contextlib.contextmanager
-def isolated(options: tuple[str, ...]) -> Iterator[tuple[list[str], tuple[int, ...]]]:
+def unshare_command(options: tuple[str, ...]) -> Iterator[tuple[list[str], tuple[int, ...]]]:
     """Yield the command prefix for the options from `isolation`, and the descriptors that it must inherit.
 
     Only root with the host's full ID range can map several UIDs. Otherwise all lab processes run as the caller.
@@ -97,7 +97,7 @@ def isolated(options: tuple[str, ...]) -> Iterator[tuple[list[str], tuple[int, .
     userns = None
     if USER_NAMESPACE_OPTION in options and os.geteuid() == 0:
         with contextlib.suppress(PermissionError):
-            userns = _namespace_with_users()
+            userns = _create_user_namespace()
     if userns is None:
         yield ["unshare", *options], ()
         return
@@ -122,9 +122,11 @@ def etcd_program() -> Path:
 
 
 @cache
-def postgresql_programs() -> Path:
+def postgresql_bin_dir() -> Path:
     """Return PostgreSQL's binary directory: Debian's newest, else from $PATH. Raises LabUnavailableError."""
-    versions = sorted(_DEBIANS_POSTGRESQL.glob("*/bin"), key=lambda folder: _numbers(folder.parent.name), reverse=True)
+    versions = sorted(
+        _DEBIAN_POSTGRESQL.glob("*/bin"), key=lambda folder: _version_key(folder.parent.name), reverse=True
+    )
     path = shutil.which("postgres", path=os.pathsep.join((*map(str, versions), search_path())))
     if path is None:
         raise LabUnavailableError(
@@ -135,19 +137,19 @@ def postgresql_programs() -> Path:
 
 
 @cache
-def version_in_words(program: str | Path) -> str:
+def program_version(program: str | Path) -> str:
     """Return a name and version such as "BIRD 2.0.12", or only the file name if `--version` reports none."""
     path, name = shutil.which(program, path=search_path()), Path(program).name
     if path is None:
         return name
     result = subprocess.run([path, "--version"], capture_output=True, text=True)
-    match = _OWN_WORDS.search(result.stdout or result.stderr)
+    match = _VERSION_PATTERN.search(result.stdout or result.stderr)
     return f"{match['name']} {match['version']}" if match else name
 
 
 def coredns_program() -> Path | None:
     """Return CoreDNS from $MESHPROOF_COREDNS or $PATH. Raises LabUnavailableError if the variable is invalid."""
-    return _program("CoreDNS", "coredns", (COREDNS_OPTION, COREDNS_VARIABLE), _NO_COREDNS)
+    return _find_optional_program("CoreDNS", "coredns", (COREDNS_OPTION, COREDNS_VARIABLE), _COREDNS_REMEDY)
 
 
 def coredns_version() -> str | None:
@@ -159,17 +161,17 @@ def coredns_version() -> str | None:
         result = subprocess.run([program, "-version"], capture_output=True, text=True, timeout=_TIMEOUT_S, check=True)
     except (OSError, subprocess.SubprocessError) as error:
         raise LabUnavailableError(
-            "cannot run CoreDNS", where=str(program), observed=str(error), remedy=_NO_COREDNS
+            "cannot run CoreDNS", where=str(program), observed=str(error), remedy=_COREDNS_REMEDY
         ) from None
     return result.stdout.split("\n")[0].replace("-", " ")
 
 
 def cockroach_program() -> Path | None:
     """Return CockroachDB from $COCKROACH or $PATH. Raises LabUnavailableError if the variable is invalid."""
-    return _program("CockroachDB", "cockroach", (COCKROACH_OPTION, COCKROACH_VARIABLE), _NO_COCKROACH)
+    return _find_optional_program("CockroachDB", "cockroach", (COCKROACH_OPTION, COCKROACH_VARIABLE), _COCKROACH_REMEDY)
 
 
-def _program(product: str, program: str, names: tuple[str, str], remedy: str) -> Path | None:
+def _find_optional_program(product: str, program: str, names: tuple[str, str], remedy: str) -> Path | None:
     """Find an optional program; `names` are the option and the environment variable that override $PATH."""
     option, variable = names
     configured = os.environ.get(variable)
@@ -186,14 +188,14 @@ def _program(product: str, program: str, names: tuple[str, str], remedy: str) ->
 
 def search_path() -> str:
     """Return $PATH plus the sbin directories, which an unprivileged user's $PATH may lack."""
-    return os.pathsep.join((os.environ.get("PATH", "/usr/bin:/bin"), *_SYSTEM_FOLDERS))
+    return os.pathsep.join((os.environ.get("PATH", "/usr/bin:/bin"), *_SBIN_DIRECTORIES))
 
 
-def _numbers(version: str) -> tuple[int, ...]:
+def _version_key(version: str) -> tuple[int, ...]:
     return tuple(map(int, re.findall(r"\d+", version)))
 
 
-def _namespace_with_users() -> int:
+def _create_user_namespace() -> int:
     """Return a descriptor of a new user namespace with the full ID map."""
     with subprocess.Popen(["unshare", "--user", "cat"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
         assert holder.stdin is not None
@@ -202,11 +204,11 @@ def _namespace_with_users() -> int:
         holder.stdin.flush()
         holder.stdout.readline()  # once cat echoes, the namespace exists
         for table in ("uid_map", "gid_map"):
-            Path(f"/proc/{holder.pid}/{table}").write_text(_IDENTITIES)
+            Path(f"/proc/{holder.pid}/{table}").write_text(_ID_MAP)
         return os.open(f"/proc/{holder.pid}/ns/user", os.O_RDONLY | os.O_CLOEXEC)
 
 
-def _refusal(user: tuple[str, ...]) -> str | None:
+def _try_unshare(user: tuple[str, ...]) -> str | None:
     """Create and use the namespaces once. Return the error output, or None on success."""
     script = "mount -t tmpfs tmpfs /run && ip link set lo up"
     result = subprocess.run(

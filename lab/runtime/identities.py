@@ -9,29 +9,29 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
-class Identity:
+class ApiIdentity:
     """An API user and its groups, as named in RBAC bindings."""
 
     user: str
     groups: tuple[str, ...] = ()
 
 
-def service_account(namespace: str, name: str) -> Identity:
+def service_account(namespace: str, name: str) -> ApiIdentity:
     """Return the user name and groups of a ServiceAccount."""
-    return Identity(
+    return ApiIdentity(
         f"system:serviceaccount:{namespace}:{name}",
         ("system:serviceaccounts", f"system:serviceaccounts:{namespace}"),
     )
 
 
-ADMIN = Identity("admin", ("system:masters",))
+ADMIN = ApiIdentity("admin", ("system:masters",))
 VERIFIER = service_account("meshproof", "verifier")
-NODE_AGENT = Identity("system:node-agent")
-CONTROLLER_MANAGER = Identity("system:kube-controller-manager")
+NODE_AGENT = ApiIdentity("system:node-agent")
+CONTROLLER_MANAGER = ApiIdentity("system:kube-controller-manager")
 CALICO_NODE = service_account("calico-system", "calico-node")
 CILIUM = service_account("kube-system", "cilium")
 CILIUM_OPERATOR = service_account("kube-system", "cilium-operator")
-KUBE_PROXY = Identity("system:kube-proxy")
+KUBE_PROXY = ApiIdentity("system:kube-proxy")
 CALICO_TYPHA = service_account("calico-system", "calico-typha")
 CALICO_KUBE_CONTROLLERS = service_account("calico-system", "calico-kube-controllers")
 TIGERA_OPERATOR = service_account("tigera-operator", "tigera-operator")

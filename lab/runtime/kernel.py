@@ -31,7 +31,7 @@ def tc(namespace: str, commands: Iterable[str]) -> None:
     _batch("tc", namespace, commands)
 
 
-def forget(program: str, namespace: str, commands: Iterable[str]) -> None:
+def delete_if_present(program: str, namespace: str, commands: Iterable[str]) -> None:
     """Run `ip` or `bridge` deletions, ignoring errors: an entry may have disappeared with its device."""
     subprocess.run(
         [program, "-n", namespace, "-force", "-batch", "-"], input=_script(commands), capture_output=True, text=True
@@ -76,16 +76,16 @@ def _batch(program: str, namespace: str, commands: Iterable[str]) -> None:
     argv = [program, "-n", namespace, "-batch", "-"]
     result = subprocess.run(argv, input=_script(batch), capture_output=True, text=True)
     if result.returncode:
-        raise KernelError(f"in {namespace}: {_failure(program, batch, result.stderr)}")
+        raise KernelError(f"in {namespace}: {_describe_failure(program, batch, result.stderr)}")
 
 
 def _script(commands: Iterable[str]) -> str:
     return "".join(f"{command}\n" for command in commands)
 
 
-def _failure(program: str, batch: Sequence[str], answer: str) -> str:
+def _describe_failure(program: str, batch: Sequence[str], stderr: str) -> str:
     # iproute2 reports the failing line of stdin as "Command failed -:7".
-    failed = re.search(r"^Command failed -:(\d+)", answer, re.MULTILINE)
+    failed = re.search(r"^Command failed -:(\d+)", stderr, re.MULTILINE)
     command = f"{program} {batch[int(failed[1]) - 1]}" if failed else f"{program} -batch"
-    reason = " ".join(line for line in answer.splitlines() if not line.startswith("Command failed"))
+    reason = " ".join(line for line in stderr.splitlines() if not line.startswith("Command failed"))
     return f"`{command}` failed: {reason or 'no reason given'}"

@@ -10,7 +10,7 @@ from lab.runtime.node_files import FOLDERS
 
 # For a real node, enter its namespaces. For a simulated one, mount its /sys, its CNI control sockets and those of its
 # /etc directories that also exist on the host.
-_VIEW = """\
+_ENTER_SCRIPT = """\
 if [ -e "$1/pid" ]; then
     read -r pid < "$1/pid" || { echo "$0 is powered off" >&2; exit 126; }
     shift
@@ -34,5 +34,5 @@ def command_at(name: str, argv: Sequence[str]) -> list[str]:
 
     As in a shell, the exit code is 127 if the program is not found and 126 if it cannot be run.
     """
-    enter = ["unshare", "--mount", "--propagation", "slave", "sh", "-c", _VIEW, name, str(host_tree(name))]
+    enter = ["unshare", "--mount", "--propagation", "slave", "sh", "-c", _ENTER_SCRIPT, name, str(host_tree(name))]
     return netns.command(name, [*enter, *argv])

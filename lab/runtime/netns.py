@@ -17,7 +17,7 @@ from pathlib import Path
 
 NETNS_DIR = Path("/run/netns")
 
-_OWN = "/proc/thread-self/ns/net"
+_CURRENT_NETNS = "/proc/thread-self/ns/net"
 _CLONE_NEWNET = 0x40000000
 _MS_BIND = 0x1000
 _MNT_DETACH = 2
@@ -44,11 +44,11 @@ def create(name: str) -> None:
     target = path(name)
     NETNS_DIR.mkdir(parents=True, exist_ok=True)
     os.close(os.open(target, os.O_RDONLY | os.O_CREAT | os.O_EXCL, 0o444))
-    original_fd = os.open(_OWN, os.O_RDONLY | os.O_CLOEXEC)
+    original_fd = os.open(_CURRENT_NETNS, os.O_RDONLY | os.O_CLOEXEC)
     try:
         _call("unshare", target, _CLONE_NEWNET)
         try:
-            _call("mount", target, _OWN.encode(), bytes(target), b"none", _MS_BIND, None)
+            _call("mount", target, _CURRENT_NETNS.encode(), bytes(target), b"none", _MS_BIND, None)
             _loopback_up()
         finally:
             _setns(original_fd, target)
@@ -77,7 +77,7 @@ def inside(name: str) -> Iterator[None]:
         OSError: the namespace does not exist (FileNotFoundError) or cannot be entered.
     """
     target = path(name)
-    original_fd = os.open(_OWN, os.O_RDONLY | os.O_CLOEXEC)
+    original_fd = os.open(_CURRENT_NETNS, os.O_RDONLY | os.O_CLOEXEC)
     try:
         target_fd = os.open(target, os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -87,7 +87,7 @@ def inside(name: str) -> Iterator[None]:
         try:
             yield
         finally:
-            _setns(original_fd, _OWN)
+            _setns(original_fd, _CURRENT_NETNS)
     finally:
         os.close(original_fd)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-INSIDE = Path("/run/lab")
+RUNTIME_DIR = Path("/run/lab")
 """On the container's private tmpfs."""
 
 

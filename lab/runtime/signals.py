@@ -18,13 +18,13 @@ from tenacity import Retrying, retry_if_result, stop_after_delay, wait_fixed
 
 from lab.runtime.netns import NETNS_DIR
 
-WITHIN = timedelta(seconds=10)
-_LOOK_EVERY_S = 0.01
+TIMEOUT = timedelta(seconds=10)
+_POLL_INTERVAL_S = 0.01
 _STOPPED = "T"
-_ENDED = "ZX"
+_EXITED = "ZX"
 
 
-class StillThereError(Exception):
+class SignalTimeoutError(Exception):
     """A signal had no effect on some processes within the timeout."""
 
 
@@ -35,7 +35,7 @@ def processes(prefixes: Sequence[str]) -> dict[int, str]:
         for entry in NETNS_DIR.iterdir()
         if entry.name.startswith(tuple(prefixes)) and entry.exists()
     }
-    return {pid: state for pid, state in _all(namespaces) if state not in _ENDED}
+    return {pid: state for pid, state in _processes_in(namespaces) if state not in _EXITED}
 
 
 def stop(prefixes: Sequence[str]) -> None:
@@ -46,7 +46,7 @@ def stop(prefixes: Sequence[str]) -> None:
         _send(running, signal.SIGSTOP)
         return running
 
-    _until_none(stop_running)
+    _poll_until_empty(stop_running)
 
 
 def resume(prefixes: Sequence[str]) -> None:
@@ -57,7 +57,7 @@ def resume(prefixes: Sequence[str]) -> None:
         _send(stopped, signal.SIGCONT)
         return stopped
 
-    _until_none(resume_stopped)
+    _poll_until_empty(resume_stopped)
 
 
 def kill(prefixes: Sequence[str]) -> None:
@@ -65,13 +65,13 @@ def kill(prefixes: Sequence[str]) -> None:
     stop(prefixes)
     targets = processes(prefixes)
     _send(targets, signal.SIGKILL)
-    _until_none(lambda: {pid: state for pid, state in processes(prefixes).items() if pid in targets})
+    _poll_until_empty(lambda: {pid: state for pid, state in processes(prefixes).items() if pid in targets})
 
 
 ACTIONS: dict[str, Callable[[Sequence[str]], None]] = {"STOP": stop, "CONT": resume, "KILL": kill}
 
 
-def _all(namespaces: set[tuple[int, int]]) -> Iterator[tuple[int, str]]:
+def _processes_in(namespaces: set[tuple[int, int]]) -> Iterator[tuple[int, str]]:
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
             with suppress(FileNotFoundError, ProcessLookupError, PermissionError):  # the process has exited
@@ -94,16 +94,16 @@ def _send(targets: dict[int, str], number: signal.Signals) -> None:
             os.kill(pid, number)
 
 
-def _until_none(poll: Callable[[], dict[int, str]]) -> None:
+def _poll_until_empty(poll: Callable[[], dict[int, str]]) -> None:
     attempts = Retrying(
         retry=retry_if_result(bool),
-        wait=wait_fixed(_LOOK_EVERY_S),
-        stop=stop_after_delay(WITHIN.total_seconds()),
+        wait=wait_fixed(_POLL_INTERVAL_S),
+        stop=stop_after_delay(TIMEOUT.total_seconds()),
         retry_error_callback=lambda state: state.outcome.result() if state.outcome else {},
     )
     if remaining := attempts(poll):
         details = ", ".join(f"{pid} in state {state}" for pid, state in remaining.items())
-        raise StillThereError(f"signal had no effect after {WITHIN.total_seconds():g} s: {details}")
+        raise SignalTimeoutError(f"signal had no effect after {TIMEOUT.total_seconds():g} s: {details}")
 
 
 def main() -> None:
@@ -111,7 +111,7 @@ def main() -> None:
     action, *prefixes = sys.argv[1:]
     try:
         ACTIONS[action](prefixes)
-    except StillThereError as error:
+    except SignalTimeoutError as error:
         sys.exit(str(error))
 
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import click
 
-from provision.cloud.file import cloud_file_of
+from provision.cloud.file import generate_cloud_file
 from provision.environment.file import load_environment
 
 
@@ -22,4 +22,4 @@ def cloud_facts(file: Path, exports: tuple[str, ...]) -> None:
         if not path:
             raise click.UsageError(f"{export!r} names no file, write {region}=FILE")
         saved[region] = Path(path)
-    click.echo(cloud_file_of(load_environment(file, kubeconfigs=False), saved), nl=False)
+    click.echo(generate_cloud_file(load_environment(file, kubeconfigs=False), saved), nl=False)

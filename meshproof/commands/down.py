@@ -6,7 +6,7 @@ import click
 
 from meshproof.output import echo_tables
 from meshproof.provisioning import load_pipeline
-from provision.outages.journaled import unwound_by_signals
+from provision.outages.journaled import interrupt_on_termination
 
 
 @click.command()
@@ -14,6 +14,6 @@ from provision.outages.journaled import unwound_by_signals
 def down(file: str) -> None:
     """Delete every resource that is tagged as part of the environment of FILE."""
     pipeline = load_pipeline(file)
-    with pipeline.state.locked(), unwound_by_signals():
+    with pipeline.state.locked(), interrupt_on_termination():
         deleted = Counter(each.kind for each in pipeline.down())
     echo_tables(deleted, {pipeline.plan.name: "removed; nothing is left" if deleted else "nothing to remove"})

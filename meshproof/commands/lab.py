@@ -14,7 +14,7 @@ import click
 
 from analysis.core.suggestions import did_you_mean
 from lab import state
-from lab.entry import Entry, LabPod, environment
+from lab.access import LabAccess, LabPod, environment
 from lab.kube.real.assets import KubeAssets, find_assets
 from lab.runtime.stages import Stage
 from lab.topology import TOPOLOGIES, LabTopology
@@ -151,7 +151,7 @@ def execute(name: str, target: str, command: tuple[str, ...]) -> None:
     command = command[1:] if command[:1] == ("--",) else command
     if not command:
         raise click.UsageError(f"No command given. Example: meshproof lab exec {name} {target} -- ip route")
-    argv = Entry(state.find_lab(name)).command(target, command)
+    argv = LabAccess(state.find_lab(name)).command(target, command)
     os.execvpe(argv[0], argv, environment())  # noqa: S606
 
 
@@ -160,7 +160,7 @@ def execute(name: str, target: str, command: tuple[str, ...]) -> None:
 @click.argument("target")
 def shell(name: str, target: str) -> None:
     """Open a shell on a node or router, or in a pod's network."""
-    argv = Entry(state.find_lab(name)).command(target, ["bash", "--norc", "-i"])
+    argv = LabAccess(state.find_lab(name)).command(target, ["bash", "--norc", "-i"])
     os.execvpe(argv[0], argv, {**environment(), "PS1": f"{name} {target} # "})  # noqa: S606
 
 
@@ -190,15 +190,17 @@ def _topology(spec: str, name: str, options: dict[str, Any]) -> LabTopology:
 
 def _start(topology: LabTopology, assets: KubeAssets | None, until: str | None) -> state.Lab:
     """Launch the lab and wait until it is ready. One that does not become ready is stopped and keeps its logs."""
-    from lab.kubeadm.settings import Until
-    from lab.launcher import await_stage, launch, let_live
+    from lab.kubeadm.settings import InstallStage
+    from lab.launcher import await_stage, detach, launch
 
     folder = state.claim(topology.name)
     with StatusLine(topology.name) as line:
         try:
-            started = launch(topology, folder, progress=line, kube_assets=assets, until=Until(until or Until.WORKLOADS))
+            started = launch(
+                topology, folder, progress=line, kube_assets=assets, until=InstallStage(until or InstallStage.WORKLOADS)
+            )
         except BaseException:
-            state.forget(folder)
+            state.delete_directory(folder)
             raise
         try:
             await_stage(started, Stage.READY, progress=line)
@@ -206,14 +208,14 @@ def _start(topology: LabTopology, assets: KubeAssets | None, until: str | None) 
             state.remove(started)
             raise
         except BaseException:
-            state.end(started)
+            state.stop(started)
             raise
-        let_live(started)
+        detach(started)
     return started
 
 
 def _summary(instance: state.Lab) -> dict[str, str]:
-    from provision.outages.journal import LAB_JOURNAL, Journal
+    from provision.outages.journal import JOURNAL_FILE, Journal
 
     return {
         "name": instance.state.name,
@@ -222,12 +224,12 @@ def _summary(instance: state.Lab) -> dict[str, str]:
         "created": instance.state.created,
         "environment": str(instance.folder.environment),
         "kubeconfig": str(instance.folder.admin_kubeconfig),
-        "outage": Journal(instance.folder.path / LAB_JOURNAL).summary,
+        "outage": Journal(instance.folder.path / JOURNAL_FILE).summary,
     }
 
 
 def _description(instance: state.Lab) -> dict[str, Any]:
-    entry, stage = Entry(instance), instance.stage
+    entry, stage = LabAccess(instance), instance.stage
     regions = {}
     for region in entry.topology.regions if instance.state.api else ():
         pods = _pods(entry, region.name) if stage in ("api", "ready") else ()
@@ -253,7 +255,7 @@ def _description(instance: state.Lab) -> dict[str, Any]:
     }
 
 
-def _pods(entry: Entry, region: str) -> tuple[LabPod, ...]:
+def _pods(entry: LabAccess, region: str) -> tuple[LabPod, ...]:
     """List the region's pods. If its API server is unavailable, print the error and return none."""
     try:
         return entry.pods(region)

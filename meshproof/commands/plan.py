@@ -6,7 +6,7 @@ from meshproof.output import echo_tables
 from meshproof.provisioning import load_pipeline
 from provision.addons.stage import check_addons, check_node_counts
 from provision.environment.sections.provider import CloudSettings
-from provision.environment.values import write_memory
+from provision.environment.values import serialize_memory
 from provision.infrastructure.cost import describe_cost
 
 
@@ -24,8 +24,8 @@ def plan(file: str) -> None:
         "kubernetes": f"{settings.distribution.value} {settings.kubernetes_version}, {planned.cni.value}",
     }
     if isinstance(settings, CloudSettings):
-        fields["machines"] = f"{pipeline.node_count} x {settings.machine_type}, {write_memory(settings.disk)} disk"
-        fields["open to"] = ", ".join(map(str, planned.underlay.operators))
+        fields["machines"] = f"{pipeline.node_count} x {settings.machine_type}, {serialize_memory(settings.disk)} disk"
+        fields["open to"] = ", ".join(map(str, planned.underlay.administrators))
         fields["cost"] = describe_cost(settings, pipeline.node_count)
     regions = {
         each.name: f"{each.node_count} nodes in {each.node_cidr}, pods {each.pod_cidr}, services {each.service_cidr}"

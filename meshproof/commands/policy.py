@@ -7,9 +7,9 @@ from pathlib import Path
 
 import click
 
-from analysis.policy.lint.findings import Finding, Level
+from analysis.policy.lint.findings import LintFinding, LintLevel
 from analysis.policy.lint.inventory import InventoryError, PodInventory, read_inventory
-from analysis.policy.lint.manifests import Manifest, read_manifests
+from analysis.policy.lint.manifests import PolicyManifest, read_manifests
 from analysis.policy.lint.report import COLOURED, PLAIN, as_json, as_sarif, as_text
 from analysis.policy.lint.run import lint
 
@@ -45,10 +45,10 @@ def lint_files(files: tuple[str, ...], output: str, endpoints: str | None) -> in
         click.echo(as_text(linted, COLOURED if coloured else PLAIN), nl=False)
     else:
         click.echo(as_json(linted) if output == "json" else as_sarif(linted))
-    return FINDINGS if linted.count(Level.ERROR) or linted.count(Level.WARNING) else CLEAN
+    return FINDINGS if linted.count(LintLevel.ERROR) or linted.count(LintLevel.WARNING) else CLEAN
 
 
-def _manifests(files: Sequence[str]) -> Iterator[Manifest | Finding]:
+def _manifests(files: Sequence[str]) -> Iterator[PolicyManifest | LintFinding]:
     for name in files:
         path = Path(name)
         if name != _STANDARD_INPUT and path.is_dir():

@@ -6,7 +6,7 @@ import click
 
 from meshproof.provisioning import load_pipeline
 from provision.cloud.tags import EXPIRES_TAG
-from provision.outages.journaled import unwound_by_signals
+from provision.outages.journaled import interrupt_on_termination
 
 
 @click.command()
@@ -14,7 +14,7 @@ from provision.outages.journaled import unwound_by_signals
 @click.option("--dry-run", is_flag=True, help="Only list what would be deleted.")
 def reap(file: str, dry_run: bool) -> None:
     """Delete every expired environment in the cloud account and regions of FILE."""
-    with unwound_by_signals():
+    with interrupt_on_termination():
         expired = load_pipeline(file).reap(datetime.now(UTC), dry_run=dry_run)
     verb = "would delete" if dry_run else "deleted"
     lines = (f"{verb} {r.region} {r.kind} {r.id} ({r.environment}, expired {r.tags[EXPIRES_TAG]})" for r in expired)

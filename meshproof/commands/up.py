@@ -8,7 +8,7 @@ import click
 from meshproof.output import echo_tables
 from meshproof.provisioning import kubeconfig, load_pipeline, node_addresses
 from provision.errors import CompoundError, ProvisionError
-from provision.outages.journaled import unwound_by_signals
+from provision.outages.journaled import interrupt_on_termination
 from provision.pipeline import ADDONS
 from provision.provider import STAGES
 
@@ -20,7 +20,7 @@ def up(file: str, until: str) -> None:
     """Create or resume the environment of FILE. It remains until `down`, even if a stage fails."""
     pipeline = load_pipeline(file)
     resume, delete = (f"meshproof {verb} {shlex.quote(file)}" for verb in ("up", "down"))
-    with pipeline.state.locked(), unwound_by_signals():
+    with pipeline.state.locked(), interrupt_on_termination():
         run = pipeline.begin(keep=True, until=until)
         advice = f"the partial environment still exists: `{resume}` resumes, `{delete}` deletes it"
         try:

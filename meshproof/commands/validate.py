@@ -4,7 +4,7 @@ from pathlib import Path
 
 import click
 
-from analysis.core.formatting import count
+from analysis.core.formatting import pluralize
 from provision.environment.file import load_environment
 from provision.extras import extras_for, has_extra, missing_extra
 
@@ -19,6 +19,6 @@ def validate(file: Path, no_credentials: bool) -> None:
         if not has_extra(extra):
             click.echo(f"warning: {missing_extra(extra)}", err=True)
     click.echo(
-        f"{file} is valid: {environment.name}, {count(len(environment.regions), 'region')}, "
+        f"{file} is valid: {environment.name}, {pluralize(len(environment.regions), 'region')}, "
         f"{environment.cni.kind.value}, provider {environment.provider.kind}"
     )

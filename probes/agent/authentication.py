@@ -9,10 +9,10 @@ from typing import Any
 
 from probes.agent.outcomes import DROPPED
 from probes.agent.postgres import PG_TLS_REQUEST, log_in
-from probes.agent.tls import listen_for, reach, secure
+from probes.agent.tls import connect_target, receive_within, start_tls
 
 
-def enter(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def authenticate(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     """Run `attempt_login` for each of `targets`, with `timeout`; return {"targets": [result, ...]}.
 
     Attempts on one port are sequential, to stay below the server's connection limit, and stop after a connect timeout.
@@ -30,7 +30,7 @@ def enter(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
             if timed_out:
                 results[index] = {"outcome": DROPPED, "detail": "skipped: an earlier attempt timed out"}
                 continue
-            results[index] = try_entrance(operation["targets"][index], operation["timeout"], deadline)
+            results[index] = attempt_login(operation["targets"][index], operation["timeout"], deadline)
             timed_out = results[index]["outcome"] == DROPPED
 
     threads = [threading.Thread(target=attempt_port, args=(indexes,)) for indexes in by_port.values()]
@@ -41,7 +41,7 @@ def enter(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     return {"targets": results}
 
 
-def try_entrance(target: dict[str, Any], timeout: float, deadline: float) -> dict[str, Any]:
+def attempt_login(target: dict[str, Any], timeout: float, deadline: float) -> dict[str, Any]:
     """Connect, negotiate TLS, then log in or send a request.
 
     The target has the keys of `handshake` and optionally `upgrade` (send PostgreSQL's SSLRequest first), `ca` (PEM;
@@ -56,7 +56,7 @@ def try_entrance(target: dict[str, Any], timeout: float, deadline: float) -> dic
 
     chain: list[bytes] = []
     timeout = max(0.001, min(timeout, deadline - time.monotonic()))
-    sock, result = reach(target, timeout)
+    sock, result = connect_target(target, timeout)
     if sock is None:
         return result
     try:
@@ -68,13 +68,13 @@ def try_entrance(target: dict[str, Any], timeout: float, deadline: float) -> dic
                 result["declined"] = reply.decode("ascii", "replace")
                 return result
         if not target.get("plain"):
-            sock = secure(sock, target, chain)
+            sock = start_tls(sock, target, chain)
             result["secured"], result["protocol"] = True, sock.version()
         if target.get("startup"):
             log_in(sock, target["startup"], target.get("password") or "", result)
         elif target.get("request"):
             sock.sendall(base64.b64decode(target["request"]))
-            response = listen_for(sock, timeout)
+            response = receive_within(sock, timeout)
             result["closed"] = response == b""
             result["response"] = base64.b64encode(response or b"").decode("ascii")
     except ssl.SSLCertVerificationError as error:

@@ -12,16 +12,16 @@ from typing import Any
 from probes.agent.sockets import BUFFER, CONTROL_TIMEOUT
 
 
-class Standing:
+class Daemon:
     """An epoll loop that is addressed by `name` over a control socket and exits after `lifetime` seconds."""
 
     def __init__(self, spec: dict[str, Any]) -> None:
-        self.end = time.monotonic() + spec["lifetime"]
+        self.deadline = time.monotonic() + spec["lifetime"]
         self.poll = select.epoll()
         self.handlers: dict[int, Any] = {}
         self.running = True
         self.control = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-        self.control.bind(control_name(spec["name"]))
+        self.control.bind(control_address(spec["name"]))
         self.control.listen(8)
         self.watch(self.control, self.on_control)
 
@@ -30,7 +30,7 @@ class Standing:
         self.handlers[sock.fileno()] = handler
         self.poll.register(sock.fileno(), select.EPOLLIN)
 
-    def forget(self, sock: socket.socket) -> None:
+    def disconnect(self, sock: socket.socket) -> None:
         """Unregister and close a connection."""
         del self.handlers[sock.fileno()]
         sock.close()
@@ -38,7 +38,7 @@ class Standing:
     def serve(self) -> None:
         """Dispatch events until stopped or expired."""
         while self.running:
-            remaining = self.end - time.monotonic()
+            remaining = self.deadline - time.monotonic()
             if remaining <= 0:
                 return
             for fd, mask in self.poll.poll(remaining, 64):
@@ -51,11 +51,11 @@ class Standing:
         try:
             connection, _ = self.control.accept()
             connection.settimeout(CONTROL_TIMEOUT)
-            self.answer(connection, connection.recv(128))
+            self.handle_command(connection, connection.recv(128))
         except OSError:
             return
 
-    def answer(self, connection: socket.socket, command: bytes) -> None:
+    def handle_command(self, connection: socket.socket, command: bytes) -> None:
         """Reply with the state as JSON; exit afterwards if the command is "stop"."""
         connection.sendall(json.dumps(self.state()).encode())
         connection.close()
@@ -67,16 +67,16 @@ class Standing:
         raise NotImplementedError
 
 
-def control_name(name: str) -> str:
+def control_address(name: str) -> str:
     """Return an abstract socket address: it needs no file and is private to the network namespace."""
     return "\0meshproof/" + name
 
 
-def ask_standing(name: str, command: bytes, timeout: float = CONTROL_TIMEOUT) -> dict[str, Any]:
+def query_daemon(name: str, command: bytes, timeout: float = CONTROL_TIMEOUT) -> dict[str, Any]:
     """Send a command to a daemon and return its state. Raises OSError if it is absent or does not reply."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
         sock.settimeout(timeout)
-        sock.connect(control_name(name))
+        sock.connect(control_address(name))
         sock.sendall(command)
         response = b""
         while True:
@@ -87,18 +87,18 @@ def ask_standing(name: str, command: bytes, timeout: float = CONTROL_TIMEOUT) ->
             response += data
 
 
-def start(daemon_class: type[Standing], operation: dict[str, Any]) -> dict[str, Any]:
+def start_daemon(daemon_class: type[Daemon], operation: dict[str, Any]) -> dict[str, Any]:
     """Start a daemon unless one of that name is running; return its state and whether it was `started`."""
     try:
-        return dict(ask_standing(operation["name"], b"counters"), started=False)
+        return dict(query_daemon(operation["name"], b"counters"), started=False)
     except OSError:
         pass
     reader, writer = os.pipe()
     child = os.fork()
     if child == 0:
         os.close(reader)
-        become_daemon(writer)
-        run_standing(daemon_class, operation, writer)
+        daemonize(writer)
+        run_daemon(daemon_class, operation, writer)
     os.close(writer)
     os.waitpid(child, 0)
     with os.fdopen(reader, "rb") as pipe:
@@ -111,7 +111,7 @@ def start(daemon_class: type[Standing], operation: dict[str, Any]) -> dict[str, 
     return state
 
 
-def become_daemon(keep_fd: int) -> None:
+def daemonize(keep_fd: int) -> None:
     """Detach from the exec session and close all inherited descriptors except one."""
     os.setsid()
     if os.fork():
@@ -124,7 +124,7 @@ def become_daemon(keep_fd: int) -> None:
     os.chdir("/")
 
 
-def run_standing(daemon_class: type[Standing], operation: dict[str, Any], pipe_fd: int) -> None:
+def run_daemon(daemon_class: type[Daemon], operation: dict[str, Any], pipe_fd: int) -> None:
     """Write the initial state or an error to the pipe, then serve. Never returns."""
     status = 1
     try:

@@ -19,7 +19,7 @@ class Batch:
         self.window: int = spec.get("window", 256)
         self.timeout: float = spec.get("timeout", 3.0)
         self.tries: int = spec.get("tries", 1)
-        self.patience: int = spec.get("max_failures", 0)
+        self.max_failures: int = spec.get("max_failures", 0)
         self.source: str = spec.get("source") or ""
         self.ttl: int | None = spec.get("ttl")
         self.failed = 0
@@ -30,7 +30,7 @@ class Batch:
             name: [None] * size for name in ("peer", "ttl", "sends", "answer", "offender", "detail")
         }
         self.launched = 0
-        self.left = size
+        self.pending = size
 
     def finish(self, index: int, outcome: str, rtt: float | None = None, **columns: Any) -> None:
         """Record a probe's outcome and RTT (seconds), unless it already has an outcome."""
@@ -40,19 +40,19 @@ class Batch:
         self.rtt[index] = None if rtt is None else int(rtt * 1e6)
         for name, value in columns.items():
             self.columns[name][index] = value
-        self.left -= 1
+        self.pending -= 1
         if outcome != OPEN:
             self.failed += 1
-            if self.failed == self.patience:
-                self.give_up("skipped after %d failed probes" % self.failed)
+            if self.failed == self.max_failures:
+                self.abort("skipped after %d failed probes" % self.failed)
 
-    def give_up(self, reason: str) -> None:
+    def abort(self, reason: str) -> None:
         """Mark all unfinished probes inconclusive."""
         for index, outcome in enumerate(self.outcome):
             if outcome is None:
                 self.finish(index, INCONCLUSIVE, detail=reason)
 
-    def open(self, loop: Loop) -> None:
+    def open(self, loop: EventLoop) -> None:
         """Attach the batch to the event loop."""
         raise NotImplementedError
 
@@ -83,7 +83,7 @@ def encode_column(values: list[Any]) -> dict[str, Any]:
     return {"values": list(positions), "index": index if len(positions) > 1 else None}
 
 
-class Loop:
+class EventLoop:
     """The epoll instance that the batches of an operation share."""
 
     def __init__(self) -> None:
@@ -102,19 +102,19 @@ class Loop:
                 try:
                     batch.open(self)
                 except OSError as error:
-                    batch.give_up("%s socket: %s" % (batch.kind, error.strerror))
-            active = [batch for batch in batches if batch.left]
+                    batch.abort("%s socket: %s" % (batch.kind, error.strerror))
+            active = [batch for batch in batches if batch.pending]
             while active:
                 now = time.monotonic()
                 if now >= deadline:
                     break
                 wake = min(batch.pump(now) for batch in active)
-                active = [batch for batch in active if batch.left]
+                active = [batch for batch in active if batch.pending]
                 if active:
                     for fd, mask in self.poll.poll(max(0.0, min(wake, deadline) - time.monotonic()), 256):
                         self.handlers[fd](fd, mask)
         finally:
             for batch in batches:
-                batch.give_up("the agent's deadline was exceeded")
+                batch.abort("the agent's deadline was exceeded")
                 batch.close()
             self.poll.close()

@@ -7,8 +7,8 @@ import struct
 import time
 from typing import Any
 
-from probes.agent.background import Standing, start
-from probes.agent.netlink import parse_route, route_to
+from probes.agent.background import Daemon, start_daemon
+from probes.agent.netlink import lookup_route, parse_route
 from probes.agent.sockets import BUFFER, CONTROL_TIMEOUT
 
 ETH_P_ALL = 3
@@ -17,15 +17,15 @@ SO_ATTACH_FILTER, SO_TIMESTAMPNS = 26, 35
 PACKET_OUTGOING = 4
 
 
-class Captures(Standing):
+class PacketCapture(Daemon):
     """A packet capture on the egress interfaces for a set of addresses."""
 
     def __init__(self, spec: dict[str, Any]) -> None:
         super().__init__(spec)
-        self.most: int = spec["max_packets"]
+        self.max_packets: int = spec["max_packets"]
         self.packets: list[list[Any]] = []
         self.lost = 0
-        self.toward = {address: interface_toward(address) for address in spec["toward"]}
+        self.toward = {address: egress_interface(address) for address in spec["toward"]}
         self.sockets = [self.open(name, spec["filter"]) for name in sorted(set(self.toward.values()))]
 
     def open(self, interface: str, program: list[list[int]]) -> socket.socket:
@@ -35,10 +35,10 @@ class Captures(Standing):
         sock.setsockopt(socket.SOL_SOCKET, SO_TIMESTAMPNS, 1)
         attach_filter(sock, program)
         sock.bind((interface, ETH_P_ALL))
-        self.watch(sock, lambda _mask: self.take(sock))
+        self.watch(sock, lambda _mask: self.read_packets(sock))
         return sock
 
-    def take(self, sock: socket.socket) -> None:
+    def read_packets(self, sock: socket.socket) -> None:
         """Store the queued packets as [Unix time, interface, outgoing, base64 from the IP header on]."""
         from binascii import b2a_base64
 
@@ -47,7 +47,7 @@ class Captures(Standing):
                 data, ancillary, _flags, address = sock.recvmsg(BUFFER, 128)
             except OSError:
                 return
-            if len(self.packets) >= self.most:
+            if len(self.packets) >= self.max_packets:
                 self.lost += 1
                 continue
             stamps = [struct.unpack("ll", value) for _level, kind, value in ancillary if kind == SO_TIMESTAMPNS]
@@ -58,7 +58,7 @@ class Captures(Standing):
     def state(self) -> dict[str, Any]:
         """Return the `packets`, the interface `toward` each address and the number of packets `lost` to overflow."""
         for sock in self.sockets:
-            self.take(sock)
+            self.read_packets(sock)
             self.lost += struct.unpack("II", sock.getsockopt(SOL_PACKET, PACKET_STATISTICS, 8))[1]
         return {"toward": self.toward, "packets": self.packets, "lost": self.lost}
 
@@ -71,11 +71,11 @@ def attach_filter(sock: socket.socket, program: list[list[int]]) -> None:
     sock.setsockopt(socket.SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("HP", len(program), code.buffer_info()[0]))
 
 
-def interface_toward(address: str) -> str:
+def egress_interface(address: str) -> str:
     """Return the egress interface for an address. Raises OSError if there is no route."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 0) as sock:
         sock.settimeout(CONTROL_TIMEOUT)
-        hops = parse_route(route_to(sock, address))["hops"]
+        hops = parse_route(lookup_route(sock, address))["hops"]
     if not hops:
         raise OSError("no route to %s" % address)
     return socket.if_indextoname(hops[0][1])
@@ -83,7 +83,7 @@ def interface_toward(address: str) -> str:
 
 def capture(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
     """Start a daemon that captures up to `max_packets` matching `filter` on the interfaces `toward` some addresses."""
-    return start(Captures, operation)
+    return start_daemon(PacketCapture, operation)
 
 
 def send(operation: dict[str, Any], deadline: float) -> dict[str, Any]:

@@ -10,9 +10,9 @@ import time
 from collections import deque
 from typing import Any
 
-from probes.agent.batch import Batch, Loop
+from probes.agent.batch import Batch, EventLoop
 from probes.agent.linux import IP_RECVERR, IP_TTL
-from probes.agent.outcomes import DROPPED, OPEN, Notice, outcome_of_errno, outcome_of_notice, read_notice
+from probes.agent.outcomes import DROPPED, OPEN, IcmpError, classify_errno, classify_icmp_error, read_error_queue
 from probes.agent.sockets import BUFFER
 
 
@@ -29,7 +29,7 @@ class DatagramBatch(Batch):
         self.remarks: dict[int, str] = {}
         self.sock: socket.socket
 
-    def open(self, loop: Loop) -> None:
+    def open(self, loop: EventLoop) -> None:
         """Open the socket and enable its error queue."""
         self.sock = self.make_socket()
         self.sock.setblocking(False)
@@ -58,7 +58,7 @@ class DatagramBatch(Batch):
                 remark = self.remarks.get(index, "no answer")
                 detail = "%s to %d tries within %g s" % (remark, self.tries, self.timeout)
                 self.finish(index, DROPPED, sends=self.tries, detail=detail)
-        in_flight = self.launched - (len(self.targets) - self.left)
+        in_flight = self.launched - (len(self.targets) - self.pending)
         while self.launched < len(self.targets) and in_flight < self.window:
             self.sent[self.launched] = []
             self.send(self.launched)
@@ -81,7 +81,7 @@ class DatagramBatch(Batch):
                 if self.read_errors() or not retried:
                     retried = True
                     continue
-                outcome, detail = outcome_of_errno(error.errno or 0)
+                outcome, detail = classify_errno(error.errno or 0)
                 self.finish(index, outcome, sends=attempt + 1, detail="send: %s" % detail)
                 return
             break
@@ -103,7 +103,7 @@ class DatagramBatch(Batch):
                 self.read_errors()
                 continue
             now = time.monotonic()
-            reply = self.understand(data, ancillary)
+            reply = self.parse_reply(data, ancillary)
             if reply is None:
                 continue
             index, attempt, outcome, columns = reply
@@ -121,7 +121,7 @@ class DatagramBatch(Batch):
         """Drain the error queue and return the number of entries."""
         entries = 0
         while True:
-            entry = read_notice(self.sock)
+            entry = read_error_queue(self.sock)
             if entry is None:
                 # Clear SO_ERROR last: an error that arrives meanwhile is also queued, so it is not lost.
                 self.sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
@@ -131,18 +131,18 @@ class DatagramBatch(Batch):
             if icmp_error is None:
                 continue
             if icmp_error.too_large:
-                self.too_large(quoted, address, icmp_error)
+                self.on_too_large(quoted, address, icmp_error)
                 continue
-            index = self.whose(quoted, address)
+            index = self.match_quote(quoted, address)
             if index is not None:
-                outcome, detail = outcome_of_notice(icmp_error, self.targets[index][0])
+                outcome, detail = classify_icmp_error(icmp_error, self.targets[index][0])
                 sends = max(1, len(self.sent.get(index, ())))
                 self.finish(index, outcome, sends=sends, offender=icmp_error.offender, detail=detail)
 
-    def too_large(self, quoted: bytes, address: Any, icmp_error: Notice) -> None:
+    def on_too_large(self, quoted: bytes, address: Any, icmp_error: IcmpError) -> None:
         """Handle "fragmentation needed", which only PMTU probes expect."""
 
-    def waiting_for(self, address: Any) -> int | None:
+    def find_pending(self, address: Any) -> int | None:
         """Find a pending probe by address and port, for ICMP errors that quote too few bytes."""
         for index in self.sent:
             if self.outcome[index] is None and tuple(self.targets[index][:2]) == tuple(address[:2]):
@@ -161,11 +161,11 @@ class DatagramBatch(Batch):
         """Build the datagram for one attempt."""
         raise NotImplementedError
 
-    def understand(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
+    def parse_reply(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
         """Return (probe index, attempt, outcome, columns), or None for an unrelated datagram."""
         raise NotImplementedError
 
-    def whose(self, quoted: bytes, address: Any) -> int | None:
+    def match_quote(self, quoted: bytes, address: Any) -> int | None:
         """Return the index of the probe that an ICMP error quotes."""
         raise NotImplementedError
 

@@ -6,23 +6,23 @@ import socket
 import struct
 from typing import Any
 
-RECORD_KINDS = {"A": 1, "NS": 2, "CNAME": 5, "SOA": 6, "SRV": 33}
-KIND_NAMES = {number: name for name, number in RECORD_KINDS.items()}
-OPT, PAYLOAD = 41, 1232
+RECORD_TYPES = {"A": 1, "NS": 2, "CNAME": 5, "SOA": 6, "SRV": 33}
+RECORD_TYPE_NAMES = {number: name for name, number in RECORD_TYPES.items()}
+OPT, EDNS_PAYLOAD_SIZE = 41, 1232
 DNS_IN = 1
 RCODES = {0: "NOERROR", 1: "FORMERR", 2: "SERVFAIL", 3: "NXDOMAIN", 4: "NOTIMP", 5: "REFUSED"}
 
 
-def dns_question(query_id: int, name: str, record_type: str) -> bytes:
+def build_dns_query(query_id: int, name: str, record_type: str) -> bytes:
     """Build a recursive query. SRV queries use EDNS(0) (RFC 6891), because their responses are large."""
     labels = b"".join(bytes([len(label)]) + label.encode("ascii") for label in name.rstrip(".").split("."))
     edns = record_type == "SRV"
     header = struct.pack("!HHHHHH", query_id, 0x0100, 1, 0, 0, int(edns))
-    option = struct.pack("!BHHIH", 0, OPT, PAYLOAD, 0, 0) if edns else b""
-    return header + labels + b"\0" + struct.pack("!HH", RECORD_KINDS[record_type], DNS_IN) + option
+    option = struct.pack("!BHHIH", 0, OPT, EDNS_PAYLOAD_SIZE, 0, 0) if edns else b""
+    return header + labels + b"\0" + struct.pack("!HH", RECORD_TYPES[record_type], DNS_IN) + option
 
 
-def read_answer(data: bytes, query_id: int) -> dict[str, Any] | None:
+def parse_dns_response(data: bytes, query_id: int) -> dict[str, Any] | None:
     """Parse a response, or return None if it does not match the query ID.
 
     Records are [owner, type, TTL, value]. Parsing stops at the first invalid one and sets `malformed`.
@@ -49,8 +49,10 @@ def read_answer(data: bytes, query_id: int) -> dict[str, Any] | None:
                 owner, offset = read_name(data, offset)
                 record_type, _class, ttl, length = struct.unpack_from("!HHIH", data, offset)
                 offset += 10
-                if record_type in KIND_NAMES:
-                    section.append([owner, KIND_NAMES[record_type], ttl, record_value(data, offset, record_type)])
+                if record_type in RECORD_TYPE_NAMES:
+                    section.append(
+                        [owner, RECORD_TYPE_NAMES[record_type], ttl, record_value(data, offset, record_type)]
+                    )
                 offset += length
     except (struct.error, IndexError, OSError):
         response["malformed"] = True
@@ -59,9 +61,9 @@ def read_answer(data: bytes, query_id: int) -> dict[str, Any] | None:
 
 def record_value(data: bytes, offset: int, record_type: int) -> str:
     """Format RDATA as in a zone file; for SOA, only MNAME."""
-    if record_type == RECORD_KINDS["A"]:
+    if record_type == RECORD_TYPES["A"]:
         return socket.inet_ntoa(data[offset : offset + 4])
-    if record_type == RECORD_KINDS["SRV"]:
+    if record_type == RECORD_TYPES["SRV"]:
         priority, weight, port = struct.unpack_from("!HHH", data, offset)
         return "%d %d %d %s" % (priority, weight, port, read_name(data, offset + 6)[0])
     return read_name(data, offset)[0]

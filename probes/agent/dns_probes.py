@@ -6,26 +6,26 @@ import struct
 from typing import Any
 
 from probes.agent.datagrams import DatagramBatch
-from probes.agent.dns_messages import dns_question, read_answer
+from probes.agent.dns_messages import build_dns_query, parse_dns_response
 from probes.agent.outcomes import INCONCLUSIVE, OPEN
-from probes.agent.protocols import Dialogue
+from probes.agent.protocols import Exchange
 
 
-class DnsOverTcp(Dialogue):
+class DnsOverTcp(Exchange):
     """A length-prefixed query and response (RFC 1035, section 4.2.2)."""
 
-    speaks_first = True
+    sends_first = True
 
     def request(self, index: int, target: Any) -> bytes:
         """Build the query."""
-        query = dns_question(index & 0xFFFF, target[2], "A")
+        query = build_dns_query(index & 0xFFFF, target[2], "A")
         return struct.pack("!H", len(query)) + query
 
-    def understand(self, index: int, target: Any, received: bytes) -> tuple[str, dict[str, Any]] | None:
+    def parse_reply(self, index: int, target: Any, received: bytes) -> tuple[str, dict[str, Any]] | None:
         """Summarize the response once it is complete."""
         if len(received) < 2 or len(received) < 2 + struct.unpack_from("!H", received)[0]:
             return None
-        summary = dns_answer(received[2:], index & 0xFFFF)
+        summary = summarize_dns_response(received[2:], index & 0xFFFF)
         return (INCONCLUSIVE, {"detail": "not a DNS response"}) if summary is None else (OPEN, {"answer": summary})
 
 
@@ -34,30 +34,30 @@ class DnsBatch(DatagramBatch):
 
     def build(self, index: int, attempt: int) -> bytes:
         """Build the query."""
-        return dns_question(index & 0xFFFF, self.targets[index][2], "A")
+        return build_dns_query(index & 0xFFFF, self.targets[index][2], "A")
 
-    def understand(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
+    def parse_reply(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
         """Summarize a response. Retransmissions share an ID, so it is attributed to the latest."""
         if len(data) < 12:
             return None
         index = struct.unpack_from("!H", data)[0]
-        summary = dns_answer(data, index)
+        summary = summarize_dns_response(data, index)
         if summary is None or index not in self.sent:
             return None
         return index, len(self.sent[index]) - 1, OPEN, {"answer": summary}
 
-    def whose(self, quoted: bytes, address: Any) -> int | None:
+    def match_quote(self, quoted: bytes, address: Any) -> int | None:
         """Match by query ID."""
         if len(quoted) >= 2:
             index = struct.unpack_from("!H", quoted)[0]
             if index < len(self.targets):
                 return int(index)
-        return self.waiting_for(address)
+        return self.find_pending(address)
 
 
-def dns_answer(data: bytes, query_id: int) -> str | None:
+def summarize_dns_response(data: bytes, query_id: int) -> str | None:
     """Return the RCODE and addresses ("NOERROR 172.20.0.1"), or None if the query ID does not match."""
-    response = read_answer(data, query_id)
+    response = parse_dns_response(data, query_id)
     if response is None:
         return None
     fields = [response["code"], *(value for _owner, kind, _ttl, value in response["answers"] if kind == "A")]

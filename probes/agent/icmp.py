@@ -34,7 +34,7 @@ class IcmpBatch(DatagramBatch):
         header = struct.pack("!BBHHH", ICMP_ECHO, 0, 0, self.identifier, index & 0xFFFF)
         return header[:2] + struct.pack("!H", checksum(header + body)) + header[4:] + body
 
-    def understand(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
+    def parse_reply(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
         """Parse an echo reply that carries this batch's nonce."""
         if self.raw:
             data = data[(data[0] & 15) * 4 :]
@@ -49,7 +49,7 @@ class IcmpBatch(DatagramBatch):
                 ttl = struct.unpack("=i", value)[0]
         return index, attempt, OPEN, {"ttl": ttl}
 
-    def whose(self, quoted: bytes, address: Any) -> int | None:
+    def match_quote(self, quoted: bytes, address: Any) -> int | None:
         """Match by sequence number, which is within the 8 bytes that every ICMP error quotes."""
         if len(quoted) < 8:
             return None

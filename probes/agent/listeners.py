@@ -7,20 +7,20 @@ import socket
 import time
 from typing import Any
 
-from probes.agent.background import Standing, ask_standing, start
+from probes.agent.background import Daemon, query_daemon, start_daemon
 from probes.agent.sockets import BUFFER
 
 BACKLOG = 4096
-ECHOED = 512  # bytes; keeps a UDP reply below any path MTU
+MAX_ECHO = 512  # bytes; keeps a UDP reply below any path MTU
 
-MARKED = b"mark "
+MARK_PREFIX = b"mark "
 """Prefix of a mark: a one-way datagram whose arrival is recorded without a reply."""
 
-MOST_MARKS = 1 << 14
+MAX_MARKS = 1 << 14
 MARK_LENGTH = 48
 
 
-class Listeners(Standing):
+class Listeners(Daemon):
     """TCP, UDP and sink listeners in one process."""
 
     def __init__(self, spec: dict[str, Any]) -> None:
@@ -28,7 +28,7 @@ class Listeners(Standing):
         self.identity = spec["identity"].encode("ascii")
         self.received = 0
         self.seen: dict[str, dict[str, int]] = {"tcp": {}, "udp": {}, "sink": {}, "marked": {}}
-        self.awaited: list[tuple[socket.socket, str, int]] = []
+        self.waiters: list[tuple[socket.socket, str, int]] = []
         self.ports: dict[str, list[int]] = {}
         for kind, socket_type, handler in (
             ("tcp", socket.SOCK_STREAM, self.on_tcp),
@@ -82,11 +82,11 @@ class Listeners(Standing):
         for _ in range(64):
             try:
                 data, peer = sock.recvfrom(BUFFER)
-                if data.startswith(MARKED):
-                    self.note_mark(data[len(MARKED) :][:MARK_LENGTH].decode("ascii", "replace"))
+                if data.startswith(MARK_PREFIX):
+                    self.record_mark(data[len(MARK_PREFIX) :][:MARK_LENGTH].decode("ascii", "replace"))
                     continue
                 self.count("udp", peer[0])
-                sock.sendto(self.greeting(peer) + data[:ECHOED], peer)
+                sock.sendto(self.greeting(peer) + data[:MAX_ECHO], peer)
             except OSError:
                 return
 
@@ -100,9 +100,9 @@ class Listeners(Standing):
         self.count("sink", peer[0])
         connection.setblocking(False)
         total = [0]
-        self.watch(connection, lambda mask: self.swallow(connection, total))
+        self.watch(connection, lambda mask: self.discard_input(connection, total))
 
-    def swallow(self, connection: socket.socket, total: list[int]) -> None:
+    def discard_input(self, connection: socket.socket, total: list[int]) -> None:
         """Discard incoming data, and reply with the byte count at EOF."""
         try:
             for _ in range(16):
@@ -111,35 +111,35 @@ class Listeners(Standing):
                 if not data:
                     self.received += total[0]
                     connection.send(b"%d\n" % total[0])
-                    self.forget(connection)
+                    self.disconnect(connection)
                     return
         except BlockingIOError:
             return
         except OSError:
-            self.forget(connection)
+            self.disconnect(connection)
 
-    def note_mark(self, mark: str) -> None:
+    def record_mark(self, mark: str) -> None:
         """Record a mark and reply to the waiters that it satisfies."""
-        if mark in self.seen["marked"] or len(self.seen["marked"]) < MOST_MARKS:
+        if mark in self.seen["marked"] or len(self.seen["marked"]) < MAX_MARKS:
             self.count("marked", mark)
-        for waiter in [entry for entry in self.awaited if self.has_come(*entry[1:])]:
-            self.awaited.remove(waiter)
-            super().answer(waiter[0], b"")
+        for waiter in [entry for entry in self.waiters if self.has_marks(*entry[1:])]:
+            self.waiters.remove(waiter)
+            super().handle_command(waiter[0], b"")
 
-    def has_come(self, prefix: str, count: int) -> bool:
+    def has_marks(self, prefix: str, count: int) -> bool:
         """Return whether at least that many distinct marks with the prefix have arrived."""
         return sum(mark.startswith(prefix) for mark in self.seen["marked"]) >= count
 
-    def answer(self, connection: socket.socket, command: bytes) -> None:
+    def handle_command(self, connection: socket.socket, command: bytes) -> None:
         """Defer the reply to "marked PREFIX COUNT" until the marks arrive; handle other commands immediately."""
         if not command.startswith(b"marked "):
-            super().answer(connection, command)
+            super().handle_command(connection, command)
             return
         prefix, count = command.decode("ascii").split()[1:]
-        if self.has_come(prefix, int(count)):
-            super().answer(connection, b"")
+        if self.has_marks(prefix, int(count)):
+            super().handle_command(connection, b"")
         else:
-            self.awaited.append((connection, prefix, int(count)))
+            self.waiters.append((connection, prefix, int(count)))
 
     def state(self) -> dict[str, Any]:
         """Return the bound `ports` and, in `seen`, the counts by listener kind and peer address or mark."""
@@ -147,30 +147,30 @@ class Listeners(Standing):
             "ports": self.ports,
             "seen": self.seen,
             "sink_bytes": self.received,
-            "seconds_left": self.end - time.monotonic(),
+            "seconds_left": self.deadline - time.monotonic(),
         }
 
 
 def listen(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
     """Start a daemon that listens as `identity` on `address` and the port lists `tcp`, `udp` and `sink`."""
-    return start(Listeners, operation)
+    return start_daemon(Listeners, operation)
 
 
 def counters(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
     """Return the state of the daemon `name`."""
-    return ask_standing(operation["name"], b"counters")
+    return query_daemon(operation["name"], b"counters")
 
 
-def marked(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def wait_marks(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     """Return the state of the daemon `name` once `count` marks with `prefix` have arrived, or after `timeout`."""
     timeout = max(0.001, min(operation["timeout"], deadline - time.monotonic()))
     command = "marked %s %d" % (operation["prefix"], operation["count"])
     try:
-        return ask_standing(operation["name"], command.encode("ascii"), timeout)
+        return query_daemon(operation["name"], command.encode("ascii"), timeout)
     except socket.timeout:
-        return ask_standing(operation["name"], b"counters")
+        return query_daemon(operation["name"], b"counters")
 
 
 def stop(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
     """Stop the daemon `name` and return its final state."""
-    return ask_standing(operation["name"], b"stop")
+    return query_daemon(operation["name"], b"stop")

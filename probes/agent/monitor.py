@@ -8,7 +8,7 @@ import sys
 import time
 from typing import Any
 
-from probes.agent.batch import Loop
+from probes.agent.batch import EventLoop
 from probes.agent.outcomes import OPEN
 from probes.agent.probing import make_batch
 from probes.agent.protocols import check_greeting
@@ -32,7 +32,7 @@ def watch(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
         queries = [] if rounds % operation["dns_every"] else operation["names"]
         paths = make_batch(dict(spec, kind="tcp", targets=operation["targets"]))
         names = make_batch(dict(spec, kind="dns-udp", targets=queries, tries=2))
-        Loop().run([paths, names] if queries else [paths], min(deadline, started + 2 * operation["timeout"]))
+        EventLoop().run([paths, names] if queries else [paths], min(deadline, started + 2 * operation["timeout"]))
         reachable = [outcome == OPEN for outcome in paths.outcome]
         responses = [response or "" for response in names.columns["answer"]]
         rounds += 1

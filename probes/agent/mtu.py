@@ -7,24 +7,24 @@ import socket
 import time
 from typing import Any
 
-from probes.agent.batch import Batch, Loop
+from probes.agent.batch import Batch, EventLoop
 from probes.agent.datagrams import DatagramBatch
 from probes.agent.icmp import IcmpBatch
 from probes.agent.linux import IP_MTU_DISCOVER, IP_PMTUDISC_DO, IP_PMTUDISC_PROBE
-from probes.agent.netlink import RTM_GETLINK, dump, parse_link, parse_route, route_to
-from probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN, REFUSED, Notice
-from probes.agent.protocols import Greeting
+from probes.agent.netlink import RTM_GETLINK, dump, lookup_route, parse_link, parse_route
+from probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN, REFUSED, IcmpError
+from probes.agent.protocols import GreetingExchange
 from probes.agent.tcp import TcpBatch
 from probes.agent.udp import UdpBatch
 
 IP_HEADER, TRANSPORT_HEADER = 20, 8  # UDP and ICMP echo alike
 LARGEST_PACKET = 65535  # the loopback MTU is one byte larger
-AT_ONCE = 16  # per target
-QUICK = 0.3  # seconds; lower bound of the RTT-based timeout
+SIZES_PER_ROUND = 16  # per target
+MIN_PMTU_TIMEOUT = 0.3  # seconds; lower bound of the RTT-based timeout
 LOCAL, FRAGMENTATION, SILENCE = "local", "fragmentation-needed", "silence"
 
 
-class Sizes(DatagramBatch):
+class PmtuBatch(DatagramBatch):
     """Datagrams with DF set. A target is [address, port, identity, IP packet size, IP_MTU_DISCOVER mode].
 
     IP_PMTUDISC_PROBE enforces only the device MTU; IP_PMTUDISC_DO also enforces the route MTU and the cached PMTU.
@@ -33,7 +33,7 @@ class Sizes(DatagramBatch):
     refusal: dict[int, tuple[str, str | None, int | None]]
     local_mtu = 0
 
-    def open(self, loop: Loop) -> None:
+    def open(self, loop: EventLoop) -> None:
         """Reset the recorded rejections and open the socket."""
         self.refusal = {}
         super().open(loop)
@@ -69,12 +69,12 @@ class Sizes(DatagramBatch):
         self.sent[index].append(now)
         self.due.append((now + self.interval, index))
 
-    def too_large(self, quoted: bytes, address: Any, icmp_error: Notice) -> None:
+    def on_too_large(self, quoted: bytes, address: Any, icmp_error: IcmpError) -> None:
         """Record the MTU from a local EMSGSIZE or a router's ICMP error."""
         if not icmp_error.offender:
             self.local_mtu = icmp_error.mtu
             return
-        index = self.whose(quoted, address)
+        index = self.match_quote(quoted, address)
         if index is not None:
             self.refuse(index, FRAGMENTATION, icmp_error.offender, icmp_error.mtu or None)
 
@@ -84,7 +84,7 @@ class Sizes(DatagramBatch):
             self.refusal[index] = (reason, reporter, mtu)
             self.finish(index, REFUSED)
 
-    def waiting_for(self, address: Any) -> int | None:
+    def find_pending(self, address: Any) -> int | None:
         """Attribute an ambiguous ICMP error to the largest pending probe for that address."""
         pending = [
             index
@@ -94,24 +94,24 @@ class Sizes(DatagramBatch):
         return max(pending, key=lambda index: int(self.targets[index][3]), default=None)
 
 
-class UdpSizes(Sizes, UdpBatch):
+class UdpPmtuBatch(PmtuBatch, UdpBatch):
     """Probes of the forward path only: the listener's replies are small."""
 
 
-class IcmpSizes(Sizes, IcmpBatch):
+class IcmpPmtuBatch(PmtuBatch, IcmpBatch):
     """The fallback without a listener. Echo replies are full-sized, so the return path is measured too."""
 
 
-class SegmentBatch(TcpBatch):
+class MssBatch(TcpBatch):
     """TCP probes that report the connection's MSS in the `answer` column."""
 
     def succeed(self, fd: int, outcome: str, columns: dict[str, Any]) -> None:
         """Read TCP_MAXSEG before the socket is closed."""
-        segment = self.live[fd][1].getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)
+        segment = self.in_flight[fd][1].getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)
         super().succeed(fd, outcome, dict(columns, answer=segment))
 
 
-class Search:
+class PmtuSearch:
     """The state of the PMTU search for one target.
 
     The first round probes the floor, the local MTU and one byte more, which settles most paths. Later rounds narrow the
@@ -121,62 +121,66 @@ class Search:
 
     def __init__(self, target: list[Any], local_mtu: int, floor: int) -> None:
         self.address, self.tcp_port, self.udp_port, self.identity = target
-        self.usable = local_mtu
-        self.answered: int | None = None
-        self.refused = local_mtu + 1
-        self.how: tuple[str, str | None, int | None] | None = None
+        self.local_mtu = local_mtu
+        self.largest_passed: int | None = None
+        self.smallest_failed = local_mtu + 1
+        self.rejection: tuple[str, str | None, int | None] | None = None
         self.floor = min(floor, local_mtu)
-        self.wanted = sorted({self.floor, local_mtu, local_mtu + 1})
-        self.said: set[int] = set()
+        self.sizes = sorted({self.floor, local_mtu, local_mtu + 1})
+        self.reported_mtus: set[int] = set()
         self.confirmed = False
         self.detail = ""
 
-    def read(self, outcomes: dict[int, tuple[str, Any, str]]) -> None:
+    def update(self, outcomes: dict[int, tuple[str, Any, str]]) -> None:
         """Narrow the interval from one round: size -> (outcome, rejection, detail)."""
-        open_sizes = [size for size in self.wanted if outcomes[size][0] == OPEN]
-        if not open_sizes and self.answered is None:
-            self.wanted = []
+        open_sizes = [size for size in self.sizes if outcomes[size][0] == OPEN]
+        if not open_sizes and self.largest_passed is None:
+            self.sizes = []
             self.detail = outcomes[self.floor][2] or "no reply to packets of %d bytes" % self.floor
             return
         if self.confirmed:
-            self.wanted = []
-            if self.answered not in open_sizes:
-                self.detail = "packets of %d bytes passed at first but failed on confirmation" % (self.answered or 0)
-                self.answered = None
-            elif self.refused in open_sizes:
-                self.detail = "packets of %d bytes passed only on confirmation: the path is lossy" % self.refused
-                self.answered, self.how = self.refused, None
+            self.sizes = []
+            if self.largest_passed not in open_sizes:
+                self.detail = "packets of %d bytes passed at first but failed on confirmation" % (
+                    self.largest_passed or 0
+                )
+                self.largest_passed = None
+            elif self.smallest_failed in open_sizes:
+                self.detail = (
+                    "packets of %d bytes passed only on confirmation: the path is lossy" % self.smallest_failed
+                )
+                self.largest_passed, self.rejection = self.smallest_failed, None
             return
-        self.answered = max([self.answered or 0, *open_sizes])
-        for size in reversed(self.wanted):
+        self.largest_passed = max([self.largest_passed or 0, *open_sizes])
+        for size in reversed(self.sizes):
             outcome, refusal, detail = outcomes[size]
-            if outcome != OPEN and self.answered < size <= self.refused:
-                self.refused, self.how = size, refusal
+            if outcome != OPEN and self.largest_passed < size <= self.smallest_failed:
+                self.smallest_failed, self.rejection = size, refusal
                 self.detail = "" if refusal else detail
-        self.wanted = self.next_sizes()
+        self.sizes = self.next_sizes()
 
     def next_sizes(self) -> list[int]:
         """Return the sizes for the next round; none once the PMTU is known."""
-        low, high = self.answered or 0, self.refused
+        low, high = self.largest_passed or 0, self.smallest_failed
         if high - low <= 1:
-            if high <= low or self.how is None or self.how[0] != SILENCE:
+            if high <= low or self.rejection is None or self.rejection[0] != SILENCE:
                 return []
             self.confirmed = True
             return [low, high]
-        reported = self.how[2] if self.how else None
-        if reported is not None and reported not in self.said and low <= reported < high:
-            self.said.add(reported)
+        reported = self.rejection[2] if self.rejection else None
+        if reported is not None and reported not in self.reported_mtus and low <= reported < high:
+            self.reported_mtus.add(reported)
             return [size for size in (reported, reported + 1) if low < size < high]
-        step = max(1, (high - low) // (AT_ONCE + 1))
+        step = max(1, (high - low) // (SIZES_PER_ROUND + 1))
         return list(range(low + step, high, step))
 
     def result(self) -> dict[str, Any]:
         """Return the largest size that passed, the smallest that failed, and how and where it was rejected."""
-        refused = self.answered is not None and self.answered < self.refused
-        reason, reporter, mtu = self.how if refused and self.how else (None, None, None)
+        refused = self.largest_passed is not None and self.largest_passed < self.smallest_failed
+        reason, reporter, mtu = self.rejection if refused and self.rejection else (None, None, None)
         return {
-            "largest": self.answered,
-            "refused": self.refused if refused else None,
+            "largest": self.largest_passed,
+            "refused": self.smallest_failed if refused else None,
             "refusal": reason,
             "refused_by": reporter,
             "reported": mtu,
@@ -195,14 +199,15 @@ def mtu(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
         sock.bind((0, 0))
         sock.settimeout(max(0.001, deadline - time.monotonic()))
         devices = {link["index"]: link["mtu"] for link in map(parse_link, dump(sock, RTM_GETLINK, bytes(16)))}
-        results = [path_of(sock, target[0], devices) for target in targets]
-    segments = SegmentBatch(
-        {"kind": "tcp", "targets": [[t[0], t[1], t[3]] for t in targets], "timeout": operation["timeout"]}, Greeting()
+        results = [local_mtus(sock, target[0], devices) for target in targets]
+    segments = MssBatch(
+        {"kind": "tcp", "targets": [[t[0], t[1], t[3]] for t in targets], "timeout": operation["timeout"]},
+        GreetingExchange(),
     )
     extra_batches: list[Batch] = [segments]
-    for batch_class in (UdpSizes, IcmpSizes):
+    for batch_class in (UdpPmtuBatch, IcmpPmtuBatch):
         searches = {
-            index: Search(
+            index: PmtuSearch(
                 targets[index],
                 min(LARGEST_PACKET, result["route_mtu"] or result["interface_mtu"]),
                 operation["floor"],
@@ -214,7 +219,7 @@ def mtu(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
         extra_batches = []
         for index, search in searches.items():
             udp_detail = results[index].get("detail")
-            results[index].update(search.result(), by="udp" if batch_class is UdpSizes else "icmp")
+            results[index].update(search.result(), by="udp" if batch_class is UdpPmtuBatch else "icmp")
             if udp_detail and results[index]["detail"]:
                 results[index]["detail"] = "UDP: %s; ICMP: %s" % (udp_detail, results[index]["detail"])
     for result in results:
@@ -224,10 +229,10 @@ def mtu(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     return {"targets": results}
 
 
-def path_of(sock: socket.socket, address: str, devices: dict[int, int]) -> dict[str, Any]:
+def local_mtus(sock: socket.socket, address: str, devices: dict[int, int]) -> dict[str, Any]:
     """Return the MTUs of the egress interface and of the route to an address; None where there is none."""
     try:
-        route = parse_route(route_to(sock, address))
+        route = parse_route(lookup_route(sock, address))
     except OSError as error:
         return {"interface_mtu": None, "route_mtu": None, "detail": "no route: %s" % error}
     mtus = [devices[index] for _gateway, index, _onlink in route["hops"] if index in devices]
@@ -239,24 +244,24 @@ def path_of(sock: socket.socket, address: str, devices: dict[int, int]) -> dict[
 
 
 def search_all(
-    batch_class: Any, operation: dict[str, Any], searches: list[Search], extra_batches: list[Batch], deadline: float
+    batch_class: Any, operation: dict[str, Any], searches: list[PmtuSearch], extra_batches: list[Batch], deadline: float
 ) -> None:
     """Run the searches to completion. The RTTs of each round set the timeout of the next."""
     timeout, tries = operation["timeout"], operation["tries"]
-    active = [search for search in searches if search.wanted]
+    active = [search for search in searches if search.sizes]
     while active and time.monotonic() < deadline:
-        rows = [(search, size) for search in active for size in search.wanted]
-        port = "udp_port" if batch_class is UdpSizes else "tcp_port"
+        rows = [(search, size) for search in active for size in search.sizes]
+        port = "udp_port" if batch_class is UdpPmtuBatch else "tcp_port"
         batch = batch_class(
             {
-                "kind": "udp" if batch_class is UdpSizes else "icmp",
+                "kind": "udp" if batch_class is UdpPmtuBatch else "icmp",
                 "targets": [
                     [
                         search.address,
                         getattr(search, port),
                         search.identity,
                         size,
-                        IP_PMTUDISC_DO if size > search.usable else IP_PMTUDISC_PROBE,
+                        IP_PMTUDISC_DO if size > search.local_mtu else IP_PMTUDISC_PROBE,
                     ]
                     for search, size in rows
                 ],
@@ -264,7 +269,7 @@ def search_all(
                 "tries": tries,
             }
         )
-        Loop().run([batch, *extra_batches], deadline)
+        EventLoop().run([batch, *extra_batches], deadline)
         extra_batches = []
         outcomes: dict[int, dict[int, tuple[str, Any, str]]] = {}
         for index, (search, size) in enumerate(rows):
@@ -272,7 +277,7 @@ def search_all(
             refusal = (SILENCE, None, None) if outcome == DROPPED else batch.refusal.get(index)
             outcomes.setdefault(id(search), {})[size] = (outcome, refusal, batch.columns["detail"][index] or "")
         for search in active:
-            search.read(outcomes[id(search)])
+            search.update(outcomes[id(search)])
         rtts = [rtt / 1e6 for rtt in batch.rtt if rtt is not None]
-        timeout = min(operation["timeout"], max([QUICK, *(10 * rtt for rtt in rtts)]))
-        active = [search for search in active if search.wanted]
+        timeout = min(operation["timeout"], max([MIN_PMTU_TIMEOUT, *(10 * rtt for rtt in rtts)]))
+        active = [search for search in active if search.sizes]

@@ -74,7 +74,7 @@ def dump(sock: socket.socket, kind: int, header: bytes) -> list[bytes]:
             bodies.append(body)
 
 
-def attributes(data: bytes) -> dict[int, bytes]:
+def parse_attributes(data: bytes) -> dict[int, bytes]:
     """Parse netlink attributes into payloads by type."""
     attrs: dict[int, bytes] = {}
     offset = 0
@@ -87,17 +87,17 @@ def attributes(data: bytes) -> dict[int, bytes]:
     return attrs
 
 
-def number_of(data: bytes | None) -> int | None:
+def decode_u32(data: bytes | None) -> int | None:
     """Decode a 32-bit attribute."""
     return None if data is None else int(struct.unpack_from("=I", data)[0])
 
 
-def address_of(data: bytes | None) -> str | None:
+def decode_ipv4(data: bytes | None) -> str | None:
     """Decode an IPv4 address attribute."""
     return socket.inet_ntoa(data) if data is not None and len(data) == 4 else None
 
 
-def text_of(data: bytes | None) -> str | None:
+def decode_string(data: bytes | None) -> str | None:
     """Decode a NUL-terminated attribute."""
     return None if data is None else data.rstrip(b"\0").decode("ascii", "replace")
 
@@ -105,48 +105,48 @@ def text_of(data: bytes | None) -> str | None:
 def parse_route(body: bytes) -> dict[str, Any]:
     """Parse struct rtmsg and its attributes. Next hops are [gateway, interface index, onlink]."""
     _family, length, _source, _tos, table, protocol, scope, kind, flags = struct.unpack_from("=BBBBBBBBI", body)
-    attrs = attributes(body[12:])
+    attrs = parse_attributes(body[12:])
     hops = []
     if 9 in attrs:  # RTA_MULTIPATH: an array of struct rtnexthop
         offset = 0
         while offset + 8 <= len(attrs[9]):
             size, hop_flags, _weight, interface = struct.unpack_from("=HBBi", attrs[9], offset)
-            gateway = address_of(attributes(attrs[9][offset + 8 : offset + size]).get(5))
+            gateway = decode_ipv4(parse_attributes(attrs[9][offset + 8 : offset + size]).get(5))
             hops.append([gateway, interface, bool(hop_flags & RTNH_F_ONLINK)])
             offset += (size + 3) & ~3
     elif 4 in attrs:  # RTA_OIF
-        hops.append([address_of(attrs.get(5)), number_of(attrs[4]), bool(flags & RTNH_F_ONLINK)])
+        hops.append([decode_ipv4(attrs.get(5)), decode_u32(attrs[4]), bool(flags & RTNH_F_ONLINK)])
     return {
-        "prefix": "%s/%d" % (address_of(attrs.get(1)) or "0.0.0.0", length),
-        "table": number_of(attrs.get(15)) or table,
+        "prefix": "%s/%d" % (decode_ipv4(attrs.get(1)) or "0.0.0.0", length),
+        "table": decode_u32(attrs.get(15)) or table,
         "kind": ROUTE_KINDS.get(kind, str(kind)),
         "protocol": protocol,
         "scope": scope,
         "hops": hops,
-        "metric": number_of(attrs.get(6)),
-        "source": address_of(attrs.get(7)),
-        "mtu": number_of(attributes(attrs.get(8, b"")).get(2)),  # RTA_METRICS, RTAX_MTU
+        "metric": decode_u32(attrs.get(6)),
+        "source": decode_ipv4(attrs.get(7)),
+        "mtu": decode_u32(parse_attributes(attrs.get(8, b"")).get(2)),  # RTA_METRICS, RTAX_MTU
     }
 
 
 def parse_link(body: bytes) -> dict[str, Any]:
     """Parse struct ifinfomsg and its attributes, including those of a VXLAN device."""
     _family, _kind, index, flags, _change = struct.unpack_from("=BxHiII", body)
-    attrs = attributes(body[16:])
-    details = attributes(attrs.get(18, b""))  # IFLA_LINKINFO
-    kind = text_of(details.get(1)) or ""
+    attrs = parse_attributes(body[16:])
+    details = parse_attributes(attrs.get(18, b""))  # IFLA_LINKINFO
+    kind = decode_string(details.get(1)) or ""
     link = {
         "index": index,
-        "name": text_of(attrs.get(3)),
+        "name": decode_string(attrs.get(3)),
         "kind": kind,
-        "mtu": number_of(attrs.get(4)),
+        "mtu": decode_u32(attrs.get(4)),
         "up": bool(flags & IFF_UP),
         "mac": ":".join("%02x" % byte for byte in attrs.get(1, b"")),
     }
     if kind == "vxlan":
-        vxlan = attributes(details.get(2, b""))
-        link["vni"] = number_of(vxlan.get(1))
-        link["local"] = address_of(vxlan.get(4))
+        vxlan = parse_attributes(details.get(2, b""))
+        link["vni"] = decode_u32(vxlan.get(1))
+        link["local"] = decode_ipv4(vxlan.get(4))
         link["port"] = struct.unpack("!H", vxlan[15])[0] if 15 in vxlan else None
         link["learning"] = bool(vxlan.get(7, b"\0")[0])
     return link
@@ -155,19 +155,19 @@ def parse_link(body: bytes) -> dict[str, Any]:
 def parse_address(body: bytes) -> dict[str, Any]:
     """Parse struct ifaddrmsg. The address is IFA_LOCAL if present, otherwise IFA_ADDRESS."""
     _family, length, _flags, _scope, index = struct.unpack_from("=BBBBI", body)
-    attrs = attributes(body[8:])
-    return {"index": index, "address": address_of(attrs.get(2) or attrs.get(1)), "length": length}
+    attrs = parse_attributes(body[8:])
+    return {"index": index, "address": decode_ipv4(attrs.get(2) or attrs.get(1)), "length": length}
 
 
 def parse_neighbour(body: bytes) -> dict[str, Any]:
     """Parse struct ndmsg: an ARP entry, or an FDB entry whose address is the remote VTEP."""
     family, index, state, _flags, _kind = struct.unpack_from("=BxxxiHBB", body)
-    attrs = attributes(body[12:])
+    attrs = parse_attributes(body[12:])
     return {
         "family": family,
         "index": index,
         "state": state,
-        "address": address_of(attrs.get(1)),
+        "address": decode_ipv4(attrs.get(1)),
         "mac": ":".join("%02x" % byte for byte in attrs.get(2, b"")),
     }
 
@@ -175,7 +175,7 @@ def parse_neighbour(body: bytes) -> dict[str, Any]:
 RTM_F_FIB_MATCH = 0x2000
 
 
-def route_to(sock: socket.socket, address: str) -> bytes:
+def lookup_route(sock: socket.socket, address: str) -> bytes:
     """Return the rtmsg of the FIB entry that matches an address. Raises OSError."""
     header = struct.pack("=BBBBBBBBI", socket.AF_INET, 32, 0, 0, 0, 0, 0, 0, RTM_F_FIB_MATCH)
     header += struct.pack("=HH", 8, 1) + socket.inet_aton(address)  # RTA_DST

@@ -26,7 +26,7 @@ UNREACHABLE = {
 PORT_UNREACHABLE, FRAGMENTATION_NEEDED = 3, 4
 
 
-class Notice:
+class IcmpError:
     """An entry of a socket's error queue (IP_RECVERR in ip(7)). `offender` is its sender; "" for a local EMSGSIZE."""
 
     def __init__(self, kind: int, code: int, offender: str, mtu: int) -> None:
@@ -45,7 +45,7 @@ class Notice:
         return "ICMP %s from %s" % (description, self.offender)
 
 
-def read_notice(sock: socket.socket) -> tuple[bytes, Any, Notice | None] | None:
+def read_error_queue(sock: socket.socket) -> tuple[bytes, Any, IcmpError | None] | None:
     """Pop (quoted payload, original destination, error) from the error queue; None if it is empty."""
     try:
         data, ancillary, _flags, address = sock.recvmsg(2048, 512, MSG_ERRQUEUE)
@@ -55,19 +55,19 @@ def read_notice(sock: socket.socket) -> tuple[bytes, Any, Notice | None] | None:
         if level == socket.IPPROTO_IP and kind == IP_RECVERR and len(value) >= 24:
             error_number, origin, icmp, code, info = struct.unpack_from("=IBBBxI", value)
             if origin == ORIGIN_ICMP:
-                return data, address, Notice(icmp, code, socket.inet_ntoa(value[20:24]), info)
+                return data, address, IcmpError(icmp, code, socket.inet_ntoa(value[20:24]), info)
             if origin == ORIGIN_LOCAL and error_number == errno.EMSGSIZE:
-                return data, address, Notice(ICMP_UNREACHABLE, FRAGMENTATION_NEEDED, "", info)
+                return data, address, IcmpError(ICMP_UNREACHABLE, FRAGMENTATION_NEEDED, "", info)
     return data, address, None
 
 
-def outcome_of_notice(error: Notice, target: str) -> tuple[str, str]:
+def classify_icmp_error(error: IcmpError, target: str) -> tuple[str, str]:
     """Return (outcome, detail): refused for "port unreachable" from the target itself, otherwise prohibited."""
     refused = (error.kind, error.code) == (ICMP_UNREACHABLE, PORT_UNREACHABLE) and error.offender == target
     return (REFUSED if refused else PROHIBITED), str(error)
 
 
-def outcome_of_errno(error_number: int) -> tuple[str, str]:
+def classify_errno(error_number: int) -> tuple[str, str]:
     """Return (outcome, detail) for an errno that came without an ICMP message."""
     text = os.strerror(error_number)
     if error_number in (errno.ECONNREFUSED, errno.ECONNRESET):

@@ -5,14 +5,14 @@ from __future__ import annotations
 import socket
 from typing import Any
 
-from probes.agent.background import ask_standing, start
+from probes.agent.background import query_daemon, start_daemon
 from probes.agent.datagrams import TOKEN
 from probes.agent.linux import SCTP
-from probes.agent.listeners import BACKLOG, ECHOED, Listeners
+from probes.agent.listeners import BACKLOG, MAX_ECHO, Listeners
 from probes.agent.sockets import BUFFER
 
 
-class Doors(Listeners):
+class PortListeners(Listeners):
     """Listeners that report an unavailable port instead of substituting a free one."""
 
     def __init__(self, spec: dict[str, Any]) -> None:
@@ -64,15 +64,15 @@ class Doors(Listeners):
                 if len(data) >= TOKEN.size:
                     mark, index, _attempt = TOKEN.unpack_from(data)
                     self.count(kind, "%s %d" % (mark.hex(), index))
-                sock.sendto(self.greeting(peer) + data[:ECHOED], peer)
+                sock.sendto(self.greeting(peer) + data[:MAX_ECHO], peer)
             except BlockingIOError:
                 return
             except OSError:
                 continue
 
-    def answer(self, connection: socket.socket, command: bytes) -> None:
+    def handle_command(self, connection: socket.socket, command: bytes) -> None:
         """Reply, and reset the counters if the command is "take_counters"."""
-        super().answer(connection, command)
+        super().handle_command(connection, command)
         if command == b"take_counters":
             self.seen = {kind: {} for kind in self.seen}
 
@@ -82,11 +82,11 @@ class Doors(Listeners):
         return dict(super().state(), ports=ports, failed=self.failed)
 
 
-def doors(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+def listen_ports(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
     """Start a daemon that listens as `identity` on `address` and exactly the port lists `tcp`, `udp` and `sctp`."""
-    return start(Doors, operation)
+    return start_daemon(PortListeners, operation)
 
 
-def account(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+def take_counters(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
     """Return the state of the daemon `name` and reset its counters."""
-    return ask_standing(operation["name"], b"take_counters")
+    return query_daemon(operation["name"], b"take_counters")

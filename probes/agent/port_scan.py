@@ -11,17 +11,17 @@ from typing import Any
 
 from probes.agent.linux import RESET_ON_CLOSE
 
-SPARE_FILES = 64
+RESERVED_FDS = 64
 
 
-def sweep(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+def port_scan(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     """Scan `ports`, [[first, last], ...], of `address`, `window` at a time, each with `timeout`.
 
     Returns the ports `reached` (accepted or refused) and `undecided` (local error or deadline). `TcpBatch` is too slow
     for 65,535 ports.
     """
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    window = max(1, min(operation["window"], limit - SPARE_FILES))
+    window = max(1, min(operation["window"], limit - RESERVED_FDS))
     ports = (port for first, last in operation["ports"] for port in range(first, last + 1))
     address, timeout = operation["address"], operation["timeout"]
     poll = select.epoll()

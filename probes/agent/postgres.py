@@ -8,12 +8,12 @@ from typing import Any
 
 PG_VERSION, PG_TLS_REQUEST = 196608, 80877103  # protocol 3.0 and SSLRequest (PostgreSQL manual, "Message Formats")
 PG_OK, PG_PASSWORD, PG_MD5, PG_SASL, PG_SASL_CONTINUE, PG_SASL_FINAL = 0, 3, 5, 10, 11, 12
-PG_LONGEST = 1 << 16  # bytes, during startup
-PG_MESSAGES = 200  # before ReadyForQuery
+PG_MAX_MESSAGE_SIZE = 1 << 16  # bytes, during startup
+PG_MAX_MESSAGES = 200  # before ReadyForQuery
 SCRAM = "SCRAM-SHA-256"
 
 
-def log_in(sock: Any, startup: dict[str, str], password: str, answer: dict[str, Any]) -> None:
+def log_in(sock: Any, startup: dict[str, str], password: str, result: dict[str, Any]) -> None:
     """Log in and record the progress in `result`, so that it survives an exception.
 
     Sets `auth_methods` (those the server requested), `authenticated`, `ready` (ReadyForQuery arrived), and on rejection
@@ -22,35 +22,35 @@ def log_in(sock: Any, startup: dict[str, str], password: str, answer: dict[str, 
     parameters = b"".join(text.encode("utf-8") + b"\0" for pair in startup.items() for text in pair)
     body = struct.pack("!i", PG_VERSION) + parameters + b"\0"
     sock.sendall(struct.pack("!i", len(body) + 4) + body)
-    answer["auth_methods"] = methods = []
+    result["auth_methods"] = methods = []
     scram: list[str] = []  # the client nonce, once SCRAM has started
-    for _ in range(PG_MESSAGES):
+    for _ in range(PG_MAX_MESSAGES):
         kind, body = read_message(sock)
         if kind == b"E":
             fields = {part[:1]: part[1:].decode("utf-8", "replace") for part in body.split(b"\0") if part}
-            answer["code"], answer["message"] = fields.get(b"C", ""), fields.get(b"M", "")
+            result["code"], result["message"] = fields.get(b"C", ""), fields.get(b"M", "")
             return
         if kind == b"Z":
-            answer["ready"] = True
+            result["ready"] = True
             return
         if kind != b"R":
             continue  # ParameterStatus, NoticeResponse, BackendKeyData
         request = struct.unpack("!i", body[:4])[0]
         if request == PG_OK:
-            answer["authenticated"] = True
+            result["authenticated"] = True
         elif request == PG_PASSWORD:
             methods.append("password")
-            say(sock, password.encode("utf-8") + b"\0")
+            send_auth_response(sock, password.encode("utf-8") + b"\0")
         elif request == PG_MD5:
             methods.append("md5")
-            say(sock, md5_answer(startup["user"], password, body[4:8]))
+            send_auth_response(sock, md5_response(startup["user"], password, body[4:8]))
         elif request == PG_SASL and SCRAM.encode() in body[4:].split(b"\0"):
             methods.append(SCRAM)
             scram.append(new_nonce())
             first = ("n,,n=,r=%s" % scram[0]).encode("ascii")
-            say(sock, SCRAM.encode() + b"\0" + struct.pack("!i", len(first)) + first)
+            send_auth_response(sock, SCRAM.encode() + b"\0" + struct.pack("!i", len(first)) + first)
         elif request == PG_SASL_CONTINUE and scram:
-            say(sock, scram_answer(scram[0], body[4:].decode("ascii"), password))
+            send_auth_response(sock, scram_response(scram[0], body[4:].decode("ascii"), password))
         elif request != PG_SASL_FINAL:
             methods.append("authentication %d" % request)
             return
@@ -58,14 +58,14 @@ def log_in(sock: Any, startup: dict[str, str], password: str, answer: dict[str, 
 
 def read_message(sock: Any) -> tuple[bytes, bytes]:
     """Read a backend message as (type, body). Raises EOFError, or OSError for an invalid length."""
-    head = read_whole(sock, 5)
+    head = read_exactly(sock, 5)
     size = struct.unpack("!i", head[1:])[0] - 4
-    if not 0 <= size <= PG_LONGEST:
+    if not 0 <= size <= PG_MAX_MESSAGE_SIZE:
         raise OSError("not a PostgreSQL protocol message: %r" % head)
-    return head[:1], read_whole(sock, size)
+    return head[:1], read_exactly(sock, size)
 
 
-def read_whole(sock: Any, size: int) -> bytes:
+def read_exactly(sock: Any, size: int) -> bytes:
     """Read `size` bytes. Raises EOFError if the peer disconnects first."""
     data = b""
     while len(data) < size:
@@ -76,12 +76,12 @@ def read_whole(sock: Any, size: int) -> bytes:
     return data
 
 
-def say(sock: Any, body: bytes) -> None:
+def send_auth_response(sock: Any, body: bytes) -> None:
     """Send a PasswordMessage or SASL response."""
     sock.sendall(b"p" + struct.pack("!i", len(body) + 4) + body)
 
 
-def md5_answer(user: str, password: str, salt: bytes) -> bytes:
+def md5_response(user: str, password: str, salt: bytes) -> bytes:
     """Build the response to AuthenticationMD5Password."""
     import hashlib
 
@@ -96,7 +96,7 @@ def new_nonce() -> str:
     return base64.b64encode(os.urandom(18)).decode("ascii")
 
 
-def scram_answer(nonce: str, challenge: str, password: str) -> bytes:
+def scram_response(nonce: str, challenge: str, password: str) -> bytes:
     """Build the client-final-message (RFC 5802, RFC 7677), without channel binding."""
     import base64
     import hashlib

@@ -5,29 +5,29 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from probes.agent.batch import Batch, Loop
+from probes.agent.batch import Batch, EventLoop
 from probes.agent.dns_probes import DnsBatch, DnsOverTcp
 from probes.agent.icmp import IcmpBatch
-from probes.agent.protocols import Greeting, Knock, Line
+from probes.agent.protocols import ConnectOnly, GreetingExchange, LineExchange
 from probes.agent.sctp import SctpBatch
 from probes.agent.tcp import TcpBatch
-from probes.agent.udp import UdpBatch, UdpFragments
+from probes.agent.udp import UdpBatch, UdpFragmentBatch
 
 
 def make_batch(spec: dict[str, Any]) -> Batch:
     """Create the batch for the spec's `kind`."""
     kind = spec["kind"]
     if kind == "tcp":
-        return TcpBatch(spec, Greeting())
+        return TcpBatch(spec, GreetingExchange())
     if kind == "line":
-        return TcpBatch(spec, Line())
+        return TcpBatch(spec, LineExchange())
     if kind == "connect":
-        return TcpBatch(spec, Knock())
+        return TcpBatch(spec, ConnectOnly())
     if kind == "dns-tcp":
         return TcpBatch(spec, DnsOverTcp())
     if kind == "sctp":
-        return SctpBatch(spec, Greeting())
-    return {"icmp": IcmpBatch, "udp": UdpBatch, "udp-fragments": UdpFragments, "dns-udp": DnsBatch}[kind](spec)
+        return SctpBatch(spec, GreetingExchange())
+    return {"icmp": IcmpBatch, "udp": UdpBatch, "udp-fragments": UdpFragmentBatch, "dns-udp": DnsBatch}[kind](spec)
 
 
 def probe(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
@@ -44,5 +44,5 @@ def probe(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     """
     batches = [make_batch(spec) for spec in operation["batches"]]
     started = time.monotonic()
-    Loop().run(batches, deadline)
+    EventLoop().run(batches, deadline)
     return {"batches": [batch.result() for batch in batches], "seconds": time.monotonic() - started}

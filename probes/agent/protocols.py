@@ -7,22 +7,22 @@ from typing import Any
 from probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN
 
 
-class Dialogue:
+class Exchange:
     """An exchange on an established connection. With `resets`, a successful one is closed with RST."""
 
-    speaks_first = False
+    sends_first = False
     resets = False
 
     def request(self, index: int, target: Any) -> bytes:
         """Return the bytes to send if `sends_first`; b"" ends the probe as soon as it connects."""
         raise NotImplementedError
 
-    def understand(self, index: int, target: Any, received: bytes) -> tuple[str, dict[str, Any]] | None:
+    def parse_reply(self, index: int, target: Any, received: bytes) -> tuple[str, dict[str, Any]] | None:
         """Return (outcome, columns), or None while the reply is incomplete."""
         raise NotImplementedError
 
 
-class Greeting(Dialogue):
+class GreetingExchange(Exchange):
     """Read the identity and peer address that an agent's listener sends before it closes.
 
     Closing with RST saves a packet (a tenth of a probe's cost) and leaves no long-lived conntrack entries.
@@ -30,25 +30,25 @@ class Greeting(Dialogue):
 
     resets = True
 
-    def understand(self, index: int, target: Any, received: bytes) -> tuple[str, dict[str, Any]] | None:
+    def parse_reply(self, index: int, target: Any, received: bytes) -> tuple[str, dict[str, Any]] | None:
         """Verify the greeting once the line is complete."""
         return check_greeting(received, target[2]) if received.endswith(b"\n") else None
 
 
-class Line(Dialogue):
+class LineExchange(Exchange):
     """Read one line from an external echo host: the source address that it sees."""
 
-    def understand(self, index: int, target: Any, received: bytes) -> tuple[str, dict[str, Any]] | None:
+    def parse_reply(self, index: int, target: Any, received: bytes) -> tuple[str, dict[str, Any]] | None:
         """Accept any complete line."""
         if b"\n" not in received:
             return None
         return OPEN, {"answer": received.split(b"\n")[0].decode("ascii", "replace").strip()}
 
 
-class Knock(Dialogue):
+class ConnectOnly(Exchange):
     """Complete the TCP handshake only, for servers other than the agent's listeners."""
 
-    speaks_first = True
+    sends_first = True
 
     def request(self, index: int, target: Any) -> bytes:
         """Send nothing."""

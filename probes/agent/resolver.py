@@ -7,8 +7,8 @@ import struct
 import time
 from typing import Any
 
-from probes.agent.batch import Batch, Loop
-from probes.agent.dns_messages import dns_question, read_answer
+from probes.agent.batch import Batch, EventLoop
+from probes.agent.dns_messages import build_dns_query, parse_dns_response
 from probes.agent.dns_probes import DnsBatch, DnsOverTcp
 from probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN
 from probes.agent.tcp import TcpBatch
@@ -16,53 +16,53 @@ from probes.agent.tcp import TcpBatch
 RESOLV_CONF = "/etc/resolv.conf"
 
 
-class UdpQuestions(DnsBatch):
+class UdpQueryBatch(DnsBatch):
     """Queries of any record type over UDP."""
 
     def build(self, index: int, attempt: int) -> bytes:
         """Build the query."""
-        return dns_question(index & 0xFFFF, self.targets[index][2], self.targets[index][3])
+        return build_dns_query(index & 0xFFFF, self.targets[index][2], self.targets[index][3])
 
-    def understand(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
+    def parse_reply(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
         """Parse a response and add the latency since the first transmission."""
         index = struct.unpack_from("!H", data)[0] if len(data) >= 12 else None
         if index not in self.sent:
             return None
-        response = read_answer(data, index)
+        response = parse_dns_response(data, index)
         if response is None:
             return None
         response["seconds"] = time.monotonic() - self.sent[index][0]
         return index, len(self.sent[index]) - 1, OPEN, {"answer": response}
 
 
-class DnsConversation(DnsOverTcp):
+class DnsQueryExchange(DnsOverTcp):
     """A query of any record type over TCP."""
 
     def request(self, index: int, target: Any) -> bytes:
         """Build the query."""
-        query = dns_question(index & 0xFFFF, target[2], target[3])
+        query = build_dns_query(index & 0xFFFF, target[2], target[3])
         return struct.pack("!H", len(query)) + query
 
-    def understand(self, index: int, target: Any, received: bytes) -> tuple[str, dict[str, Any]] | None:
+    def parse_reply(self, index: int, target: Any, received: bytes) -> tuple[str, dict[str, Any]] | None:
         """Parse the response once it is complete."""
         if len(received) < 2 or len(received) < 2 + struct.unpack_from("!H", received)[0]:
             return None
-        response = read_answer(received[2:], index & 0xFFFF)
+        response = parse_dns_response(received[2:], index & 0xFFFF)
         return (INCONCLUSIVE, {"detail": "not a DNS response"}) if response is None else (OPEN, {"answer": response})
 
 
-class TcpQuestions(TcpBatch):
+class TcpQueryBatch(TcpBatch):
     """Queries over TCP, timed from the SYN to the last byte of the response."""
 
     def succeed(self, fd: int, outcome: str, columns: dict[str, Any]) -> None:
         """Add the latency to the response."""
         if "answer" in columns:
-            columns["answer"]["seconds"] = time.monotonic() - self.live[fd][2]
+            columns["answer"]["seconds"] = time.monotonic() - self.in_flight[fd][2]
         super().succeed(fd, outcome, columns)
 
     def expire(self, fd: int) -> None:
         """Count a timeout as a drop, even on an established connection."""
-        self.end(fd, DROPPED, detail="no answer within %g s" % self.timeout)
+        self.close_probe(fd, DROPPED, detail="no answer within %g s" % self.timeout)
 
 
 def dns(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
@@ -75,12 +75,12 @@ def dns(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     positions: list[tuple[str, int]] = []
     for protocol in ("udp", "tcp"):
         spec = dict(operation, kind=protocol, targets=[row for row in queries if row[4] == protocol])
-        batches[protocol] = UdpQuestions(spec) if protocol == "udp" else TcpQuestions(spec, DnsConversation())
+        batches[protocol] = UdpQueryBatch(spec) if protocol == "udp" else TcpQueryBatch(spec, DnsQueryExchange())
     counts = {"udp": 0, "tcp": 0}
     for query in queries:
         positions.append((query[4], counts[query[4]]))
         counts[query[4]] += 1
-    Loop().run([batch for batch in batches.values() if batch.targets], deadline)
+    EventLoop().run([batch for batch in batches.values() if batch.targets], deadline)
     responses = []
     for protocol, index in positions:
         batch = batches[protocol]

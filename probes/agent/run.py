@@ -8,49 +8,49 @@ import signal
 import time
 from typing import Any, BinaryIO
 
-from probes.agent.authentication import enter
-from probes.agent.batch import Loop
+from probes.agent.authentication import authenticate
+from probes.agent.batch import EventLoop
 from probes.agent.capture import capture, send
 from probes.agent.clocks import clock
-from probes.agent.listeners import counters, listen, marked, stop
+from probes.agent.listeners import counters, listen, stop, wait_marks
 from probes.agent.monitor import hold, watch
 from probes.agent.mtu import mtu
 from probes.agent.netlink import kernel
 from probes.agent.outcomes import OPEN
-from probes.agent.port_listeners import account, doors
-from probes.agent.port_scan import sweep
+from probes.agent.port_listeners import listen_ports, take_counters
+from probes.agent.port_scan import port_scan
 from probes.agent.probing import make_batch, probe
 from probes.agent.resolver import dns, resolve
 from probes.agent.sockets import CONTROL_TIMEOUT
-from probes.agent.sysctl import read
+from probes.agent.sysctl import read_files
 from probes.agent.tls import tls
 from probes.agent.transfer import transfer
 
-MARK = b"\x1eRESULT "
+RESULT_MARK = b"\x1eRESULT "
 HARD_STOP = 2.0  # seconds of grace before SIGALRM terminates the agent
 
 OPERATIONS = {
     "listen": listen,
     "counters": counters,
     "stop": stop,
-    "wait_marks": marked,
+    "wait_marks": wait_marks,
     "probe": probe,
     "transfer": transfer,
     "tls": tls,
-    "authenticate": enter,
+    "authenticate": authenticate,
     "kernel": kernel,
     "capture": capture,
     "send": send,
     "mtu": mtu,
-    "read": read,
+    "read": read_files,
     "clock": clock,
     "dns": dns,
     "resolve": resolve,
     "watch": watch,
-    "listen_ports": doors,
-    "take_counters": account,
+    "listen_ports": listen_ports,
+    "take_counters": take_counters,
     "hold": hold,
-    "port_scan": sweep,
+    "port_scan": port_scan,
 }
 
 
@@ -59,26 +59,26 @@ def control_probe(control: Any) -> str:
     if control is None:
         return ""
     batch = make_batch({"kind": "tcp", "targets": [control], "timeout": CONTROL_TIMEOUT})
-    Loop().run([batch], time.monotonic() + CONTROL_TIMEOUT + 0.5)
+    EventLoop().run([batch], time.monotonic() + CONTROL_TIMEOUT + 0.5)
     outcome = batch.outcome[0]
     return (
         "" if outcome == OPEN else "control probe to the local listener: %s, %s" % (outcome, batch.columns["detail"][0])
     )
 
 
-def run(plan: dict[str, Any]) -> dict[str, Any]:
+def run(request: dict[str, Any]) -> dict[str, Any]:
     """Run the operations between two control probes."""
-    deadline = time.monotonic() + plan["deadline"]
+    deadline = time.monotonic() + request["deadline"]
     _soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    before = control_probe(plan.get("control"))
+    before = control_probe(request.get("control"))
     results = []
-    for operation in plan["operations"]:
+    for operation in request["operations"]:
         try:
             results.append(OPERATIONS[operation["op"]](operation, deadline))
         except OSError as error:
             results.append({"error": "%s: %s" % (operation["op"], error)})
-    after = control_probe(plan.get("control"))
+    after = control_probe(request.get("control"))
     return {"control_failure": before or after, "operations": results}
 
 
@@ -91,5 +91,5 @@ def main(source: BinaryIO, sink: BinaryIO) -> None:
     # Guarantees termination even if the runner is lost.
     signal.setitimer(signal.ITIMER_REAL, request["deadline"] + 2 * CONTROL_TIMEOUT + HARD_STOP)
     result = json.dumps(run(request), separators=(",", ":")).encode()
-    sink.write(MARK + b"%d " % len(result) + result + b"\n")
+    sink.write(RESULT_MARK + b"%d " % len(result) + result + b"\n")
     sink.flush()

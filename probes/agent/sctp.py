@@ -16,4 +16,4 @@ class SctpBatch(TcpBatch):
 
     def succeed(self, fd: int, outcome: str, columns: dict[str, Any]) -> None:
         """Record the outcome with the elapsed time as RTT, since TCP_INFO is unavailable."""
-        self.end(fd, outcome, rtt=time.monotonic() - self.live[fd][2], sends=1, **columns)
+        self.close_probe(fd, outcome, rtt=time.monotonic() - self.in_flight[fd][2], sends=1, **columns)

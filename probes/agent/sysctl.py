@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from typing import Any
 
-SMALL_FILE = 1 << 16
+MAX_FILE_SIZE = 1 << 16
 
 
-def read(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+def read_files(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
     """Return the `contents` of `files`, up to 64 KiB each; None for an unreadable file."""
     contents: list[str | None] = []
     for path in operation["files"]:
         try:
             with open(path, "rb") as file:
-                contents.append(file.read(SMALL_FILE).decode("utf-8", "replace"))
+                contents.append(file.read(MAX_FILE_SIZE).decode("utf-8", "replace"))
         except OSError:
             contents.append(None)
     return {"contents": contents}

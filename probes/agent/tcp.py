@@ -9,12 +9,12 @@ import struct
 import time
 from typing import Any
 
-from probes.agent.batch import Batch, Loop
+from probes.agent.batch import Batch, EventLoop
 from probes.agent.linux import IP_RECVERR, RESET_ON_CLOSE
-from probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN, outcome_of_errno, outcome_of_notice, read_notice
-from probes.agent.protocols import Dialogue
+from probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN, classify_errno, classify_icmp_error, read_error_queue
+from probes.agent.protocols import Exchange
 
-DIALOGUE = 1 << 11  # small, because each recv allocates a buffer of this size
+RECV_SIZE = 1 << 11  # small, because each recv allocates a buffer of this size
 TCP_HANDSHAKE = struct.Struct("68xI28xI")  # struct tcp_info: tcpi_rtt (µs), tcpi_total_retrans
 
 
@@ -23,32 +23,32 @@ class TcpBatch(Batch):
 
     protocol = 0  # the default for SOCK_STREAM
 
-    def __init__(self, spec: dict[str, Any], exchange: Dialogue) -> None:
+    def __init__(self, spec: dict[str, Any], exchange: Exchange) -> None:
         super().__init__(spec)
-        self.dialogue = exchange
-        self.loop: Loop
+        self.exchange = exchange
+        self.loop: EventLoop
         # By file descriptor, oldest first: all have the same timeout, so the first is the first to expire.
-        self.live: dict[int, tuple[int, socket.socket, float]] = {}
-        self.heard: dict[int, bytes] = {}
+        self.in_flight: dict[int, tuple[int, socket.socket, float]] = {}
+        self.received: dict[int, bytes] = {}
 
-    def open(self, loop: Loop) -> None:
+    def open(self, loop: EventLoop) -> None:
         """Keep the loop; sockets are created as the window allows."""
         self.loop = loop
 
     def pump(self, now: float) -> float:
         """Expire timed-out connections, then fill the window."""
-        while self.live:
-            fd, (_index, _sock, started) = next(iter(self.live.items()))
+        while self.in_flight:
+            fd, (_index, _sock, started) = next(iter(self.in_flight.items()))
             if started + self.timeout > now:
                 break
             self.expire(fd)
-        while self.launched < len(self.targets) and len(self.live) < self.window:
+        while self.launched < len(self.targets) and len(self.in_flight) < self.window:
             if not self.launch(self.launched):
                 break
             self.launched += 1
-        if not self.live:
+        if not self.in_flight:
             return now
-        return next(iter(self.live.values()))[2] + self.timeout
+        return next(iter(self.in_flight.values()))[2] + self.timeout
 
     def launch(self, index: int) -> bool:
         """Start a connection. Return False if it must wait for a free file descriptor."""
@@ -56,7 +56,7 @@ class TcpBatch(Batch):
         try:
             sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK, self.protocol)
         except OSError as error:
-            if self.live:
+            if self.in_flight:
                 return False
             self.finish(index, INCONCLUSIVE, detail="socket: %s" % error.strerror)
             return True
@@ -70,30 +70,30 @@ class TcpBatch(Batch):
                 return True
         code = sock.connect_ex((target[0], target[1]))
         if code not in (0, errno.EINPROGRESS):
-            outcome, detail = outcome_of_errno(code)
+            outcome, detail = classify_errno(code)
             self.finish(index, outcome, detail="connect: %s" % detail)
             sock.close()
             return True
-        mask = select.EPOLLIN | select.EPOLLOUT if self.dialogue.speaks_first else select.EPOLLIN
-        self.live[sock.fileno()] = (index, sock, time.monotonic())
+        mask = select.EPOLLIN | select.EPOLLOUT if self.exchange.sends_first else select.EPOLLIN
+        self.in_flight[sock.fileno()] = (index, sock, time.monotonic())
         self.loop.watch(sock, mask, self.on_event)
         return True
 
     def on_event(self, fd: int, mask: int) -> None:
         """Handle a socket error, a completed handshake or incoming data."""
-        index, sock, _started = self.live[fd]
+        index, sock, _started = self.in_flight[fd]
         if mask & select.EPOLLERR:
             code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-            entry = read_notice(sock)
+            entry = read_error_queue(sock)
             icmp_error = entry[2] if entry else None
             if code or icmp_error:
                 outcome, detail = (
-                    outcome_of_notice(icmp_error, self.targets[index][0]) if icmp_error else outcome_of_errno(code)
+                    classify_icmp_error(icmp_error, self.targets[index][0]) if icmp_error else classify_errno(code)
                 )
-                self.end(fd, outcome, detail=detail)
+                self.close_probe(fd, outcome, detail=detail)
             return
         if mask & select.EPOLLOUT:
-            request = self.dialogue.request(index, self.targets[index])
+            request = self.exchange.request(index, self.targets[index])
             if not request:
                 self.succeed(fd, OPEN, {})
                 return
@@ -102,54 +102,58 @@ class TcpBatch(Batch):
         if not mask & (select.EPOLLIN | select.EPOLLHUP):
             return
         try:
-            data = sock.recv(DIALOGUE)
+            data = sock.recv(RECV_SIZE)
         except BlockingIOError:
             return
         except OSError as error:
-            outcome, detail = outcome_of_errno(error.errno or 0)
-            self.end(fd, outcome, detail="after the connection was open: %s" % detail)
+            outcome, detail = classify_errno(error.errno or 0)
+            self.close_probe(fd, outcome, detail="after the connection was open: %s" % detail)
             return
-        received = self.heard.pop(fd, b"") + data
-        reply = self.dialogue.understand(index, self.targets[index], received)
+        received = self.received.pop(fd, b"") + data
+        reply = self.exchange.parse_reply(index, self.targets[index], received)
         if reply is not None:
             self.succeed(fd, *reply)
         elif data:
-            self.heard[fd] = received
+            self.received[fd] = received
         else:
-            self.end(fd, INCONCLUSIVE, detail="connected, but closed after %d bytes" % len(received))
+            self.close_probe(fd, INCONCLUSIVE, detail="connected, but closed after %d bytes" % len(received))
 
     def succeed(self, fd: int, outcome: str, columns: dict[str, Any]) -> None:
         """Record the outcome of a completed exchange, with its RTT."""
-        _index, sock, started = self.live[fd]
+        _index, sock, started = self.in_flight[fd]
         rtt, retransmits = TCP_HANDSHAKE.unpack(
             sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, TCP_HANDSHAKE.size)
         )
         elapsed = time.monotonic() - started
-        if outcome == OPEN and self.dialogue.resets:
+        if outcome == OPEN and self.exchange.resets:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_ON_CLOSE)
         # Prefer the kernel's RTT, which excludes scheduling delay.
-        self.end(fd, outcome, rtt=rtt / 1e6 if rtt and not retransmits else elapsed, sends=1 + retransmits, **columns)
+        self.close_probe(
+            fd, outcome, rtt=rtt / 1e6 if rtt and not retransmits else elapsed, sends=1 + retransmits, **columns
+        )
 
-    def end(self, fd: int, outcome: str, rtt: float | None = None, **columns: Any) -> None:
+    def close_probe(self, fd: int, outcome: str, rtt: float | None = None, **columns: Any) -> None:
         """Close the connection and record its outcome."""
-        index, sock, _started = self.live.pop(fd)
+        index, sock, _started = self.in_flight.pop(fd)
         del self.loop.handlers[fd]
         sock.close()
         self.finish(index, outcome, rtt=rtt if outcome == OPEN else None, **columns)
 
     def expire(self, fd: int) -> None:
         """Record a timeout: a drop if the handshake did not complete, otherwise inconclusive."""
-        sock = self.live[fd][1]
+        sock = self.in_flight[fd][1]
         try:
             sock.getpeername()
         except OSError:
-            self.end(fd, DROPPED, detail="no answer within %g s" % self.timeout)
+            self.close_probe(fd, DROPPED, detail="no answer within %g s" % self.timeout)
         else:
-            problem = "an incomplete reply" if fd in self.heard else "no data"
-            self.end(fd, INCONCLUSIVE, detail="connected, but received %s within %g s" % (problem, self.timeout))
+            problem = "an incomplete reply" if fd in self.received else "no data"
+            self.close_probe(
+                fd, INCONCLUSIVE, detail="connected, but received %s within %g s" % (problem, self.timeout)
+            )
 
     def close(self) -> None:
         """Close the remaining connections."""
-        for _index, sock, _started in self.live.values():
+        for _index, sock, _started in self.in_flight.values():
             sock.close()
-        self.live.clear()
+        self.in_flight.clear()

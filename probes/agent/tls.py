@@ -8,10 +8,10 @@ import socket
 import time
 from typing import Any
 
-from probes.agent.outcomes import DROPPED, OPEN, outcome_of_errno
+from probes.agent.outcomes import DROPPED, OPEN, classify_errno
 from probes.agent.sockets import connect
 
-REACHED_WITHIN = 3.0  # seconds; allows for a SYN retransmission, and the kernel of a busy server still replies
+CONNECT_TIMEOUT = 3.0  # seconds; allows for a SYN retransmission, and the kernel of a busy server still replies
 
 TLS_CERTIFICATE = 11  # type of the handshake message (RFC 5246, 7.4.2; RFC 8446, 4.4.2)
 
@@ -33,15 +33,15 @@ def tls(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     return {"targets": results}
 
 
-def reach(target: dict[str, Any], timeout: float) -> tuple[socket.socket | None, dict[str, Any]]:
+def connect_target(target: dict[str, Any], timeout: float) -> tuple[socket.socket | None, dict[str, Any]]:
     """Return a connected socket, or None, and the TCP outcome."""
-    timeout = min(timeout, REACHED_WITHIN)
+    timeout = min(timeout, CONNECT_TIMEOUT)
     try:
         return connect(target["address"], target["port"], timeout), {"outcome": OPEN}
     except socket.timeout:
         return None, {"outcome": DROPPED, "detail": "no answer within %g s" % timeout}
     except OSError as error:
-        outcome, detail = outcome_of_errno(error.errno or 0)
+        outcome, detail = classify_errno(error.errno or 0)
         return None, {"outcome": outcome, "detail": detail}
 
 
@@ -61,18 +61,18 @@ def handshake(target: dict[str, Any], timeout: float, alert_timeout: float, dead
 
     certificates: list[bytes] = []
     timeout = max(0.001, min(timeout, deadline - time.monotonic()))
-    sock, result = reach(target, timeout)
+    sock, result = connect_target(target, timeout)
     if sock is None:
         return result
     try:
         if not target.get("plain"):
-            sock = secure(sock, target, certificates)
+            sock = start_tls(sock, target, certificates)
             result["secured"] = True
             result["protocol"] = sock.version()
-        response = listen_for(sock, alert_timeout)
+        response = receive_within(sock, alert_timeout)
         if response is None and target.get("request"):
             sock.sendall(base64.b64decode(target["request"]))
-            response = listen_for(sock, timeout)
+            response = receive_within(sock, timeout)
         result["closed"] = response == b""
         result["response"] = base64.b64encode(response or b"").decode("ascii")
     except ssl.SSLError as error:
@@ -88,7 +88,7 @@ def handshake(target: dict[str, Any], timeout: float, alert_timeout: float, dead
     return result
 
 
-def secure(sock: Any, target: dict[str, Any], certificates: list[bytes]) -> Any:
+def start_tls(sock: Any, target: dict[str, Any], certificates: list[bytes]) -> Any:
     """Wrap the socket in TLS and append the server's chain to `certificates`. Verify it only if the target has `ca`."""
     import ssl
 
@@ -123,7 +123,7 @@ def secure(sock: Any, target: dict[str, Any], certificates: list[bytes]) -> Any:
     return context.wrap_socket(sock, server_hostname=target["name"])
 
 
-def listen_for(sock: Any, seconds: float) -> bytes | None:
+def receive_within(sock: Any, seconds: float) -> bytes | None:
     """Receive up to 512 bytes; None on timeout, b"" at EOF."""
     sock.settimeout(seconds)
     try:

@@ -13,7 +13,7 @@ from probes.agent.protocols import check_greeting
 from probes.agent.sockets import CONTROL_TIMEOUT, connect
 
 PROGRESS_TICK = 0.02  # seconds; ACKs raise no event, so TCP_INFO is polled
-RATES_AGREE = 0.95  # minimum ratio of the second-best rate to the best
+RATE_AGREEMENT = 0.95  # minimum ratio of the second-best rate to the best
 TCP_INFO_RETRANSMITS, TCP_INFO_BYTES_ACKED = 100, 120  # byte offsets in struct tcp_info
 
 
@@ -23,7 +23,7 @@ def transfer(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     while len(rounds) < operation["rounds"]:
         rounds.append(transfer_once(operation, deadline))
         best = sorted(result["bytes"] / result["seconds"] for result in rounds)[-2:]
-        if len(best) == 2 and best[0] >= RATES_AGREE * best[1]:
+        if len(best) == 2 and best[0] >= RATE_AGREEMENT * best[1]:
             break
     return {"rounds": rounds}
 
@@ -40,12 +40,12 @@ def transfer_once(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
         outcome, columns = check_greeting(read_line(sock), identity)
         if outcome != OPEN:
             raise OSError(columns["detail"])
-        progress = Progress(sock, operation.get("stall_timeout"))
-        started, sent = progress.since, 0
+        progress = TransferProgress(sock, operation.get("stall_timeout"))
+        started, sent = progress.last_ack, 0
         deadline = min(deadline, started + operation["seconds"])
         sock.settimeout(0)
         reply = b""
-        while not reply.endswith(b"\n") and progress.goes_on(select.POLLOUT if block else select.POLLIN, deadline):
+        while not reply.endswith(b"\n") and progress.wait_for(select.POLLOUT if block else select.POLLIN, deadline):
             if not block:
                 data = sock.recv(256)
                 if not data:
@@ -57,31 +57,31 @@ def transfer_once(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
                 sock.shutdown(socket.SHUT_WR)
                 block = b""
         seconds = time.monotonic() - started
-        arrived = int(reply) if reply.endswith(b"\n") else progress.confirmed
+        arrived = int(reply) if reply.endswith(b"\n") else progress.acked
         retransmits = tcp_info(sock, "I", TCP_INFO_RETRANSMITS)
-    return {"bytes": arrived, "seconds": seconds, "retransmits": retransmits, "stall": progress.longest}
+    return {"bytes": arrived, "seconds": seconds, "retransmits": retransmits, "stall": progress.longest_stall}
 
 
-class Progress:
+class TransferProgress:
     """The acknowledged bytes of a connection, and the longest interval without progress in seconds."""
 
     def __init__(self, sock: socket.socket, stall_timeout: float | None) -> None:
         self.sock = sock
-        self.patience = stall_timeout
+        self.stall_timeout = stall_timeout
         self.poll = select.poll()
-        self.confirmed, self.since, self.longest = 0, time.monotonic(), 0.0
+        self.acked, self.last_ack, self.longest_stall = 0, time.monotonic(), 0.0
 
-    def goes_on(self, event: int, deadline: float) -> bool:
+    def wait_for(self, event: int, deadline: float) -> bool:
         """Wait for a poll event; return False on a stall or at the deadline."""
         self.poll.register(self.sock.fileno(), event)
         while True:
             ready = self.poll.poll(1000 * PROGRESS_TICK)
             now = time.monotonic()
             acked = tcp_info(self.sock, "Q", TCP_INFO_BYTES_ACKED)
-            self.longest = max(self.longest, now - self.since)
-            if acked > self.confirmed:
-                self.confirmed, self.since = acked, now
-            if now >= deadline or (self.patience is not None and self.longest > self.patience):
+            self.longest_stall = max(self.longest_stall, now - self.last_ack)
+            if acked > self.acked:
+                self.acked, self.last_ack = acked, now
+            if now >= deadline or (self.stall_timeout is not None and self.longest_stall > self.stall_timeout):
                 return False
             if ready:
                 return True

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from typing import Any
 
-from probes.agent.batch import Loop
+from probes.agent.batch import EventLoop
 from probes.agent.datagrams import TOKEN, DatagramBatch
 from probes.agent.linux import IP_MTU_DISCOVER, IP_PMTUDISC_DONT
 from probes.agent.protocols import check_greeting
@@ -18,7 +18,7 @@ class UdpBatch(DatagramBatch):
         """Return the payload, which needs no header."""
         return self.body(index, attempt)
 
-    def understand(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
+    def parse_reply(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
         """Parse the greeting line and the echoed token."""
         greeting, newline, body = data.partition(b"\n")
         if not newline or len(body) < TOKEN.size:
@@ -29,26 +29,26 @@ class UdpBatch(DatagramBatch):
         outcome, columns = check_greeting(greeting, self.targets[index][2])
         return index, attempt, outcome, columns
 
-    def whose(self, quoted: bytes, address: Any) -> int | None:
+    def match_quote(self, quoted: bytes, address: Any) -> int | None:
         """Match by token, or by destination if the router quoted too few bytes."""
         if len(quoted) >= TOKEN.size:
             nonce, index, _attempt = TOKEN.unpack_from(quoted)
             if nonce == self.nonce and index < len(self.targets):
                 return int(index)
-        return self.waiting_for(address)
+        return self.find_pending(address)
 
 
-FRAGMENTED = 4000  # bytes; exceeds the pod MTU except with jumbo frames
+FRAGMENTED_SIZE = 4000  # bytes; exceeds the pod MTU except with jumbo frames
 
 
-class UdpFragments(UdpBatch):
+class UdpFragmentBatch(UdpBatch):
     """Fragmented UDP probes. Only the first fragment carries the port that a filter matches."""
 
-    def open(self, loop: Loop) -> None:
+    def open(self, loop: EventLoop) -> None:
         """Open the socket with DF cleared."""
         super().open(loop)
         self.sock.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, IP_PMTUDISC_DONT)
 
     def build(self, index: int, attempt: int) -> bytes:
         """Pad the token to force fragmentation."""
-        return self.body(index, attempt).ljust(FRAGMENTED, b".")
+        return self.body(index, attempt).ljust(FRAGMENTED_SIZE, b".")

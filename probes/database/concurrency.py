@@ -10,7 +10,7 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 
-def at_once(work: Callable[[T], R], items: Sequence[T]) -> list[tuple[T, R]]:
+def map_concurrently(work: Callable[[T], R], items: Sequence[T]) -> list[tuple[T, R]]:
     """Call `work` on each item in its own thread; return (item, result) pairs in input order."""
     if not items:
         return []

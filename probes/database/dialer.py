@@ -11,10 +11,10 @@ class Dialer(Protocol):
     A remote refusal or reset closes the local connection; `last_error` has the reason.
     """
 
-    def door(self, region: str, host: str, port: int) -> tuple[str, int]:
+    def forward(self, region: str, host: str, port: int) -> tuple[str, int]:
         """Return the local (address, port) that forwards to host:port from the region. Idempotent."""
 
-    def last_problem(self, region: str, host: str, port: int) -> str:
+    def last_error(self, region: str, host: str, port: int) -> str:
         """Return the error of the last connection to that target, or ""."""
 
     def close(self) -> None:

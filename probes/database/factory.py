@@ -7,7 +7,7 @@ from typing import cast
 
 from analysis.facts import COCKROACHDB, POSTGRESQL
 from probes.database.dialer import Dialer
-from probes.database.interface import Database
+from probes.database.interface import DatabaseAdapter
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
 
@@ -18,11 +18,11 @@ ADAPTERS = {
 """Modules with a `connect(fleet, dialer)` function, by engine. Imported lazily because psycopg is slow to load."""
 
 
-def open_database(mesh: Mesh, probe_set: ProbeSet, dialer: Dialer | None = None) -> Database:
+def open_database(mesh: Mesh, probe_set: ProbeSet, dialer: Dialer | None = None) -> DatabaseAdapter:
     """Return an adapter that connects through probe pods or `database.access.addresses`."""
     from probes.database.tunnel import Tunnels
 
     plan = mesh.fleet.plan.database
     assert plan is not None, "the environment must declare a database"
     adapter = import_module(ADAPTERS[plan.engine])
-    return cast(Database, adapter.connect(mesh.fleet, dialer or Tunnels(mesh, probe_set)))
+    return cast(DatabaseAdapter, adapter.connect(mesh.fleet, dialer or Tunnels(mesh, probe_set)))

@@ -12,11 +12,11 @@ from functools import lru_cache
 
 from probes.database.dialer import Dialer
 
-LONGEST_BODY = 64 << 20
+MAX_BODY_BYTES = 64 << 20
 
 
 @dataclass(frozen=True)
-class Reply:
+class HttpsResponse:
     """An HTTP response or a failure.
 
     Attributes:
@@ -31,59 +31,61 @@ class Reply:
     date: datetime
 
 
-def ask(dialer: Dialer, region: str, host: str, port: int, path: str, ca_file: str, *, within: timedelta) -> Reply:
+def https_get(
+    dialer: Dialer, region: str, host: str, port: int, path: str, ca_file: str, *, within: timedelta
+) -> HttpsResponse:
     """GET a path from inside a region, verifying the server against the CA file and `host`.
 
     The timeout applies to each socket operation. Failures are returned, not raised.
     """
     timeout_s = within.total_seconds()
-    connection: _Connection | None = None
+    connection: _ForwardedConnection | None = None
     try:
-        connection = _Connection(host, dialer.door(region, host, port), _trust(ca_file), timeout_s)
+        connection = _ForwardedConnection(host, dialer.forward(region, host, port), _client_context(ca_file), timeout_s)
         connection.request("GET", path, headers={"Host": f"{host}:{port}", "Connection": "close"})
         response = connection.getresponse()
-        body = response.read(LONGEST_BODY)
-        return Reply(response.status, body, "", _date(response.headers.get("Date")))
+        body = response.read(MAX_BODY_BYTES)
+        return HttpsResponse(response.status, body, "", _parse_date(response.headers.get("Date")))
     except TimeoutError:
-        return _silence(f"no response within {timeout_s:g} s")
+        return _failure(f"no response within {timeout_s:g} s")
     except (OSError, http.client.HTTPException) as error:
         message = getattr(error, "verify_message", "") or getattr(error, "strerror", "") or str(error)
-        return _silence(dialer.last_problem(region, host, port) or message or type(error).__name__)
+        return _failure(dialer.last_error(region, host, port) or message or type(error).__name__)
     finally:
         if connection is not None:
             connection.close()
 
 
-class _Connection(http.client.HTTPSConnection):
+class _ForwardedConnection(http.client.HTTPSConnection):
     """Connects to a forwarded local port but verifies the server's real name."""
 
     def __init__(self, name: str, address: tuple[str, int], context: ssl.SSLContext, timeout_s: float) -> None:
         super().__init__(name, timeout=timeout_s, context=context)
-        self._door = address
-        self._trust = context
+        self._address = address
+        self._tls_context = context
 
     def connect(self) -> None:
-        sock = socket.create_connection(self._door, self.timeout)
+        sock = socket.create_connection(self._address, self.timeout)
         try:
-            self.sock = self._trust.wrap_socket(sock, server_hostname=self.host)
+            self.sock = self._tls_context.wrap_socket(sock, server_hostname=self.host)
         except BaseException:
             sock.close()
             raise
 
 
 @lru_cache(maxsize=4)
-def _trust(ca_file: str) -> ssl.SSLContext:
+def _client_context(ca_file: str) -> ssl.SSLContext:
     context = ssl.create_default_context(cafile=ca_file)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     return context
 
 
-def _date(header: str | None) -> datetime:
+def _parse_date(header: str | None) -> datetime:
     try:
         return parsedate_to_datetime(header or "")
     except ValueError:
         return datetime.now(UTC)
 
 
-def _silence(detail: str) -> Reply:
-    return Reply(None, b"", detail, datetime.now(UTC))
+def _failure(detail: str) -> HttpsResponse:
+    return HttpsResponse(None, b"", detail, datetime.now(UTC))

@@ -12,12 +12,12 @@ from datetime import timedelta
 from typing import Protocol
 
 from analysis.facts import Database as DatabaseFacts
-from analysis.facts import NodeSight
-from analysis.history.operation import Act, Result
+from analysis.facts import ReadinessSample
+from analysis.history.operation import OperationResult, OperationType
 
 
 @dataclass(frozen=True)
-class Limits:
+class EngineTimings:
     """The engine's expected timings. Scenarios derive timeouts from them; verdicts do not depend on them.
 
     Attributes:
@@ -28,11 +28,11 @@ class Limits:
 
     failover: timedelta
     settle: timedelta
-    give_up: timedelta
+    operation_timeout: timedelta
 
 
 @dataclass(frozen=True)
-class Answer:
+class OperationResponse:
     """The result of one workload operation.
 
     Attributes:
@@ -41,37 +41,37 @@ class Answer:
         broken: the session is no longer usable.
     """
 
-    result: Result
-    answer: tuple[int, ...] = ()
+    result: OperationResult
+    values: tuple[int, ...] = ()
     code: str = ""
     message: str = ""
     node: str = ""
     broken: bool = False
 
 
-class Session(Protocol):
+class DatabaseSession(Protocol):
     """A client connection. Not thread-safe. A timeout closes the socket."""
 
     node: str
     """The gateway node's name; "" if unknown."""
 
-    def run(self, act: Act, key: str, value: tuple[int, ...], *, within: timedelta) -> Answer:
+    def run(self, act: OperationType, key: str, value: tuple[int, ...], *, within: timedelta) -> OperationResponse:
         """Run one workload operation. Database and network errors are returned, not raised."""
 
     def close(self) -> None:
         """Close the connection immediately."""
 
 
-class Database(Protocol):
+class DatabaseAdapter(Protocol):
     """A client of a multi-region database."""
 
     engine: str
-    limits: Limits
+    limits: EngineTimings
 
     def observe(self) -> DatabaseFacts:
         """Collect the fact family "database". Failed queries become gaps."""
 
-    def connect(self, region: str, *, within: timedelta) -> Session:
+    def connect(self, region: str, *, within: timedelta) -> DatabaseSession:
         """Open a session for consistent reads and writes from a region.
 
         Raises:
@@ -91,13 +91,13 @@ class Database(Protocol):
     def clear(self) -> None:
         """Drop the workload database. Idempotent."""
 
-    def whole(self) -> str:
+    def unhealthy_reason(self) -> str:
         """Return "" if all nodes are live and all data is fully replicated, or else a short reason."""
 
     def primary_region(self) -> str:
         """Return the region of the primary or of the workload's leaseholders; "" if unknown."""
 
-    def sight(self, region: str) -> Sequence[NodeSight]:
+    def sample_readiness(self, region: str) -> Sequence[ReadinessSample]:
         """Sample the readiness of a region's pods from inside that region."""
 
     def close(self) -> None:

@@ -11,35 +11,35 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import timedelta
 
-from analysis.facts import Crossing
+from analysis.facts import CrossRegionRead
 from probes.database.interface import DatabaseError
 from probes.database.session import SqlSession
 
-SIZE = 4 << 20
+ROW_BYTES = 4 << 20
 
 TABLE, COLUMNS = "large_rows", "id INT8 PRIMARY KEY, content TEXT NOT NULL"
-WITHIN = timedelta(seconds=15)
+TIMEOUT = timedelta(seconds=15)
 _WRITE, _READ = f"INSERT INTO {TABLE} VALUES (%s, %s)", f"SELECT content FROM {TABLE} WHERE id = %s"  # noqa: S608
 
 
-def cross_large_rows(regions: Sequence[str], sessions: Mapping[str, SqlSession]) -> Iterator[Crossing]:
+def probe_large_rows(regions: Sequence[str], sessions: Mapping[str, SqlSession]) -> Iterator[CrossRegionRead]:
     """Yield one result per writing region. `sessions` is keyed by region and may be incomplete; TABLE must exist."""
     for index, source in enumerate(regions):
         target = regions[(index + 1) % len(regions)]
-        content = secrets.token_hex(SIZE // 2)
+        content = secrets.token_hex(ROW_BYTES // 2)
         try:
-            _session(sessions, source).query(_WRITE, (index, content), within=WITHIN)
+            _session(sessions, source).query(_WRITE, (index, content), within=TIMEOUT)
         except DatabaseError as error:
-            yield Crossing(source, target, None, None, f"write failed: {error}", SIZE)
+            yield CrossRegionRead(source, target, None, None, f"write failed: {error}", ROW_BYTES)
             continue
         written = time.monotonic()
         try:
-            rows = _session(sessions, target).query(_READ, (index,), within=WITHIN)
+            rows = _session(sessions, target).query(_READ, (index,), within=TIMEOUT)
         except DatabaseError as error:
-            yield Crossing(source, target, None, None, f"read failed: {error}", SIZE)
+            yield CrossRegionRead(source, target, None, None, f"read failed: {error}", ROW_BYTES)
             continue
         intact = [tuple(row) for row in rows] == [(content,)]
-        yield Crossing(source, target, intact, time.monotonic() - written, "", SIZE)
+        yield CrossRegionRead(source, target, intact, time.monotonic() - written, "", ROW_BYTES)
 
 
 def _session(sessions: Mapping[str, SqlSession], region: str) -> SqlSession:

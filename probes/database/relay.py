@@ -19,54 +19,54 @@ from contextlib import suppress
 FRAME = struct.Struct("!IBI")
 OPEN, DATA, END = 0, 1, 2
 CHUNK = 1 << 16
-STALL = struct.pack("ll", 5, 0)
+SEND_TIMEOUT = struct.pack("ll", 5, 0)
 """SO_SNDTIMEO as a struct timeval."""
 
-saying = threading.Lock()
+stdout_lock = threading.Lock()
 
 
-def say(connection_id: int, kind: int, data: bytes) -> None:
+def write_frame(connection_id: int, kind: int, data: bytes) -> None:
     """Write one frame to stdout without interleaving."""
     frame = FRAME.pack(connection_id, kind, len(data)) + data
-    with saying:
+    with stdout_lock:
         while frame:
             frame = frame[os.write(1, frame) :]
 
 
-class Connection(threading.Thread):
+class RelayConnection(threading.Thread):
     """A relayed connection. It has its own send queue, so a slow server does not block other connections."""
 
     def __init__(self, connection_id: int, host: str, port: int, timeout: float) -> None:
         super().__init__(daemon=True)
-        self.number = connection_id
-        self.place = (host, port)
-        self.patience = timeout
-        self.waiting: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
+        self.connection_id = connection_id
+        self.target = (host, port)
+        self.timeout = timeout
+        self.send_queue: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
         self.ended = False
 
     def run(self) -> None:
         """Connect, then copy the server's data to stdout."""
         reason = ""
         try:
-            with socket.create_connection(self.place, self.patience) as sock:
+            with socket.create_connection(self.target, self.timeout) as sock:
                 sock.settimeout(None)
                 sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, STALL)
-                threading.Thread(target=self.speak, args=(sock,), daemon=True).start()
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, SEND_TIMEOUT)
+                threading.Thread(target=self.send_loop, args=(sock,), daemon=True).start()
                 data = sock.recv(CHUNK)
                 while data:
-                    say(self.number, DATA, data)
+                    write_frame(self.connection_id, DATA, data)
                     data = sock.recv(CHUNK)
         except OSError as error:
             reason = error.strerror or str(error)
-        self.waiting.put(None)
-        say(self.number, END, b"" if self.ended else reason.encode())
+        self.send_queue.put(None)
+        write_frame(self.connection_id, END, b"" if self.ended else reason.encode())
 
-    def speak(self, sock: socket.socket) -> None:
+    def send_loop(self, sock: socket.socket) -> None:
         """Send queued data until the client closes or a send fails, then shut down the socket to unblock `run`."""
         with suppress(OSError):
             while True:
-                data = self.waiting.get()
+                data = self.send_queue.get()
                 if data is None:
                     break
                 sock.sendall(data)
@@ -75,18 +75,18 @@ class Connection(threading.Thread):
 
     def send(self, data: bytes) -> None:
         """Queue data for the server, even before the connection is established."""
-        self.waiting.put(data)
+        self.send_queue.put(data)
 
     def end(self) -> None:
         """Close the connection after sending the queued data."""
         self.ended = True
-        self.waiting.put(None)
+        self.send_queue.put(None)
 
 
 def main() -> None:
     """Dispatch frames from stdin until EOF."""
     timeout, idle = float(sys.argv[1]), int(sys.argv[2])
-    connections: dict[int, Connection] = {}
+    connections: dict[int, RelayConnection] = {}
     stdin = sys.stdin.buffer
     while True:
         signal.alarm(idle)  # SIGALRM terminates the process by default
@@ -97,7 +97,7 @@ def main() -> None:
         data = stdin.read(size)
         if kind == OPEN:
             port, _, host = data.decode().partition(" ")
-            connections[connection_id] = Connection(connection_id, host, int(port), timeout)
+            connections[connection_id] = RelayConnection(connection_id, host, int(port), timeout)
             connections[connection_id].start()
         elif connection_id in connections:
             if kind == DATA:

@@ -20,29 +20,29 @@ from psycopg.conninfo import make_conninfo
 from psycopg.pq import TransactionStatus
 
 from analysis.core.fleet import DatabaseAccess
-from analysis.history.operation import READS, Act, Result
-from analysis.history.outcome import Phase, Problem, result_of
+from analysis.history.operation import READS, OperationResult, OperationType
+from analysis.history.outcome import SqlFailure, TransactionPhase, classify_result
 from kube.redaction import register
-from probes.database.interface import Answer, DatabaseError, SessionError
-from probes.database.workload import BEGIN, COMMIT, ROLLBACK, Rows, Script, Statement, script
+from probes.database.interface import DatabaseError, OperationResponse, SessionError
+from probes.database.workload import BEGIN, COMMIT, ROLLBACK, Rows, SqlScript, Statement, build_script
 
 T = TypeVar("T")
 
-LOOK_EVERY = 0.5
+INTERRUPT_INTERVAL_S = 0.5
 """Seconds between checks for Ctrl-C while waiting for the server."""
 
-LONGEST_MESSAGE = 300
-DOOR = re.compile(r"connection (?:failed|is bad): connection to server at .*?, port \d+ failed: ")
-NAME = "meshproof"
+MAX_MESSAGE_LENGTH = 300
+ADDRESS_PREFIX = re.compile(r"connection (?:failed|is bad): connection to server at .*?, port \d+ failed: ")
+APPLICATION_NAME = "meshproof"
 
 
-def login(access: DatabaseAccess) -> dict[str, str]:
+def login_parameters(access: DatabaseAccess) -> dict[str, str]:
     """Return the libpq parameters for server verification and client authentication. Keys are passed by path."""
     parameters = {
         "user": access.user,
         "sslmode": "verify-full",
-        "sslrootcert": access.authority,
-        "application_name": NAME,
+        "sslrootcert": access.ca_file,
+        "application_name": APPLICATION_NAME,
     }
     if access.certificate and access.key:
         parameters |= {"sslcert": access.certificate, "sslkey": access.key}
@@ -53,18 +53,20 @@ def login(access: DatabaseAccess) -> dict[str, str]:
     return parameters
 
 
-class Connection(psycopg.Connection[tuple[Any, ...]]):
+class DeadlineConnection(psycopg.Connection[tuple[Any, ...]]):
     """A connection whose statements must finish by `deadline` (`time.monotonic()`)."""
 
-    end: float = 0.0
+    deadline: float = 0.0
 
-    def wait(self, gen: PQGen[T], interval: float = LOOK_EVERY, timeout: float | None = None) -> T:
+    def wait(self, gen: PQGen[T], interval: float = INTERRUPT_INTERVAL_S, timeout: float | None = None) -> T:
         """Wait until the deadline. Unlike psycopg, do not cancel the statement on KeyboardInterrupt."""
-        remaining = max(0.0, self.end - time.monotonic())
-        return waiting.wait(gen, self.pgconn.socket, interval=min(interval, LOOK_EVERY), timeout=remaining)
+        remaining = max(0.0, self.deadline - time.monotonic())
+        return waiting.wait(gen, self.pgconn.socket, interval=min(interval, INTERRUPT_INTERVAL_S), timeout=remaining)
 
 
-def open_connection(parameters: Mapping[str, str], host: str, endpoint: tuple[str, int], deadline: float) -> Connection:
+def open_connection(
+    parameters: Mapping[str, str], host: str, endpoint: tuple[str, int], deadline: float
+) -> DeadlineConnection:
     """Open an autocommit connection through a forwarded port.
 
     Args:
@@ -81,13 +83,13 @@ def open_connection(parameters: Mapping[str, str], host: str, endpoint: tuple[st
     conninfo = make_conninfo(**parameters, host=host, hostaddr=address, port=port)
     try:
         connecting = generators.connect(conninfo)
-        pgconn = waiting.wait_conn(connecting, interval=LOOK_EVERY, timeout=max(0.0, deadline - started))
+        pgconn = waiting.wait_conn(connecting, interval=INTERRUPT_INTERVAL_S, timeout=max(0.0, deadline - started))
     except psycopg.Error as error:
         if time.monotonic() >= deadline:
             raise SessionError(f"{host}: no connection within {deadline - started:.1f} s") from error
-        raise SessionError(f"{host}: {_words(error)}", error.sqlstate or "") from error
-    connection = Connection(pgconn)
-    connection.end = deadline
+        raise SessionError(f"{host}: {_error_message(error)}", error.sqlstate or "") from error
+    connection = DeadlineConnection(pgconn)
+    connection.deadline = deadline
     connection.autocommit = True
     connection.prepare_threshold = None
     return connection
@@ -96,21 +98,23 @@ def open_connection(parameters: Mapping[str, str], host: str, endpoint: tuple[st
 class SqlSession:
     """A `DatabaseSession` over psycopg. Not thread-safe. `node` is the gateway node's name, or "" if unknown."""
 
-    def __init__(self, connection: Connection, node: str = "") -> None:
+    def __init__(self, connection: DeadlineConnection, node: str = "") -> None:
         self.node = node
         self._connection = connection
         self._notices: list[str] = []
-        connection.add_notice_handler(self._note)
+        connection.add_notice_handler(self._record_notice)
 
-    def run(self, act: Act, key: str, value: tuple[int, ...], *, within: timedelta) -> Answer:
+    def run(self, act: OperationType, key: str, value: tuple[int, ...], *, within: timedelta) -> OperationResponse:
         """Run one workload operation. Errors are returned, not raised."""
         if self._connection.closed:
-            return Answer(Result.FAILED, message="the session is closed", node=self.node, broken=True)
+            return OperationResponse(
+                OperationResult.FAILED, message="the session is closed", node=self.node, broken=True
+            )
         self._notices.clear()
-        self._connection.end = time.monotonic() + within.total_seconds()
-        sql = script(act, key, value)
+        self._connection.deadline = time.monotonic() + within.total_seconds()
+        sql = build_script(act, key, value)
         read = act in READS
-        return self._transaction(sql, read) if len(sql.statements) > 1 else self._statement(sql, read)
+        return self._run_transaction(sql, read) if len(sql.statements) > 1 else self._run_autocommit(sql, read)
 
     def query(self, text: str, values: tuple[Any, ...] = (), *, within: timedelta) -> Rows:
         """Run a statement and return its rows, if any.
@@ -118,63 +122,67 @@ class SqlSession:
         Raises:
             DatabaseError: the statement failed or timed out.
         """
-        self._connection.end = time.monotonic() + within.total_seconds()
+        self._connection.deadline = time.monotonic() + within.total_seconds()
         try:
             cursor = self._connection.execute(text, values or None)
             return cursor.fetchall() if cursor.description else []
         except psycopg.Error as error:
-            raise self._refusal(error) from error
+            raise self._database_error(error) from error
 
     def records(self, text: str, *, within: timedelta) -> list[dict[str, Any]]:
         """Like `query`, but key each row by column name, because columns differ between releases."""
-        self._connection.end = time.monotonic() + within.total_seconds()
+        self._connection.deadline = time.monotonic() + within.total_seconds()
         try:
             cursor = self._connection.execute(text)
             names = [column.name for column in cursor.description or ()]
             return [dict(zip(names, row, strict=True)) for row in cursor.fetchall()] if names else []
         except psycopg.Error as error:
-            raise self._refusal(error) from error
+            raise self._database_error(error) from error
 
     def close(self) -> None:
         """Close the connection."""
         self._connection.close()
 
-    def _note(self, notice: psycopg.errors.Diagnostic) -> None:
+    def _record_notice(self, notice: psycopg.errors.Diagnostic) -> None:
         self._notices += filter(None, (notice.message_primary, notice.message_detail))
 
-    def _statement(self, sql: Script, read: bool) -> Answer:
+    def _run_autocommit(self, sql: SqlScript, read: bool) -> OperationResponse:
         [statement] = sql.statements
         try:
             row_count, rows = self._execute(statement)
         except psycopg.Error as error:
-            return self._ended(Phase.COMMIT, self._problem(error), read)
-        if statement.unless_touched and not row_count:
-            return Answer(Result.FAILED, message=statement.unless_touched, node=self.node)
-        return self._ended(Phase.COMMIT, None, read, sql.answer(rows))
+            return self._build_response(TransactionPhase.COMMIT, self._classify_error(error), read)
+        if statement.no_rows_error and not row_count:
+            return OperationResponse(OperationResult.FAILED, message=statement.no_rows_error, node=self.node)
+        return self._build_response(TransactionPhase.COMMIT, None, read, sql.decode(rows))
 
-    def _transaction(self, sql: Script, read: bool) -> Answer:
+    def _run_transaction(self, sql: SqlScript, read: bool) -> OperationResponse:
         rows: Rows = []
         try:
             self._connection.execute(BEGIN)
             for statement in sql.statements:
                 row_count, rows = self._execute(statement)
-                if statement.unless_touched and not row_count:
+                if statement.no_rows_error and not row_count:
                     self._roll_back()
                     broken = self._connection.closed
-                    return Answer(Result.FAILED, message=statement.unless_touched, node=self.node, broken=broken)
+                    return OperationResponse(
+                        OperationResult.FAILED, message=statement.no_rows_error, node=self.node, broken=broken
+                    )
         except psycopg.Error as error:
-            problem = self._problem(error)
+            problem = self._classify_error(error)
             self._roll_back()
-            return self._ended(Phase.BEFORE_COMMIT, problem, read)
+            return self._build_response(TransactionPhase.BEFORE_COMMIT, problem, read)
         try:
             status = self._connection.execute(COMMIT).statusmessage
         except psycopg.Error as error:
-            problem = self._problem(error)
+            problem = self._classify_error(error)
             self._roll_back()
-            return self._ended(Phase.COMMIT, problem, read)
+            return self._build_response(TransactionPhase.COMMIT, problem, read)
         if status != COMMIT:
-            return self._ended(Phase.BEFORE_COMMIT, Problem("25P02", f"COMMIT returned {status}"), read)
-        return self._ended(Phase.COMMIT, None, read, sql.answer(rows))
+            return self._build_response(
+                TransactionPhase.BEFORE_COMMIT, SqlFailure("25P02", f"COMMIT returned {status}"), read
+            )
+        return self._build_response(TransactionPhase.COMMIT, None, read, sql.decode(rows))
 
     def _execute(self, statement: Statement) -> tuple[int, Rows]:
         cursor = self._connection.execute(statement.text, statement.values)
@@ -189,25 +197,29 @@ class SqlSession:
         except psycopg.Error:
             self._connection.close()
 
-    def _problem(self, error: psycopg.Error) -> Problem:
+    def _classify_error(self, error: psycopg.Error) -> SqlFailure:
         """Classify an error, and close the connection if it timed out or broke."""
-        timed_out = not error.sqlstate and time.monotonic() >= self._connection.end
+        timed_out = not error.sqlstate and time.monotonic() >= self._connection.deadline
         if timed_out or self._connection.broken:
             self._connection.close()
         if timed_out:
-            return Problem("", "timed out; the connection was closed")
-        return Problem(error.sqlstate or "", _words(error))
+            return SqlFailure("", "timed out; the connection was closed")
+        return SqlFailure(error.sqlstate or "", _error_message(error))
 
-    def _refusal(self, error: psycopg.Error) -> DatabaseError:
-        problem = self._problem(error)
+    def _database_error(self, error: psycopg.Error) -> DatabaseError:
+        problem = self._classify_error(error)
         return DatabaseError(problem.message, problem.code)
 
-    def _ended(self, phase: Phase, problem: Problem | None, read: bool, answer: tuple[int, ...] = ()) -> Answer:
-        result = result_of(phase, problem, read=read, notices=tuple(self._notices))
-        error = problem or (Problem("", self._notices[0]) if result is Result.UNKNOWN else Problem("", ""))
-        return Answer(
+    def _build_response(
+        self, phase: TransactionPhase, problem: SqlFailure | None, read: bool, values: tuple[int, ...] = ()
+    ) -> OperationResponse:
+        result = classify_result(phase, problem, read=read, notices=tuple(self._notices))
+        error = problem or (
+            SqlFailure("", self._notices[0]) if result is OperationResult.UNKNOWN else SqlFailure("", "")
+        )
+        return OperationResponse(
             result,
-            answer if result is Result.OK else (),
+            values if result is OperationResult.OK else (),
             error.code,
             error.message,
             self.node,
@@ -215,7 +227,7 @@ class SqlSession:
         )
 
 
-def _words(error: psycopg.Error) -> str:
+def _error_message(error: psycopg.Error) -> str:
     """Return the first line of an error without the local tunnel address, which would only confuse."""
     message = error.diag.message_primary or str(error) or type(error).__name__
-    return DOOR.sub("", message.strip().splitlines()[0])[:LONGEST_MESSAGE]
+    return ADDRESS_PREFIX.sub("", message.strip().splitlines()[0])[:MAX_MESSAGE_LENGTH]

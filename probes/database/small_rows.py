@@ -8,19 +8,19 @@ from datetime import timedelta
 from functools import partial
 from uuid import UUID, uuid4
 
-from analysis.facts import Crossing
-from probes.database.concurrency import at_once
+from analysis.facts import CrossRegionRead
+from probes.database.concurrency import map_concurrently
 from probes.database.interface import DatabaseError
 from probes.database.session import SqlSession
 
 TABLE, COLUMNS = "small_rows", "id uuid PRIMARY KEY"
-WITHIN = timedelta(seconds=5)
-_WRITE, _LOOK = f"INSERT INTO {TABLE} VALUES (%s)", f"SELECT 1 FROM {TABLE} WHERE id = %s"  # noqa: S608
+TIMEOUT = timedelta(seconds=5)
+_WRITE, _READ = f"INSERT INTO {TABLE} VALUES (%s)", f"SELECT 1 FROM {TABLE} WHERE id = %s"  # noqa: S608
 
 
-def cross_small_rows(
+def probe_small_rows(
     regions: Sequence[str], sessions: Mapping[str, SqlSession], errors: MutableMapping[str, str]
-) -> Iterator[Crossing]:
+) -> Iterator[CrossRegionRead]:
     """Yield one result per ordered pair of regions. TABLE must exist.
 
     Args:
@@ -32,29 +32,31 @@ def cross_small_rows(
         row, others = uuid4(), [region for region in regions if region != source]
         if source not in errors:
             try:
-                sessions[source].query(_WRITE, (row,), within=WITHIN)
+                sessions[source].query(_WRITE, (row,), within=TIMEOUT)
             except DatabaseError as error:
                 errors[source] = str(error)
         acknowledged = time.monotonic()
         if source in errors:
-            yield from (Crossing(source, other, None, detail=f"write failed: {errors[source]}") for other in others)
+            yield from (
+                CrossRegionRead(source, other, None, detail=f"write failed: {errors[source]}") for other in others
+            )
             continue
-        read = partial(_look, sessions, errors, row, source, acknowledged)
-        yield from (result for _, result in at_once(read, others))
+        read = partial(_read_row, sessions, errors, row, source, acknowledged)
+        yield from (result for _, result in map_concurrently(read, others))
 
 
-def _look(
+def _read_row(
     sessions: Mapping[str, SqlSession],
     errors: Mapping[str, str],
     row: UUID,
     source: str,
     acknowledged: float,
     region: str,
-) -> Crossing:
+) -> CrossRegionRead:
     if region not in sessions:
-        return Crossing(source, region, None, detail=f"read failed: {errors[region]}")
+        return CrossRegionRead(source, region, None, detail=f"read failed: {errors[region]}")
     try:
-        rows = sessions[region].query(_LOOK, (row,), within=WITHIN)
+        rows = sessions[region].query(_READ, (row,), within=TIMEOUT)
     except DatabaseError as error:
-        return Crossing(source, region, None, detail=f"read failed: {error}")
-    return Crossing(source, region, bool(rows), time.monotonic() - acknowledged)
+        return CrossRegionRead(source, region, None, detail=f"read failed: {error}")
+    return CrossRegionRead(source, region, bool(rows), time.monotonic() - acknowledged)

@@ -25,19 +25,19 @@ from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 LOOPBACK = "127.0.0.1"
 CHUNK = 1 << 15
-WITHIN = timedelta(seconds=10)
+TIMEOUT = timedelta(seconds=10)
 """Applies to opening the exec stream, connecting from the pod, and each send."""
 
-IDLE_AT_MOST = timedelta(minutes=5)
+IDLE_TIMEOUT = timedelta(minutes=5)
 """The relay exits after this long without input."""
 
-PING_EVERY = timedelta(seconds=20)
+PING_INTERVAL = timedelta(seconds=20)
 """Load balancers drop idle connections, some after 60 s."""
 
 BOOT = "import os\nb=b''\nwhile len(b)<{size}:b+=os.read(0,{size}-len(b))or os._exit(1)\nexec(b)"
 """Reads exactly the relay's source from stdin, unbuffered, because frames follow it."""
 
-Place = tuple[str, int]
+TunnelTarget = tuple[str, int]
 """(host, port); the host is resolved in the region."""
 
 
@@ -53,7 +53,7 @@ class Tunnels:
         self._tunnels: dict[str, _Tunnel] = {}
         self._lock = threading.Lock()
 
-    def door(self, region: str, host: str, port: int) -> tuple[str, int]:
+    def forward(self, region: str, host: str, port: int) -> tuple[str, int]:
         """Return the (address, port) at which a client of the region reaches host:port.
 
         SQL connections bypass the tunnel if both the client's and the host's region have a declared address.
@@ -69,12 +69,12 @@ class Tunnels:
             if region not in self._tunnels:
                 pods = [pod for pod in self._probe_set.on_pods() if pod.region == region]
                 self._tunnels[region] = _Tunnel(self._mesh, region, pods)
-            return self._tunnels[region].door((host, port))
+            return self._tunnels[region].forward((host, port))
 
-    def last_problem(self, region: str, host: str, port: int) -> str:
+    def last_error(self, region: str, host: str, port: int) -> str:
         """Return the error of the last connection to that target, or ""."""
         tunnel = self._tunnels.get(region)
-        return tunnel.problems[host, port] if tunnel else ""
+        return tunnel.errors[host, port] if tunnel else ""
 
     def failure(self) -> str:
         """Return the error of a tunnel that has ever failed or is unresponsive now, or "".
@@ -96,33 +96,33 @@ class _Tunnel(threading.Thread):
 
     def __init__(self, mesh: Mesh, region: str, pods: list[ProbePod]) -> None:
         super().__init__(name=f"tunnel-{region}", daemon=True)
-        self.problems: defaultdict[Place, str] = defaultdict(str)
+        self.errors: defaultdict[TunnelTarget, str] = defaultdict(str)
         self._failure = ""
         self._mesh = mesh
         self._region = region
         self._pods = cycle(pods) if pods else None
-        self._doors: dict[Place, socket.socket] = {}
-        self._ends = selectors.DefaultSelector()
-        self._near: dict[int, tuple[Place, socket.socket]] = {}
-        self._count = 0
+        self._listeners: dict[TunnelTarget, socket.socket] = {}
+        self._selector = selectors.DefaultSelector()
+        self._clients: dict[int, tuple[TunnelTarget, socket.socket]] = {}
+        self._last_id = 0
         self._stream: ExecStream | None = None
         self._waker, wakeup = socket.socketpair()
-        self._ends.register(wakeup, selectors.EVENT_READ, None)
+        self._selector.register(wakeup, selectors.EVENT_READ, None)
         self.start()
 
-    def door(self, target: Place) -> tuple[str, int]:
+    def forward(self, target: TunnelTarget) -> tuple[str, int]:
         """Return the address of the target's listener, creating it if needed. Not thread-safe."""
-        if target not in self._doors:
+        if target not in self._listeners:
             listener = socket.create_server((LOOPBACK, 0), backlog=64)
-            self._doors[target] = listener
-            self._ends.register(listener, selectors.EVENT_READ, target)
-        return LOOPBACK, int(self._doors[target].getsockname()[1])
+            self._listeners[target] = listener
+            self._selector.register(listener, selectors.EVENT_READ, target)
+        return LOOPBACK, int(self._listeners[target].getsockname()[1])
 
     def check(self) -> str:
         """Return this tunnel's failure, or "". The control is a connection to port 0, which a live relay refuses."""
         if not self._failure:
             try:
-                with socket.create_connection(self.door((LOOPBACK, 0)), WITHIN.total_seconds()) as control:
+                with socket.create_connection(self.forward((LOOPBACK, 0)), TIMEOUT.total_seconds()) as control:
                     control.recv(1)
             except OSError as error:
                 self._failure = f"the relay does not respond: {error}"
@@ -131,118 +131,118 @@ class _Tunnel(threading.Thread):
     def close(self) -> None:
         """Stop the thread and wait for it to close its sockets."""
         self._waker.close()
-        self.join(2 * WITHIN.total_seconds())
+        self.join(2 * TIMEOUT.total_seconds())
 
     def run(self) -> None:
         """Forward data until the wake-up socket is closed."""
         while True:
-            events = self._ends.select(PING_EVERY.total_seconds())
+            events = self._selector.select(PING_INTERVAL.total_seconds())
             if any(key.data is None for key, _ in events):
                 break
             try:
                 if not events and self._stream is not None:
-                    self._stream.ping(deadline_in(WITHIN))
+                    self._stream.ping(deadline_in(TIMEOUT))
                 for key, _ in events:
-                    self._attend(key)
+                    self._dispatch(key)
             except (ProbeError, OSError) as error:
-                self._lose(f"the exec stream to {self._region} failed: {error}")
-        self._lose("")
-        for listener in self._doors.values():
+                self._reset(f"the exec stream to {self._region} failed: {error}")
+        self._reset("")
+        for listener in self._listeners.values():
             listener.close()
-        self._ends.close()
+        self._selector.close()
 
-    def _attend(self, key: selectors.SelectorKey) -> None:
+    def _dispatch(self, key: selectors.SelectorKey) -> None:
         if isinstance(key.data, tuple):
-            self._welcome(key.data, self._doors[key.data])
+            self._accept(key.data, self._listeners[key.data])
         elif isinstance(key.data, int):
             self._from_client(key.data)
         elif self._stream and key.data is self._stream:
             self._from_relay(self._stream)
 
-    def _welcome(self, target: Place, listener: socket.socket) -> None:
+    def _accept(self, target: TunnelTarget, listener: socket.socket) -> None:
         client, _ = listener.accept()
-        client.settimeout(WITHIN.total_seconds())
+        client.settimeout(TIMEOUT.total_seconds())
         client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         try:
             if self._stream is None:
                 self._start_relay()
         except ProbeError as error:
-            self.problems[target] = self._failure = str(error)
+            self.errors[target] = self._failure = str(error)
             client.close()
             return
-        self.problems[target] = ""
-        self._count += 1
-        self._near[self._count] = target, client
-        self._ends.register(client, selectors.EVENT_READ, self._count)
-        self._tell(self._count, OPEN, f"{target[1]} {target[0]}".encode())
+        self.errors[target] = ""
+        self._last_id += 1
+        self._clients[self._last_id] = target, client
+        self._selector.register(client, selectors.EVENT_READ, self._last_id)
+        self._send_frame(self._last_id, OPEN, f"{target[1]} {target[0]}".encode())
 
     def _from_client(self, connection_id: int) -> None:
-        if connection_id not in self._near:
+        if connection_id not in self._clients:
             return  # closed by an earlier event of this batch
         try:
-            data = self._near[connection_id][1].recv(CHUNK)
+            data = self._clients[connection_id][1].recv(CHUNK)
         except OSError:
             data = b""
         if data:
-            self._tell(connection_id, DATA, data)
+            self._send_frame(connection_id, DATA, data)
         else:
             self._drop(connection_id)
-            self._tell(connection_id, END, b"")
+            self._send_frame(connection_id, END, b"")
 
     def _from_relay(self, stream: ExecStream) -> None:
-        stream.receive(deadline_in(WITHIN))
+        stream.receive(deadline_in(TIMEOUT))
         if stream.ended:
-            result = stream.wait(deadline_in(WITHIN))
+            result = stream.wait(deadline_in(TIMEOUT))
             last_line = result.stderr.decode("utf-8", "replace").strip().rpartition("\n")[2]
-            self._lose(last_line or f"the relay ended with exit code {result.exit_code}")
-        for connection_id, kind, data in _frames(stream.stdout):
-            if connection_id in self._near:
+            self._reset(last_line or f"the relay ended with exit code {result.exit_code}")
+        for connection_id, kind, data in _pop_frames(stream.stdout):
+            if connection_id in self._clients:
                 self._to_client(connection_id, kind, data)
 
     def _to_client(self, connection_id: int, kind: int, data: bytes) -> None:
-        target, client = self._near[connection_id]
-        self.problems[target] = data.decode("utf-8", "replace") if kind == END else ""
+        target, client = self._clients[connection_id]
+        self.errors[target] = data.decode("utf-8", "replace") if kind == END else ""
         if kind == DATA:
             try:
                 client.sendall(data)
                 return
             except OSError:
-                self._tell(connection_id, END, b"")
+                self._send_frame(connection_id, END, b"")
         self._drop(connection_id)
 
-    def _tell(self, connection_id: int, kind: int, data: bytes) -> None:
+    def _send_frame(self, connection_id: int, kind: int, data: bytes) -> None:
         assert self._stream is not None
-        self._stream.write(FRAME.pack(connection_id, kind, len(data)) + data, deadline_in(WITHIN))
+        self._stream.write(FRAME.pack(connection_id, kind, len(data)) + data, deadline_in(TIMEOUT))
 
     def _drop(self, connection_id: int) -> None:
-        _, client = self._near.pop(connection_id)
-        self._ends.unregister(client)
+        _, client = self._clients.pop(connection_id)
+        self._selector.unregister(client)
         client.close()
 
     def _start_relay(self) -> None:
         if self._pods is None:
             raise ProbeError(f"no probe pod runs in {self._region}")
-        pod, program = next(self._pods), _relay()
-        options = [f"{WITHIN.total_seconds():g}", f"{IDLE_AT_MOST.total_seconds():.0f}"]
+        pod, program = next(self._pods), _relay_source()
+        options = [f"{TIMEOUT.total_seconds():g}", f"{IDLE_TIMEOUT.total_seconds():.0f}"]
         command = ["python3", "-ISc", BOOT.format(size=len(program)), *options]
-        stream = self._mesh.cluster(self._region).start(pod.namespace, pod.name, command, within=WITHIN)
-        stream.write(program, deadline_in(WITHIN))
+        stream = self._mesh.cluster(self._region).start(pod.namespace, pod.name, command, within=TIMEOUT)
+        stream.write(program, deadline_in(TIMEOUT))
         self._stream = stream
-        self._ends.register(stream, selectors.EVENT_READ, stream)
+        self._selector.register(stream, selectors.EVENT_READ, stream)
 
-    def _lose(self, error: str) -> None:
+    def _reset(self, error: str) -> None:
         """Close the relay and all its connections. The next connection starts a new relay."""
         self._failure = self._failure or error
-        for connection_id in tuple(self._near):
-            self.problems[self._near[connection_id][0]] = error
+        for connection_id in tuple(self._clients):
+            self.errors[self._clients[connection_id][0]] = error
             self._drop(connection_id)
         if self._stream is not None:
-            self._ends.unregister(self._stream)
+            self._selector.unregister(self._stream)
             self._stream.close()
             self._stream = None
 
 
-def _frames(buffer: bytearray) -> Iterator[tuple[int, int, bytes]]:
+def _pop_frames(buffer: bytearray) -> Iterator[tuple[int, int, bytes]]:
     """Remove and yield the complete frames at the start of the buffer."""
     while len(buffer) >= FRAME.size:
         connection_id, kind, size = FRAME.unpack_from(buffer)
@@ -254,5 +254,5 @@ def _frames(buffer: bytearray) -> Iterator[tuple[int, int, bytes]]:
 
 
 @cache
-def _relay() -> bytes:
+def _relay_source() -> bytes:
     return Path(__file__).with_name("relay.py").read_bytes()

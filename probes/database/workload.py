@@ -10,11 +10,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeAlias
 
-from analysis.history.operation import BANK_ACCOUNTS, BANK_BALANCE, Act
+from analysis.history.operation import BANK_ACCOUNTS, BANK_BALANCE, OperationType
 
 DATABASE = "meshproof"
 
-ADMINISTRATION = "postgres"
+ADMIN_DATABASE = "postgres"
 """Exists by default in both engines."""
 
 TABLES = (
@@ -41,86 +41,86 @@ class Statement:
 
     text: str
     values: Values
-    unless_touched: str = ""
+    no_rows_error: str = ""
 
 
-def all_values(rows: Rows) -> tuple[int, ...]:
+def first_column(rows: Rows) -> tuple[int, ...]:
     """Return the first column as integers."""
     return tuple(int(row[0]) for row in rows)
 
 
-def nothing(_rows: Rows) -> tuple[int, ...]:
+def no_values(_rows: Rows) -> tuple[int, ...]:
     """Return the empty result of a write."""
     return ()
 
 
 @dataclass(frozen=True)
-class Script:
+class SqlScript:
     """The statements of one transaction. `decode` converts the rows of the last one to the operation's result."""
 
     statements: tuple[Statement, ...]
-    answer: Callable[[Rows], tuple[int, ...]] = nothing
+    decode: Callable[[Rows], tuple[int, ...]] = no_values
 
 
-def script(act: Act, key: str, value: tuple[int, ...]) -> Script:
+def build_script(act: OperationType, key: str, value: tuple[int, ...]) -> SqlScript:
     """Return the SQL of an operation on the ledger, bank, register or counter `key`, with the arguments `value`."""
     if act in _READS:
-        return Script((Statement(_READS[act], (key,)),), all_values)
+        return SqlScript((Statement(_READS[act], (key,)),), first_column)
     return _WRITES[act](key, value)
 
 
-_READS: Mapping[Act, str] = {
-    Act.READ_LEDGER: "SELECT entry FROM ledger WHERE name = %s ORDER BY entry",
-    Act.READ_BANK: "SELECT balance FROM bank WHERE name = %s ORDER BY account",
-    Act.READ: "SELECT value FROM register WHERE name = %s",
-    Act.READ_COUNTER: "SELECT value FROM counter WHERE name = %s",
+_READS: Mapping[OperationType, str] = {
+    OperationType.READ_LEDGER: "SELECT entry FROM ledger WHERE name = %s ORDER BY entry",
+    OperationType.READ_BANK: "SELECT balance FROM bank WHERE name = %s ORDER BY account",
+    OperationType.READ: "SELECT value FROM register WHERE name = %s",
+    OperationType.READ_COUNTER: "SELECT value FROM counter WHERE name = %s",
 }
 
 
-def _append(key: str, value: tuple[int, ...]) -> Script:
-    return Script((Statement("INSERT INTO ledger (name, entry) VALUES (%s, %s)", (key, *value)),))
+def _append(key: str, value: tuple[int, ...]) -> SqlScript:
+    return SqlScript((Statement("INSERT INTO ledger (name, entry) VALUES (%s, %s)", (key, *value)),))
 
 
-def _transfer(key: str, value: tuple[int, ...]) -> Script:
+def _transfer(key: str, value: tuple[int, ...]) -> SqlScript:
     source, target, amount = value
     debit = "UPDATE bank SET balance = balance - %s WHERE name = %s AND account = %s AND balance >= %s"
     credit = "UPDATE bank SET balance = balance + %s WHERE name = %s AND account = %s"
-    return Script(
+    return SqlScript(
         (
-            Statement(debit, (amount, key, source, amount), unless_touched=INSUFFICIENT),
-            Statement(credit, (amount, key, target), unless_touched=MISMATCH),
+            Statement(debit, (amount, key, source, amount), no_rows_error=INSUFFICIENT),
+            Statement(credit, (amount, key, target), no_rows_error=MISMATCH),
         )
     )
 
 
-def _write(key: str, value: tuple[int, ...]) -> Script:
+def _write(key: str, value: tuple[int, ...]) -> SqlScript:
     text = "INSERT INTO register VALUES (%s, %s) ON CONFLICT (name) DO UPDATE SET value = excluded.value"
-    return Script((Statement(text, (key, *value)),))
+    return SqlScript((Statement(text, (key, *value)),))
 
 
-def _compare_and_set(key: str, value: tuple[int, ...]) -> Script:
+def _compare_and_set(key: str, value: tuple[int, ...]) -> SqlScript:
     old, new = value
     text = "UPDATE register SET value = %s WHERE name = %s AND value = %s"
-    return Script((Statement(text, (new, key, old), unless_touched=MISMATCH),))
+    return SqlScript((Statement(text, (new, key, old), no_rows_error=MISMATCH),))
 
 
-def _increment(key: str, _value: tuple[int, ...]) -> Script:
+def _increment(key: str, _value: tuple[int, ...]) -> SqlScript:
     text = (
         "INSERT INTO counter VALUES (%s, 1) ON CONFLICT (name) DO UPDATE SET value = counter.value + 1 RETURNING value"
     )
-    return Script((Statement(text, (key,)),), all_values)
+    return SqlScript((Statement(text, (key,)),), first_column)
 
 
-_WRITES: Mapping[Act, Callable[[str, tuple[int, ...]], Script]] = {
-    Act.APPEND: _append,
-    Act.TRANSFER: _transfer,
-    Act.WRITE: _write,
-    Act.COMPARE_AND_SET: _compare_and_set,
-    Act.INCREMENT: _increment,
+_WRITES: Mapping[OperationType, Callable[[str, tuple[int, ...]], SqlScript]] = {
+    OperationType.APPEND: _append,
+    OperationType.TRANSFER: _transfer,
+    OperationType.WRITE: _write,
+    OperationType.COMPARE_AND_SET: _compare_and_set,
+    OperationType.INCREMENT: _increment,
 }
 
 
-def openings(keys: Iterable[str]) -> Iterator[Statement]:
+def seed_statements(keys: Iterable[str]) -> Iterator[Statement]:
     """Yield the statements that create the accounts of each bank among the keys ("bank", "bank-2")."""
     for key in keys:
         if key.startswith("bank"):

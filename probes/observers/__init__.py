@@ -13,19 +13,19 @@ from typing import Any
 from analysis.core.plan import Cni
 from analysis.facts import Addressing, Components, Federation, Forwarding, MeshConfiguration, Routing
 from probes.observers import calico, cilium, native
-from probes.observers.control_plane.global_service import Kind
+from probes.observers.control_plane.global_service import GlobalServiceKind
 from probes.observers.dns.resolution import observe_dns
 from probes.observers.formation.database import observe_database
 from probes.observers.formation.workloads import observe_database_workloads
 from probes.observers.inventory import observe_inventory
-from probes.observers.mtu.encapsulation import observe_wire
+from probes.observers.mtu.encapsulation import observe_encapsulation
 from probes.observers.mtu.path_mtu import observe_mtu
 from probes.observers.observer import Observer
 from probes.observers.policy.enforcement import observe_enforcement
 from probes.observers.policy.objects import observe_policies
 from probes.observers.reachability.matrix import observe_reachability
 from probes.observers.reachability.paths import observe_paths
-from probes.observers.reachability.performance import observe_quality
+from probes.observers.reachability.performance import observe_performance
 from probes.observers.tls.observer import observe_tls
 from probes.observers.underlay.nodes import observe_underlay
 from probes.runtime.mesh import Mesh
@@ -36,10 +36,10 @@ COMMON: Mapping[str, Observer] = MappingProxyType(
         "inventory": observe_inventory,
         "reachability": observe_reachability,
         "paths": observe_paths,
-        "performance": observe_quality,
+        "performance": observe_performance,
         "underlay": observe_underlay,
         "mtu": observe_mtu,
-        "encapsulation": observe_wire,
+        "encapsulation": observe_encapsulation,
         "dns": observe_dns,
         "workloads": observe_database_workloads,
         "database": observe_database,
@@ -51,7 +51,7 @@ COMMON: Mapping[str, Observer] = MappingProxyType(
 BY_CNI: Mapping[Cni, Mapping[str, Observer]] = MappingProxyType(
     {Cni.CALICO_BGP: calico.OBSERVERS, Cni.CILIUM_CLUSTERMESH: cilium.OBSERVERS, Cni.NATIVE: native.OBSERVERS}
 )
-SPANNING: Mapping[Cni, Kind] = MappingProxyType(
+GLOBAL_SERVICE_KINDS: Mapping[Cni, GlobalServiceKind] = MappingProxyType(
     {Cni.CALICO_BGP: calico.services.FEDERATED, Cni.CILIUM_CLUSTERMESH: cilium.services.GLOBAL}
 )
 """The multi-cluster Service mechanism of each CNI."""

@@ -16,9 +16,9 @@ from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
 
 COLLECTIONS = ("nodes", "pods", "services")
-FINISHED = ("Succeeded", "Failed")
-KEEPS_OFF = ("NoSchedule", "NoExecute")
-THOUSANDTHS = 1000
+TERMINAL_PHASES = ("Succeeded", "Failed")
+BLOCKING_TAINT_EFFECTS = ("NoSchedule", "NoExecute")
+MILLICORES = 1000
 MANUAL_TEST_POD = "network-test"
 """The name prefix of the test pods that the published multi-region tutorial creates and does not delete."""
 
@@ -43,7 +43,7 @@ def observe_inventory(mesh: Mesh, probe_set: ProbeSet) -> Inventory:
     pods = [(pod, read_pod(region, pod)) for region in mesh.regions for pod in objects[region, "pods"]]
     return Inventory(
         nodes=tuple(read_node(region, node) for region in mesh.regions for node in objects[region, "nodes"]),
-        pods=tuple(pod for _, pod in pods if pod.phase not in FINISHED),
+        pods=tuple(pod for _, pod in pods if pod.phase not in TERMINAL_PHASES),
         services=tuple(read_service(region, item) for region in mesh.regions for item in objects[region, "services"]),
         leftover_pods=tuple(pod for manifest, pod in pods if is_leftover(manifest, probe_set.run)),
         gaps=tuple(gaps),
@@ -62,21 +62,22 @@ def read_node(region: str, node: KubeObject) -> Node:
         name=node["metadata"]["name"],
         internal_ip=next((IPv4Address(address) for kind, address in addresses if kind == "InternalIP"), None),
         ready=conditions.get("Ready") == "True",
-        labels=_pairs(node, "labels"),
+        labels=_metadata_pairs(node, "labels"),
         annotations=tuple(
-            (key, value if key.startswith(KEPT_ANNOTATIONS) else "") for key, value in _pairs(node, "annotations")
+            (key, value if key.startswith(KEPT_ANNOTATIONS) else "")
+            for key, value in _metadata_pairs(node, "annotations")
         ),
         conditions=tuple(sorted(conditions.items())),
-        cpu=_allocatable(status, "cpu", THOUSANDTHS),
+        cpu=_allocatable(status, "cpu", MILLICORES),
         memory=_allocatable(status, "memory", 1),
         external_ip=next((IPv4Address(address) for kind, address in addresses if kind == "ExternalIP"), None),
-        takes_pods=takes_pods(node.get("spec") or {}),
+        schedulable=is_schedulable(node.get("spec") or {}),
     )
 
 
-def takes_pods(spec: KubeObject) -> bool:
+def is_schedulable(spec: KubeObject) -> bool:
     """Return whether a pod without tolerations can be scheduled on a node with this spec."""
-    tainted = any(taint.get("effect") in KEEPS_OFF for taint in spec.get("taints") or [])
+    tainted = any(taint.get("effect") in BLOCKING_TAINT_EFFECTS for taint in spec.get("taints") or [])
     return not spec.get("unschedulable") and not tainted
 
 
@@ -92,7 +93,7 @@ def read_pod(region: str, pod: KubeObject) -> Pod:
         host_network=bool(spec.get("hostNetwork")),
         phase=status.get("phase", "Pending"),
         ready=is_ready(pod),
-        labels=_pairs(pod, "labels"),
+        labels=_metadata_pairs(pod, "labels"),
         created=metadata.get("creationTimestamp") or "",
         terminating=bool(metadata.get("deletionTimestamp")),
         host_ports=tuple(
@@ -101,12 +102,12 @@ def read_pod(region: str, pod: KubeObject) -> Pod:
             for port in container.get("ports") or []
             if port.get("hostPort")
         ),
-        cpu=ceil(THOUSANDTHS * _requested(spec, "cpu")),
-        memory=ceil(_requested(spec, "memory")),
+        cpu=ceil(MILLICORES * _effective_request(spec, "cpu")),
+        memory=ceil(_effective_request(spec, "memory")),
     )
 
 
-def _requested(spec: KubeObject, resource: str) -> Fraction:
+def _effective_request(spec: KubeObject, resource: str) -> Fraction:
     """Return the effective request: max(containers + sidecars, largest init container) + overhead."""
 
     def request(container: KubeObject) -> Fraction:
@@ -155,8 +156,8 @@ def is_leftover(pod: KubeObject, run: str) -> bool:
     labels = metadata.get("labels") or {}
     if labels.get(OWNED) != "true" or labels.get(RUN) == run:
         return False
-    return expired(pod) or pod.get("status", {}).get("phase") in FINISHED
+    return expired(pod) or pod.get("status", {}).get("phase") in TERMINAL_PHASES
 
 
-def _pairs(manifest: KubeObject, field: str) -> tuple[tuple[str, str], ...]:
+def _metadata_pairs(manifest: KubeObject, field: str) -> tuple[tuple[str, str], ...]:
     return tuple(sorted((manifest["metadata"].get(field) or {}).items()))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from ipaddress import IPv4Address
 
-from analysis.core.cidr import read_address
+from analysis.core.cidr import parse_ipv4
 from kube.cluster import KubeObject
 
 
@@ -17,7 +17,7 @@ def balancer_addresses(service: KubeObject) -> tuple[list[IPv4Address], list[str
     addresses: list[IPv4Address] = []
     unresolved: list[str] = []
     for balancer in (service.get("status", {}).get("loadBalancer") or {}).get("ingress") or []:
-        if address := read_address(balancer.get("ip")):
+        if address := parse_ipv4(balancer.get("ip")):
             addresses.append(address)
         elif name := balancer.get("hostname"):
             try:

@@ -9,12 +9,22 @@ from ipaddress import IPv4Network
 from types import MappingProxyType
 
 from analysis.core.plan import RegionPlan
-from analysis.facts import Addressing, Block, ClusterIdentity, Components, Datapath, Gap, Link, MeshConfiguration, Pool
+from analysis.facts import (
+    Addressing,
+    AddressPool,
+    ClusterIdentity,
+    Components,
+    Datapath,
+    Gap,
+    IpamBlock,
+    MeshConfiguration,
+    NetworkDevice,
+)
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
 from probes.observers.dns.resolution import observe_forwards
-from probes.observers.inventory import FINISHED, read_pod
-from probes.observers.observer import Observer, joined
+from probes.observers.inventory import TERMINAL_PHASES, read_pod
+from probes.observers.observer import Observer, merge_facts
 from probes.observers.routing.kernel import observe_kernels
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
@@ -30,7 +40,7 @@ def observe_addressing(mesh: Mesh, _probe_set: ProbeSet) -> Addressing:
         region = mesh.fleet.plan.region(cluster.region)
         return read_addressing(region, cluster.items("/api/v1/nodes"), cluster.items("/api/v1/pods"))
 
-    return joined(
+    return merge_facts(
         Addressing,
         (
             Addressing((), (), (Gap(region, "pod CIDRs", str(result)),)) if isinstance(result, ProbeError) else result
@@ -46,9 +56,9 @@ def read_addressing(region: RegionPlan, nodes: Iterable[KubeObject], pods: Itera
     """
     addresses = defaultdict(list)
     for pod in (read_pod(region.name, item) for item in pods):
-        if pod.ip and not pod.host_network and not pod.terminating and pod.phase not in FINISHED:
+        if pod.ip and not pod.host_network and not pod.terminating and pod.phase not in TERMINAL_PHASES:
             addresses[pod.node].append(pod.ip)
-    blocks: list[Block] = []
+    blocks: list[IpamBlock] = []
     gaps = []
     for node in nodes:
         name = node["metadata"]["name"]
@@ -58,11 +68,11 @@ def read_addressing(region: RegionPlan, nodes: Iterable[KubeObject], pods: Itera
             reason = "spec.podCIDRs has no IPv4 CIDR; set block_size: 32 if pods get their addresses from the VPC"
             gaps.append(Gap(region.name, f"node {name}: pod CIDR", reason))
         blocks += (
-            Block(region.name, cidr, name, addresses=tuple(ip for ip in addresses[name] if ip in cidr))
+            IpamBlock(region.name, cidr, name, addresses=tuple(ip for ip in addresses[name] if ip in cidr))
             for cidr in cidrs
         )
     pools = (
-        Pool(region.name, f"node/{block.node}", block.cidr, False, False, "none", "never", block.cidr.prefixlen)
+        AddressPool(region.name, f"node/{block.node}", block.cidr, False, False, "none", "never", block.cidr.prefixlen)
         for block in blocks
     )
     return Addressing(tuple(pools), tuple(blocks), tuple(gaps))
@@ -83,7 +93,7 @@ def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
     return Components((), tuple(read_datapath(*node, devices) for node, devices in links.items()), kernels.gaps)
 
 
-def read_datapath(region: str, node: str, links: Sequence[Link]) -> Datapath:
+def read_datapath(region: str, node: str, links: Sequence[NetworkDevice]) -> Datapath:
     """Describe a node by its devices. A tunnel that is down, such as the kernel's fallback tunl0, does not count."""
     tunnel = next((link for link in links if link.kind in TUNNEL_KINDS and link.up), None)
     return Datapath(

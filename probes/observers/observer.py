@@ -18,7 +18,7 @@ Observer: TypeAlias = Callable[[Mesh, ProbeSet], Any]
 """Collects one fact family, given the cluster clients and the deployed probe pods."""
 
 
-def joined(family: type[Family], parts: Iterable[Family]) -> Family:
+def merge_facts(family: type[Family], parts: Iterable[Family]) -> Family:
     """Concatenate instances of a fact family field by field. All fields must be tuples."""
     facts = list(parts)
     return family(**{f.name: tuple(item for part in facts for item in getattr(part, f.name)) for f in fields(family)})

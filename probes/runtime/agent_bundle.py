@@ -15,14 +15,14 @@ FOLDER = Path(__file__).parents[1] / "agent"
 @cache
 def agent_source() -> str:
     """Concatenate the modules in dependency order. Raises graphlib.CycleError on an import cycle."""
-    modules = {path.stem: Module(path.read_text("utf-8")) for path in sorted(FOLDER.glob("*.py"))}
-    order = list(TopologicalSorter({name: module.needs for name, module in modules.items()}).static_order())
+    modules = {path.stem: AgentModule(path.read_text("utf-8")) for path in sorted(FOLDER.glob("*.py"))}
+    order = list(TopologicalSorter({name: module.dependencies for name, module in modules.items()}).static_order())
     imports = dict.fromkeys(chain.from_iterable(modules[name].imports for name in order))
     bodies = [f"# --- {name} ---\n\n{modules[name].body}\n" for name in order if modules[name].body]
     return "\n\n".join(["\n".join(["from __future__ import annotations\n", *imports, ""]), *bodies])
 
 
-class Module:
+class AgentModule:
     """An agent module, split into imports and body.
 
     Attributes:
@@ -32,18 +32,18 @@ class Module:
     """
 
     def __init__(self, text: str) -> None:
-        self.needs: list[str] = []
+        self.dependencies: list[str] = []
         self.imports: list[str] = []
         # Imports precede the first two blank lines. Parsing only that part is ten times faster.
         head, separator, rest = text.partition("\n\n\n")
         omitted: set[int] = set()
         for statement in ast.parse(head).body:
-            if self._leaves_out(statement):
+            if self._consume_header(statement):
                 omitted.update(range(statement.lineno, (statement.end_lineno or statement.lineno) + 1))
         kept = (line for number, line in enumerate(head.split("\n"), 1) if number not in omitted)
         self.body = ("\n".join(kept) + separator + rest).strip("\n")
 
-    def _leaves_out(self, statement: ast.stmt) -> bool:
+    def _consume_header(self, statement: ast.stmt) -> bool:
         """Record an import, and return whether the statement is omitted from the body."""
         match statement:
             case ast.Expr(value=ast.Constant(value=str())):
@@ -51,7 +51,7 @@ class Module:
             case ast.ImportFrom(module="__future__" | "typing"):
                 return True
             case ast.ImportFrom(module=str(module)) if module.startswith(PACKAGE):
-                self.needs.append(module.removeprefix(PACKAGE))
+                self.dependencies.append(module.removeprefix(PACKAGE))
                 return True
             case ast.Import() | ast.ImportFrom():
                 self.imports.append(ast.unparse(statement))

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, runtime_checkable
 from tenacity import RetryCallState, Retrying, retry_if_exception_type, stop_after_attempt, wait_random_exponential
 
 from kube.errors import ExecFailed, ProbeError
-from kube.exec import Answer, Completed
+from kube.exec import ExecResult, StdoutHandler
 from probes.runtime.agent_bundle import agent_source
 from probes.runtime.errors import AgentCrashed
 
@@ -28,7 +28,7 @@ ATTEMPTS = 3
 OVERHEAD = timedelta(seconds=15)
 """Allowance for connecting, starting Python and both control probes, in addition to the operations' deadline."""
 
-MARK = b"\x1eRESULT "
+RESULT_MARK = b"\x1eRESULT "
 CLOCK_MARK = b"\x1eCLOCK\n"
 """The agent's request for the runner's time."""
 ROUND_MARK = b"\x1eROUND "
@@ -58,11 +58,11 @@ shutdown, which would copy every shared page: 20 ms instead of 3 for an empty re
 
 COMMAND = ["python3", "-I", "-S", "-c", BOOT]
 
-_MAKING = Lock()
+_COMPILE_LOCK = Lock()
 """Python 3.11.2 fails with "recursion depth mismatch" when two threads build an AST concurrently."""
 
 
-class Execs(Protocol):
+class CommandExecutor(Protocol):
     """A cluster or vantage point that runs commands. `retries` counts retried requests and execs."""
 
     retries: int
@@ -76,13 +76,13 @@ class Execs(Protocol):
         within: timedelta,
         stdin: bytes = b"",
         container: str | None = None,
-        on_stdout: Answer | None = None,
-    ) -> Completed:
+        on_stdout: StdoutHandler | None = None,
+    ) -> ExecResult:
         """Run a command and wait for it to exit."""
 
 
 @runtime_checkable
-class Converses(Execs, Protocol):
+class PersistentExecutor(CommandExecutor, Protocol):
     """An executor that can reuse a running command: a cluster, but not a vantage point."""
 
     def exec_persistent(
@@ -94,8 +94,8 @@ class Converses(Execs, Protocol):
         preamble: bytes,
         stdin: bytes,
         within: timedelta,
-        on_stdout: Answer | None = None,
-    ) -> Completed:
+        on_stdout: StdoutHandler | None = None,
+    ) -> ExecResult:
         """Send `stdin` to the command, first starting it with `preamble` if it is not running."""
 
 
@@ -116,7 +116,7 @@ class AgentRun:
 
 def agent_program() -> bytes:
     """Return the input of `BOOT`: magic number, bytecode and source, each length-prefixed."""
-    with _MAKING:
+    with _COMPILE_LOCK:
         return make_agent_program()
 
 
@@ -129,14 +129,14 @@ def make_agent_program() -> bytes:
 
 
 def run_agent(
-    cluster: Execs,
+    cluster: CommandExecutor,
     namespace: str,
     pod: str,
     operations: list[Operation],
     *,
     within: timedelta,
     control: tuple[str, int, str] | None = None,
-    hear: Answer | None = None,
+    on_stdout: StdoutHandler | None = None,
 ) -> AgentRun:
     """Run operations in a pod. A broken exec stream is retried; a completed measurement never is.
 
@@ -158,7 +158,7 @@ def run_agent(
         retries += 1
         cluster.retries += 1
 
-    handler = tell_time if any(operation["op"] == "clock" for operation in operations) else hear
+    handler = reply_with_time if any(operation["op"] == "clock" for operation in operations) else on_stdout
     options = {"on_stdout": handler} if handler else {}
     # "take_counters" resets what it reads: after a lost response, a retry would report that no packet arrived.
     idempotent = all(operation["op"] != "take_counters" for operation in operations)
@@ -169,7 +169,7 @@ def run_agent(
         before_sleep=count_retry,
         reraise=True,
     )
-    if isinstance(cluster, Converses):
+    if isinstance(cluster, PersistentExecutor):
         execute = partial(cluster.exec_persistent, preamble=agent_program(), stdin=payload)
     else:
         execute = partial(cluster.exec, stdin=agent_program() + payload)
@@ -178,7 +178,7 @@ def run_agent(
     return AgentRun(tuple(result["operations"]), result["control_failure"], retries)
 
 
-def run_probe(cluster: Execs, pod: ProbePod, operations: list[Operation], *, within: timedelta) -> AgentRun:
+def run_probe(cluster: CommandExecutor, pod: ProbePod, operations: list[Operation], *, within: timedelta) -> AgentRun:
     """Run operations in a probe pod, with its own listener as the positive control.
 
     Raises:
@@ -190,7 +190,9 @@ def run_probe(cluster: Execs, pod: ProbePod, operations: list[Operation], *, wit
     return run
 
 
-def ask_probe(cluster: Execs, pod: ProbePod, operation: Operation, *, within: timedelta) -> dict[str, Any]:
+def run_operation(
+    cluster: CommandExecutor, pod: ProbePod, operation: Operation, *, within: timedelta
+) -> dict[str, Any]:
     """Return the result of one operation. Raises ProbeError as `run_probe`, or if the operation fails."""
     result = run_probe(cluster, pod, [operation], within=within).operations[0]
     if "error" in result:
@@ -198,7 +200,7 @@ def ask_probe(cluster: Execs, pod: ProbePod, operation: Operation, *, within: ti
     return result
 
 
-def tell_time(output: bytes) -> bytes:
+def reply_with_time(output: bytes) -> bytes:
     """Return the Unix time as a line if the agent's output requests it, otherwise b""."""
     return b"%.6f\n" % time.time() if CLOCK_MARK in output else b""
 
@@ -208,12 +210,12 @@ def framed(data: bytes) -> bytes:
     return b"%d\n" % len(data) + data
 
 
-def read_result(pod: str, completed: Completed) -> dict[str, Any]:
+def read_result(pod: str, completed: ExecResult) -> dict[str, Any]:
     """Parse the last result on stdout. Raises AgentCrashed if it is missing or truncated, or the agent failed."""
     stderr = completed.stderr[-800:].decode("utf-8", "replace").strip()
     if completed.exit_code:
         raise AgentCrashed(f"{pod}: the agent exited with code {completed.exit_code}: {stderr or 'no error output'}")
-    _before, mark, rest = completed.stdout.rpartition(MARK)
+    _before, mark, rest = completed.stdout.rpartition(RESULT_MARK)
     size, _space, body = rest.partition(b" ")
     if not mark or not size.isdigit():
         raise AgentCrashed(f"{pod}: the agent exited without a result: {stderr or 'no error output'}")

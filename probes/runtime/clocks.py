@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 
-def read_rounds(rounds: Sequence[Sequence[float]]) -> tuple[float, float]:
+def estimate_clock_offset(rounds: Sequence[Sequence[float]]) -> tuple[float, float]:
     """Return (offset, error bound) in seconds; the offset is positive if the server's clock is ahead.
 
     Each round is (client time before, server time, client time after). The one with the lowest RTT is used, as in NTP's

@@ -37,10 +37,10 @@ T = TypeVar("T")
 
 EXPIRES = "meshproof/expires"
 CONTAINER = "probe"
-LIFE = timedelta(hours=1)
-READY_WITHIN = timedelta(seconds=90)
-LISTEN_WITHIN = timedelta(seconds=5)
-ACCOUNT_WITHIN = timedelta(seconds=10)
+POD_TTL = timedelta(hours=1)
+POD_READY_TIMEOUT = timedelta(seconds=90)
+LISTEN_TIMEOUT = timedelta(seconds=5)
+SERVICE_ACCOUNT_TIMEOUT = timedelta(seconds=10)
 GRACE_SECONDS = 1
 UNPRIVILEGED_USER = 65532
 TCP_PORT, UDP_PORT, SINK_PORT = 20257, 20257, 20258
@@ -48,7 +48,7 @@ TCP_PORT, UDP_PORT, SINK_PORT = 20257, 20257, 20258
 
 # PID 1 of the pod: reaps the agent's daemons, and exits on SIGTERM or at expiry. Only expiry exits with 0, which
 # prevents a restart.
-IDLE = (
+INIT_SCRIPT = (
     "import signal as s,sys;e=lambda n,_:sys.exit(n==s.SIGTERM);s.signal(s.SIGTERM,e);s.signal(s.SIGALRM,e);"
     "s.signal(s.SIGCHLD,s.SIG_IGN);s.alarm(int(sys.argv[1]))\nwhile True:s.pause()"
 )
@@ -62,7 +62,7 @@ def deploy(mesh: Mesh, per_node: int = 1) -> ProbeSet:
     Raises:
         ProbeError: no pod became ready; the created objects are deleted first.
     """
-    probe_set = place(mesh, per_node)
+    probe_set = create_probe_pods(mesh, per_node)
     try:
         return wait_ready(mesh, probe_set)
     except BaseException:
@@ -71,10 +71,10 @@ def deploy(mesh: Mesh, per_node: int = 1) -> ProbeSet:
         raise
 
 
-def place(mesh: Mesh, per_node: int = 1) -> ProbeSet:
+def create_probe_pods(mesh: Mesh, per_node: int = 1) -> ProbeSet:
     """Create the probe pods without waiting for them. Raises ProbeError if none can be created."""
     run = run_label(mesh.run_id)
-    expires = (datetime.now(UTC) + LIFE).isoformat(timespec="seconds")
+    expires = (datetime.now(UTC) + POD_TTL).isoformat(timespec="seconds")
     gaps: list[Gap] = []
     planned: list[ProbePod] = []
     created_namespaces = []
@@ -107,7 +107,7 @@ def place(mesh: Mesh, per_node: int = 1) -> ProbeSet:
     return probe_set
 
 
-def wait_ready(mesh: Mesh, probe_set: ProbeSet, within: timedelta = READY_WITHIN) -> ProbeSet:
+def wait_ready(mesh: Mesh, probe_set: ProbeSet, within: timedelta = POD_READY_TIMEOUT) -> ProbeSet:
     """Wait for the pods to run and start their listeners. A set that is already ready is returned unchanged.
 
     Raises:
@@ -123,7 +123,7 @@ def wait_ready(mesh: Mesh, probe_set: ProbeSet, within: timedelta = READY_WITHIN
             gaps.append(Gap(region, "probe pods", str(outcome)))
             continue
         for pod, listening in outcome:
-            if isinstance(listening, _Listening):
+            if isinstance(listening, _ReadyPod):
                 ready.append(listening.pod)
                 retries += listening.retries
             else:
@@ -144,7 +144,9 @@ def restore(mesh: Mesh, probe_set: ProbeSet) -> ProbeSet:
     pending = replace(probe_set, pods=tuple(replace(pod, address=None) for pod in probe_set.pods))
     # Until its kubelet reports again, the API shows a pod as ready at its old address.
     return poll(
-        lambda: wait_ready(mesh, pending), until=lambda restored: restored.gaps == probe_set.gaps, within=READY_WITHIN
+        lambda: wait_ready(mesh, pending),
+        until=lambda restored: restored.gaps == probe_set.gaps,
+        within=POD_READY_TIMEOUT,
     )
 
 
@@ -169,7 +171,7 @@ def remove(mesh: Mesh, probe_set: ProbeSet) -> None:
         raise failures[0]
 
 
-def sweep(mesh: Mesh) -> tuple[str, ...]:
+def delete_expired(mesh: Mesh) -> tuple[str, ...]:
     """Delete the expired pods and namespaces of earlier runs; return them as "REGION/NAMESPACE[/POD]".
 
     Raises:
@@ -235,7 +237,7 @@ def pod_name(run: str, node: str, suffix: str) -> str:
     return f"probe-{short}-{re.sub(r'[^a-z0-9-]', '-', node.lower())[:36].strip('-')}-{digest}-{suffix}"
 
 
-def let_craft(spec: KubeObject) -> None:
+def grant_net_raw(spec: KubeObject) -> None:
     """Modify a pod spec to run as root with only CAP_NET_RAW, for raw sockets."""
     spec["securityContext"] |= {"runAsNonRoot": False, "runAsUser": 0, "runAsGroup": 0}
     spec["containers"][0]["securityContext"]["capabilities"]["add"] = ["NET_RAW"]
@@ -249,7 +251,7 @@ def pod_manifest(fleet: Fleet, pod: ProbePod, run: str, expires: str) -> KubeObj
     container: KubeObject = {
         "name": CONTAINER,
         "image": fleet.probe_image,
-        "command": ["python3", "-I", "-S", "-c", IDLE, str(int(LIFE.total_seconds()))],
+        "command": ["python3", "-I", "-S", "-c", INIT_SCRIPT, str(int(POD_TTL.total_seconds()))],
         # No CPU limit: throttling would be measured as network latency.
         "resources": {"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"memory": "256Mi"}},
         "securityContext": {
@@ -261,7 +263,7 @@ def pod_manifest(fleet: Fleet, pod: ProbePod, run: str, expires: str) -> KubeObj
     spec: KubeObject = {
         "nodeName": pod.node,
         "restartPolicy": "OnFailure",  # restarts after a node reboot
-        "activeDeadlineSeconds": int(LIFE.total_seconds()),
+        "activeDeadlineSeconds": int(POD_TTL.total_seconds()),
         "terminationGracePeriodSeconds": GRACE_SECONDS,
         "automountServiceAccountToken": False,
         "enableServiceLinks": False,
@@ -273,7 +275,7 @@ def pod_manifest(fleet: Fleet, pod: ProbePod, run: str, expires: str) -> KubeObj
         spec["hostNetwork"] = True
         spec["dnsPolicy"] = "Default"
         spec["securityContext"] = seccomp
-        let_craft(spec)
+        grant_net_raw(spec)
     else:
         spec["securityContext"] = {
             "runAsNonRoot": True,
@@ -305,24 +307,26 @@ def _client_labels(policy: PolicyPlan | None, region: str) -> dict[str, str]:
 
 
 @dataclass(frozen=True)
-class _Prepared:
+class _PreparedCluster:
     nodes: tuple[str, ...]
     unready: tuple[str, ...]
     namespace_created: bool
 
 
 @dataclass(frozen=True)
-class _Listening:
+class _ReadyPod:
     pod: ProbePod
     retries: int
 
 
-def _prepare(fleet: Fleet, cluster: Cluster, run: str, expires: str) -> _Prepared:
+def _prepare(fleet: Fleet, cluster: Cluster, run: str, expires: str) -> _PreparedCluster:
     nodes: list[str] = []
     unready: list[str] = []
     for node in cluster.items("/api/v1/nodes"):
         (nodes if is_ready(node) else unready).append(node["metadata"]["name"])
-    return _Prepared(tuple(sorted(nodes)), tuple(sorted(unready)), _ensure_namespace(fleet, cluster, run, expires))
+    return _PreparedCluster(
+        tuple(sorted(nodes)), tuple(sorted(unready)), _ensure_namespace(fleet, cluster, run, expires)
+    )
 
 
 def _ensure_namespace(fleet: Fleet, cluster: Cluster, run: str, expires: str) -> bool:
@@ -355,7 +359,7 @@ def create(cluster: Cluster, pod: ProbePod, manifest: KubeObject) -> KubeObject:
         return isinstance(error, ApiError) and "serviceaccount" in error.reason.lower()
 
     attempts = Retrying(
-        stop=stop_after_delay(ACCOUNT_WITHIN.total_seconds()),
+        stop=stop_after_delay(SERVICE_ACCOUNT_TIMEOUT.total_seconds()),
         wait=wait_fixed(0.2),
         retry=retry_if_exception(account_missing),
         reraise=True,
@@ -388,13 +392,13 @@ def owned_by(pod: KubeObject, name: str, **annotations: str) -> KubeObject:
 
 def _start_region(
     cluster: Cluster, mesh: Mesh, probe_set: ProbeSet, within: timedelta
-) -> list[tuple[ProbePod, _Listening | str]]:
+) -> list[tuple[ProbePod, _ReadyPod | str]]:
     pods = [pod for pod in probe_set.pods if pod.region == cluster.region]
-    ttl = min(datetime.fromisoformat(probe_set.expires) - datetime.now(UTC), LIFE)
-    return start_in(cluster, mesh, pods, probe_set.run, within, partial(_start_listeners, life=ttl))
+    ttl = min(datetime.fromisoformat(probe_set.expires) - datetime.now(UTC), POD_TTL)
+    return start_when_ready(cluster, mesh, pods, probe_set.run, within, partial(_start_listeners, ttl=ttl))
 
 
-def start_in(
+def start_when_ready(
     cluster: Cluster,
     mesh: Mesh,
     pods: Sequence[ProbePod],
@@ -440,7 +444,7 @@ def start_in(
     return outcomes
 
 
-def _start_listeners(cluster: Cluster, pod: ProbePod, *, life: timedelta) -> _Listening:
+def _start_listeners(cluster: Cluster, pod: ProbePod, *, ttl: timedelta) -> _ReadyPod:
     operation: Operation = {
         "op": "listen",
         "name": pod.listener_name,
@@ -449,14 +453,14 @@ def _start_listeners(cluster: Cluster, pod: ProbePod, *, life: timedelta) -> _Li
         "tcp": [TCP_PORT],
         "udp": [UDP_PORT],
         "sink": [SINK_PORT],
-        "lifetime": life.total_seconds(),
+        "lifetime": ttl.total_seconds(),
     }
-    run = run_agent(cluster, pod.namespace, pod.name, [operation], within=LISTEN_WITHIN)
+    run = run_agent(cluster, pod.namespace, pod.name, [operation], within=LISTEN_TIMEOUT)
     result = run.operations[0]
     if "error" in result:
         raise ProbeError(f"{pod.identity}: {result['error']}")
     ports = {kind: bound[0] for kind, bound in result["ports"].items()}
-    return _Listening(replace(pod, tcp_port=ports["tcp"], udp_port=ports["udp"], sink_port=ports["sink"]), run.retries)
+    return _ReadyPod(replace(pod, tcp_port=ports["tcp"], udp_port=ports["udp"], sink_port=ports["sink"]), run.retries)
 
 
 @dataclass(frozen=True)

@@ -11,13 +11,13 @@ from probes.runtime.agent_client import Operation, run_agent
 from probes.runtime.probe_pods import ProbePod
 
 
-def open_doors(
+def start_port_listeners(
     cluster: Cluster,
     pod: ProbePod,
     name: str,
     ports: Mapping[str, Sequence[int]],
     *,
-    life: timedelta,
+    ttl: timedelta,
     within: timedelta,
 ) -> tuple[tuple[str, int], ...]:
     """Listen on `ports`, keyed by "tcp", "udp" or "sctp"; return those that were bound, as in ("TCP", 26257).
@@ -33,7 +33,7 @@ def open_doors(
         "identity": pod.identity,
         "address": str(pod.address),
         **{protocol: list(numbers) for protocol, numbers in ports.items()},
-        "lifetime": life.total_seconds(),
+        "lifetime": ttl.total_seconds(),
     }
     result = run_agent(cluster, pod.namespace, pod.name, [operation], within=within).operations[0]
     if "error" in result:

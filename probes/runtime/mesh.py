@@ -9,8 +9,8 @@ from functools import cached_property
 from typing import TypeVar
 
 from analysis.core.fleet import Fleet
-from analysis.facts import Networks
-from kube.cluster import EXECS_AT_ONCE, Cluster
+from analysis.facts import CloudNetworks
+from kube.cluster import MAX_CONCURRENT_EXECS, Cluster
 from kube.errors import ProbeError
 
 T = TypeVar("T")
@@ -23,17 +23,19 @@ class Mesh:
     Attributes:
         run_id: the run that owns the objects created through this mesh.
         networks: fetches the cloud's VPC facts on demand.
-        sweep_width: the extent of the port scan between database pods: "none", "sample" or "all".
+        port_scan_width: the extent of the port scan between database pods: "none", "sample" or "all".
     """
 
-    sweep_width = "sample"
+    port_scan_width = "sample"
 
-    def __init__(self, fleet: Fleet, run_id: str, networks: Callable[[], Networks] = lambda: Networks(())) -> None:
+    def __init__(
+        self, fleet: Fleet, run_id: str, networks: Callable[[], CloudNetworks] = lambda: CloudNetworks(())
+    ) -> None:
         self.fleet = fleet
         self.run_id = run_id
         self.networks = networks
         self._clusters: dict[str, Cluster] = {}
-        self._opening = threading.Lock()
+        self._lock = threading.Lock()
 
     @property
     def regions(self) -> tuple[str, ...]:
@@ -52,7 +54,7 @@ class Mesh:
             KeyError: the fleet has no such region.
             KubeconfigError: its kubeconfig cannot be used.
         """
-        with self._opening:
+        with self._lock:
             if region not in self._clusters:
                 self._clusters[region] = Cluster(self.fleet.cluster(region))
             return self._clusters[region]
@@ -87,7 +89,7 @@ class Mesh:
     @cached_property
     def _pools(self) -> dict[str, ThreadPoolExecutor]:
         return {
-            region: ThreadPoolExecutor(max_workers=EXECS_AT_ONCE, thread_name_prefix=f"probes-{region}")
+            region: ThreadPoolExecutor(max_workers=MAX_CONCURRENT_EXECS, thread_name_prefix=f"probes-{region}")
             for region in self.regions
         }
 

@@ -35,7 +35,7 @@ CALICO_POLICY_RESOURCES = (
     "stagednetworkpolicies",
     "tiers",
 )
-TIERED = "tier."
+TIER_PREFIX = "tier."
 """Prefix of Calico's per-tier pseudo-resources. Since 3.29, its API server lists a policy only if the client can `get`
 the tier and has access to the pseudo-resource.
 """
@@ -103,7 +103,7 @@ TIMER_ACCOUNT = "outage-timer"
 
 
 @dataclass(frozen=True)
-class Rule:
+class RbacRule:
     """One RBAC permission.
 
     Attributes:
@@ -129,7 +129,7 @@ class Rule:
 
 
 @dataclass(frozen=True)
-class Role:
+class FeatureRole:
     """The rules of one feature, in any number of namespaces.
 
     Attributes:
@@ -138,14 +138,14 @@ class Role:
     """
 
     name: str
-    rules: tuple[Rule, ...]
+    rules: tuple[RbacRule, ...]
     required: bool = True
     account: str = "verifier"
 
 
 def roles(
     fleet: Fleet, region: str, calico_namespace: str = CALICO_NAMESPACES[0], *, policy_dry_run: bool = False
-) -> tuple[Role, ...]:
+) -> tuple[FeatureRole, ...]:
     """Return the roles that the fleet's CNI and capabilities need in one region's cluster.
 
     Args:
@@ -158,219 +158,228 @@ def roles(
     cni_namespace = calico_namespace if cni is Cni.CALICO_BGP else CILIUM_NAMESPACE
     database = database_of(fleet.plan).namespace(region)
     needed = [
-        Role("verifier", cluster_rules(cni)),
-        Role("dns-reader", dns_rules()),
-        Role("prober", probe_rules(fleet.probe_namespace)),
-        Role("agent-reader", agent_rules(cni, cni_namespace)),
+        FeatureRole("verifier", cluster_rules(cni)),
+        FeatureRole("dns-reader", dns_rules()),
+        FeatureRole("prober", probe_rules(fleet.probe_namespace)),
+        FeatureRole("agent-reader", agent_rules(cni, cni_namespace)),
         *_policy_roles(fleet, dry_run=policy_dry_run),
     ]
     if Capability.FEDERATION in enabled:
-        needed.append(Role("global-service", spanning_service_rules(cni, fleet.probe_namespace), required=False))
+        needed.append(FeatureRole("global-service", global_service_rules(cni, fleet.probe_namespace), required=False))
     if Capability.DATABASE_PODS in enabled:
-        needed.append(Role("database-reader", database_rules(database)))
+        needed.append(FeatureRole("database-reader", database_rules(database)))
     if {Capability.DATABASE_PODS, Capability.DATABASE_WORKLOAD} <= enabled:
-        needed.append(Role("workload-reader", workload_rules(database) + workload_cluster_rules()))
-        needed.append(Role("database-certificates", certificate_rules(database)))
+        needed.append(FeatureRole("workload-reader", workload_rules(database) + workload_cluster_rules()))
+        needed.append(FeatureRole("database-certificates", certificate_rules(database)))
     if Capability.DISRUPTION in enabled:
         needed += _disruption_roles(fleet, cni_namespace, database)
     return tuple(needed)
 
 
-def _policy_roles(fleet: Fleet, *, dry_run: bool) -> Iterator[Role]:
+def _policy_roles(fleet: Fleet, *, dry_run: bool) -> Iterator[FeatureRole]:
     if Capability.POLICY not in fleet.capabilities or fleet.plan.policy is None:
         return
     namespace = fleet.plan.policy.namespace or fleet.probe_namespace
-    yield Role("policy-tester", policy_rules(fleet.plan.cni, namespace) + selector_rules(fleet.probe_namespace))
+    yield FeatureRole("policy-tester", policy_rules(fleet.plan.cni, namespace) + selector_rules(fleet.probe_namespace))
     if namespace != fleet.probe_namespace:
-        yield Role("policy-prober", probe_rules(namespace) + selector_rules(namespace))
+        yield FeatureRole("policy-prober", probe_rules(namespace) + selector_rules(namespace))
     if Capability.NODE_PROBES in fleet.capabilities:
-        yield Role("policy-node-ports", policy_entrance_rules(namespace), required=False)
+        yield FeatureRole("policy-node-ports", node_port_rules(namespace), required=False)
     if Capability.DISRUPTION in fleet.capabilities:
-        yield Role("temporary-policy", policy_disruption_rules(namespace))
+        yield FeatureRole("temporary-policy", policy_disruption_rules(namespace))
     if dry_run:
-        yield Role("policy-dry-run", policy_admission_rules(fleet.plan.cni), required=False)
+        yield FeatureRole("policy-dry-run", policy_admission_rules(fleet.plan.cni), required=False)
 
 
-def _disruption_roles(fleet: Fleet, cni_namespace: str, database: str) -> Iterator[Role]:
+def _disruption_roles(fleet: Fleet, cni_namespace: str, database: str) -> Iterator[FeatureRole]:
     rules = disruption_rules(fleet.plan.cni, cni_namespace) + dns_disruption_rules()
     if Capability.DATABASE_PODS in fleet.capabilities:
         rules += database_disruption_rules(database)
-    yield Role("disruptor", rules)
-    yield Role("drain-disruptor", drain_rules(fleet.probe_namespace), required=False)
+    yield FeatureRole("disruptor", rules)
+    yield FeatureRole("drain-disruptor", drain_rules(fleet.probe_namespace), required=False)
     if fleet.partition_image:
-        yield Role("partition", partition_rules(fleet.probe_namespace))
+        yield FeatureRole("partition", partition_rules(fleet.probe_namespace))
     if fleet.outage_timer:
-        yield Role("outage-timer", timer_rules(fleet.probe_namespace))
+        yield FeatureRole("outage-timer", timer_rules(fleet.probe_namespace))
         scaling = tuple(rule for rule in rules if rule.resource.endswith("/scale"))
-        yield Role("scale-back", scaling, required=False, account=TIMER_ACCOUNT)
+        yield FeatureRole("scale-back", scaling, required=False, account=TIMER_ACCOUNT)
 
 
-def cluster_rules(cni: Cni) -> tuple[Rule, ...]:
+def cluster_rules(cni: Cni) -> tuple[RbacRule, ...]:
     """Return the cluster-scoped permissions of every run."""
     inventory = tuple(
-        Rule("list", "", resource, None, "for the inventory of nodes, pods and services")
+        RbacRule("list", "", resource, None, "for the inventory of nodes, pods and services")
         for resource in ("nodes", "pods", "services")
     )
-    namespaces = (Rule("get", "", "namespaces", None, "to check whether the probe namespace exists"),)
-    review = (Rule("create", "authorization.k8s.io", "selfsubjectaccessreviews", None, "for the RBAC preflight check"),)
-    return inventory + namespaces + _OBJECTS[cni] + review
+    namespaces = (RbacRule("get", "", "namespaces", None, "to check whether the probe namespace exists"),)
+    review = (
+        RbacRule("create", "authorization.k8s.io", "selfsubjectaccessreviews", None, "for the RBAC preflight check"),
+    )
+    return inventory + namespaces + _CNI_READ_RULES[cni] + review
 
 
-_OBJECTS = {
+_CNI_READ_RULES = {
     Cni.CALICO_BGP: (
         *(
-            Rule("list", group, resource, None, "for Calico's pools, blocks and peerings")
+            RbacRule("list", group, resource, None, "for Calico's pools, blocks and peerings")
             for group in CALICO_GROUPS
             for resource in CALICO_RESOURCES
         ),
-        Rule("list", OPERATOR_GROUP, "tigerastatuses", None, "to read Calico's status from the Tigera operator"),
-        Rule("create", "authorization.k8s.io", "subjectaccessreviews", None, "to audit remote clusters' permissions"),
+        RbacRule("list", OPERATOR_GROUP, "tigerastatuses", None, "to read Calico's status from the Tigera operator"),
+        RbacRule(
+            "create", "authorization.k8s.io", "subjectaccessreviews", None, "to audit remote clusters' permissions"
+        ),
     ),
     Cni.CILIUM_CLUSTERMESH: tuple(
-        Rule("list", CILIUM_GROUP, resource, None, "to read the nodes' pod CIDRs and allocated addresses")
+        RbacRule("list", CILIUM_GROUP, resource, None, "to read the nodes' pod CIDRs and allocated addresses")
         for resource in CILIUM_RESOURCES
     ),
     Cni.NATIVE: (),
 }
 
 
-def dns_rules() -> tuple[Rule, ...]:
+def dns_rules() -> tuple[RbacRule, ...]:
     """Return the permissions to read the CoreDNS configuration and logs."""
     purpose = "to read how CoreDNS forwards queries for other clusters"
     return (
-        *(Rule("get", "", "configmaps", DNS_NAMESPACE, purpose, name) for name in (COREDNS_CONFIG, COREDNS_CUSTOM)),
-        Rule("get", "", "pods/log", DNS_NAMESPACE, "to detect CoreDNS configuration errors"),
+        *(RbacRule("get", "", "configmaps", DNS_NAMESPACE, purpose, name) for name in (COREDNS_CONFIG, COREDNS_CUSTOM)),
+        RbacRule("get", "", "pods/log", DNS_NAMESPACE, "to detect CoreDNS configuration errors"),
     )
 
 
-def dns_disruption_rules() -> tuple[Rule, ...]:
+def dns_disruption_rules() -> tuple[RbacRule, ...]:
     """Return the permissions to restart and scale CoreDNS."""
     purpose = "to scale CoreDNS to zero temporarily (--allow-disruption)"
     return (
-        Rule("delete", "", "pods", DNS_NAMESPACE, "to restart a DNS server (--allow-disruption)"),
+        RbacRule("delete", "", "pods", DNS_NAMESPACE, "to restart a DNS server (--allow-disruption)"),
         *(
-            Rule(verb, "apps", "deployments/scale", DNS_NAMESPACE, purpose, COREDNS_DEPLOYMENT)
+            RbacRule(verb, "apps", "deployments/scale", DNS_NAMESPACE, purpose, COREDNS_DEPLOYMENT)
             for verb in ("get", "update")
         ),
     )
 
 
-def database_rules(namespace: str) -> tuple[Rule, ...]:
+def database_rules(namespace: str) -> tuple[RbacRule, ...]:
     """Return the permissions to exec into the database pods."""
     return _exec_rules(namespace, "to check hostnames and name resolution in database pods")
 
 
-def workload_rules(namespace: str) -> tuple[Rule, ...]:
+def workload_rules(namespace: str) -> tuple[RbacRule, ...]:
     """Return the permissions to read the database's workload objects."""
     return (
-        Rule("list", "apps", "statefulsets", namespace, "to read the database's pod template and rollout status"),
-        Rule("list", "", "persistentvolumeclaims", namespace, "to check whether the database's volumes are bound"),
-        Rule("list", "policy", "poddisruptionbudgets", namespace, "to read the database's disruption budget"),
-        Rule("list", RBAC_GROUP, "rolebindings", namespace, "to check the namespace of their subjects"),
+        RbacRule("list", "apps", "statefulsets", namespace, "to read the database's pod template and rollout status"),
+        RbacRule("list", "", "persistentvolumeclaims", namespace, "to check whether the database's volumes are bound"),
+        RbacRule("list", "policy", "poddisruptionbudgets", namespace, "to read the database's disruption budget"),
+        RbacRule("list", RBAC_GROUP, "rolebindings", namespace, "to check the namespace of their subjects"),
     )
 
 
-def workload_cluster_rules() -> tuple[Rule, ...]:
+def workload_cluster_rules() -> tuple[RbacRule, ...]:
     """Return the permissions to read the cluster-scoped objects that the database uses."""
     return (
-        Rule("list", "storage.k8s.io", "storageclasses", None, "to find the default StorageClass"),
-        Rule("list", RBAC_GROUP, "clusterrolebindings", None, "to find bindings of the database's ServiceAccount"),
+        RbacRule("list", "storage.k8s.io", "storageclasses", None, "to find the default StorageClass"),
+        RbacRule("list", RBAC_GROUP, "clusterrolebindings", None, "to find bindings of the database's ServiceAccount"),
     )
 
 
-def certificate_rules(namespace: str) -> tuple[Rule, ...]:
+def certificate_rules(namespace: str) -> tuple[RbacRule, ...]:
     """Return the permission to list the database's Secrets. It exposes their contents; RBAC has nothing narrower."""
     purpose = "to read the database's certificates, and to search its namespace for the CA key"
-    return (Rule("list", "", "secrets", namespace, purpose),)
+    return (RbacRule("list", "", "secrets", namespace, purpose),)
 
 
-def database_disruption_rules(namespace: str) -> tuple[Rule, ...]:
+def database_disruption_rules(namespace: str) -> tuple[RbacRule, ...]:
     """Return the permissions to restart and scale the database."""
     scale = "to scale a region's database to zero and back (--allow-disruption)"
     return (
-        Rule("delete", "", "pods", namespace, "to recreate a database pod (--allow-disruption)"),
-        Rule("watch", "", "pods", namespace, "to observe database pod termination (--allow-disruption)"),
-        Rule("get", "", "pods/log", namespace, "to save the logs of pods that do not recover (--allow-disruption)"),
-        *(Rule(verb, "apps", "statefulsets/scale", namespace, scale) for verb in ("get", "update")),
+        RbacRule("delete", "", "pods", namespace, "to recreate a database pod (--allow-disruption)"),
+        RbacRule("watch", "", "pods", namespace, "to observe database pod termination (--allow-disruption)"),
+        RbacRule("get", "", "pods/log", namespace, "to save the logs of pods that do not recover (--allow-disruption)"),
+        *(RbacRule(verb, "apps", "statefulsets/scale", namespace, scale) for verb in ("get", "update")),
     )
 
 
-def policy_rules(cni: Cni, namespace: str) -> tuple[Rule, ...]:
+def policy_rules(cni: Cni, namespace: str) -> tuple[RbacRule, ...]:
     """Return the permissions to read all network policies and to relabel the test pods in `namespace`."""
     purpose = "to read network policy"
     calico = cni is Cni.CALICO_BGP
     cni_resources = product(CNI_GROUPS[cni], CALICO_POLICY_RESOURCES if calico else CILIUM_POLICY_RESOURCES)
     return (
-        *(Rule("list", group, resource, None, purpose) for group, resource in BUILT_IN_POLICIES),
-        *(Rule("list", "policy.networking.k8s.io", resource, None, purpose) for resource in ADMIN_POLICIES),
-        *(Rule("list", group, resource, None, purpose) for group, resource in cni_resources),
+        *(RbacRule("list", group, resource, None, purpose) for group, resource in BUILT_IN_POLICIES),
+        *(RbacRule("list", "policy.networking.k8s.io", resource, None, purpose) for resource in ADMIN_POLICIES),
+        *(RbacRule("list", group, resource, None, purpose) for group, resource in cni_resources),
         *(_tier_rules(CALICO_POLICY_RESOURCES, "list", purpose) if calico else ()),
-        *((Rule("get", CALICO_GROUPS[1], "tiers", None, purpose),) if calico else ()),
+        *((RbacRule("get", CALICO_GROUPS[1], "tiers", None, purpose),) if calico else ()),
         *(
-            Rule("list", "", resource, None, "to read the Namespace and ServiceAccount labels that policies select")
+            RbacRule("list", "", resource, None, "to read the Namespace and ServiceAccount labels that policies select")
             for resource in ("namespaces", "serviceaccounts")
         ),
-        Rule("patch", "", "pods", namespace, "to add the database's labels to a running probe pod"),
+        RbacRule("patch", "", "pods", namespace, "to add the database's labels to a running probe pod"),
     )
 
 
-def policy_entrance_rules(namespace: str) -> tuple[Rule, ...]:
+def node_port_rules(namespace: str) -> tuple[RbacRule, ...]:
     """Return the permission for the NodePort bypass test. Its Services are garbage-collected with the test pods."""
-    return (Rule("create", "", "services", namespace, "to test whether a NodePort bypasses network policy"),)
+    return (RbacRule("create", "", "services", namespace, "to test whether a NodePort bypasses network policy"),)
 
 
-def policy_admission_rules(cni: Cni) -> tuple[Rule, ...]:
+def policy_admission_rules(cni: Cni) -> tuple[RbacRule, ...]:
     """Return the permissions for a dry run of policy updates, which also allow real updates."""
     kinds = (*POLICIES[cni], *STAGED_POLICIES[cni])
-    return _on_policies(cni, kinds, ("update",), "to validate policies with a server-side dry run")
+    return _policy_resource_rules(cni, kinds, ("update",), "to validate policies with a server-side dry run")
 
 
-def policy_disruption_rules(namespace: str) -> tuple[Rule, ...]:
+def policy_disruption_rules(namespace: str) -> tuple[RbacRule, ...]:
     """Return the permissions for NET-POL-017. A NetworkPolicy cannot affect pods outside the test pods' namespace."""
     purpose = "for a temporary policy that selects one test pod (--allow-disruption)"
     return tuple(
-        Rule(verb, "networking.k8s.io", "networkpolicies", namespace, purpose) for verb in ("create", "delete")
+        RbacRule(verb, "networking.k8s.io", "networkpolicies", namespace, purpose) for verb in ("create", "delete")
     )
 
 
-def selector_rules(namespace: str) -> tuple[Rule, ...]:
+def selector_rules(namespace: str) -> tuple[RbacRule, ...]:
     """Return the permissions to find objects that would select a test pod."""
     purpose = "to make sure that nothing selects a test pod by its labels"
-    return tuple(Rule("list", group, resource, namespace, purpose) for group, resource in POD_SELECTING)
+    return tuple(RbacRule("list", group, resource, namespace, purpose) for group, resource in POD_SELECTING)
 
 
-def _on_policies(cni: Cni, cni_resources: tuple[str, ...], verbs: tuple[str, ...], purpose: str) -> tuple[Rule, ...]:
+def _policy_resource_rules(
+    cni: Cni, cni_resources: tuple[str, ...], verbs: tuple[str, ...], purpose: str
+) -> tuple[RbacRule, ...]:
     kinds = [*BUILT_IN_POLICIES, *((group, kind) for group in CNI_GROUPS[cni] for kind in cni_resources)]
-    rules = [Rule(verb, group, kind, None, purpose) for group, kind in kinds for verb in verbs]
+    rules = [RbacRule(verb, group, kind, None, purpose) for group, kind in kinds for verb in verbs]
     if cni is Cni.CALICO_BGP:
         rules += (rule for verb in verbs for rule in _tier_rules(cni_resources, verb, purpose))
     return tuple(rules)
 
 
-def _tier_rules(kinds: tuple[str, ...], verb: str, purpose: str) -> tuple[Rule, ...]:
+def _tier_rules(kinds: tuple[str, ...], verb: str, purpose: str) -> tuple[RbacRule, ...]:
     policies = (kind for kind in kinds if kind.endswith("policies"))
-    return tuple(Rule(verb, CALICO_GROUPS[1], f"{TIERED}{kind}", None, purpose) for kind in policies)
+    return tuple(RbacRule(verb, CALICO_GROUPS[1], f"{TIER_PREFIX}{kind}", None, purpose) for kind in policies)
 
 
-def probe_rules(namespace: str) -> tuple[Rule, ...]:
+def probe_rules(namespace: str) -> tuple[RbacRule, ...]:
     """Return the permissions to manage probe pods and exec into them. `cluster_rules` already grants `list`."""
     pods = tuple(
-        Rule(verb, "", "pods", namespace, "to start, watch and remove probe pods")
+        RbacRule(verb, "", "pods", namespace, "to start, watch and remove probe pods")
         for verb in ("create", "delete", "get", "watch")
     )
     return pods + _exec_rules(namespace, "to run the agent in a probe pod")
 
 
-def spanning_service_rules(cni: Cni, namespace: str) -> tuple[Rule, ...]:
+def global_service_rules(cni: Cni, namespace: str) -> tuple[RbacRule, ...]:
     """Return the permissions to test global Services. Calico's backends are read from the API, Cilium's from agents."""
     purpose = "to test that a global Service reaches backends in every cluster"
-    services = tuple(Rule(verb, "", "services", namespace, purpose) for verb in ("create", "delete"))
+    services = tuple(RbacRule(verb, "", "services", namespace, purpose) for verb in ("create", "delete"))
     if cni is not Cni.CALICO_BGP:
         return services
-    return (*services, Rule("list", "discovery.k8s.io", "endpointslices", None, "to read federated Service backends"))
+    return (
+        *services,
+        RbacRule("list", "discovery.k8s.io", "endpointslices", None, "to read federated Service backends"),
+    )
 
 
-def agent_rules(cni: Cni, namespace: str) -> tuple[Rule, ...]:
+def agent_rules(cni: Cni, namespace: str) -> tuple[RbacRule, ...]:
     """Return the permissions to inspect the CNI's components in their namespace."""
     if cni is Cni.NATIVE:
         return ()
@@ -378,61 +387,64 @@ def agent_rules(cni: Cni, namespace: str) -> tuple[Rule, ...]:
         return (
             *_exec_rules(namespace, "to read BGP sessions, routes and IP sets in calico-node"),
             *(
-                Rule("get", "apps", kind, namespace, "to read Calico's rollout status", name)
+                RbacRule("get", "apps", kind, namespace, "to read Calico's rollout status", name)
                 for kind, name in CALICO_WORKLOADS
             ),
-            Rule("get", "", "pods/log", namespace, "to read remote cluster status from Typha's log"),
+            RbacRule("get", "", "pods/log", namespace, "to read remote cluster status from Typha's log"),
         )
     workloads = (("daemonsets", CILIUM_DAEMON_SET), *(("deployments", name) for name in CILIUM_DEPLOYMENTS))
     return (
-        Rule("get", "", "configmaps", namespace, "to read Cilium's settings", CILIUM_CONFIG),
-        *(Rule("get", "apps", kind, namespace, "to read Cilium's rollout status", name) for kind, name in workloads),
+        RbacRule("get", "", "configmaps", namespace, "to read Cilium's settings", CILIUM_CONFIG),
+        *(
+            RbacRule("get", "apps", kind, namespace, "to read Cilium's rollout status", name)
+            for kind, name in workloads
+        ),
         *_exec_rules(namespace, "to query the Cilium agents and, from their pods, remote kvstores"),
     )
 
 
-def disruption_rules(cni: Cni, namespace: str) -> tuple[Rule, ...]:
+def disruption_rules(cni: Cni, namespace: str) -> tuple[RbacRule, ...]:
     """Return the permissions to restart the CNI's agents and scale its control plane."""
     if cni is Cni.NATIVE:
         return ()
     purpose = "to scale the mesh control plane to zero temporarily (--allow-disruption)"
     return (
-        Rule("delete", "", "pods", namespace, "to restart the routing agent of a node (--allow-disruption)"),
-        Rule("watch", "", "pods", namespace, "to observe the routing agent's termination (--allow-disruption)"),
+        RbacRule("delete", "", "pods", namespace, "to restart the routing agent of a node (--allow-disruption)"),
+        RbacRule("watch", "", "pods", namespace, "to observe the routing agent's termination (--allow-disruption)"),
         *(
-            Rule(verb, "apps", "deployments/scale", namespace, purpose, CONTROL_PLANES[cni])
+            RbacRule(verb, "apps", "deployments/scale", namespace, purpose, CONTROL_PLANES[cni])
             for verb in ("get", "update")
         ),
     )
 
 
-def timer_rules(namespace: str) -> tuple[Rule, ...]:
+def timer_rules(namespace: str) -> tuple[RbacRule, ...]:
     """Return the permissions for `outages.timer` in the probe namespace."""
     purpose = "for the Job that scales a workload back if the runner is lost (outages.timer)"
     return (
-        *(Rule(verb, "batch", "jobs", namespace, purpose) for verb in ("create", "delete", "list")),
-        Rule("get", "", "serviceaccounts", namespace, purpose, TIMER_ACCOUNT),
+        *(RbacRule(verb, "batch", "jobs", namespace, purpose) for verb in ("create", "delete", "list")),
+        RbacRule("get", "", "serviceaccounts", namespace, purpose, TIMER_ACCOUNT),
     )
 
 
-def partition_rules(namespace: str) -> tuple[Rule, ...]:
+def partition_rules(namespace: str) -> tuple[RbacRule, ...]:
     """Return the permissions for `outages.partition_image` in the probe namespace."""
     purpose = "to partition a region (outages.partition_image)"
     return (
-        *(Rule(verb, "batch", "jobs", namespace, purpose) for verb in ("create", "delete", "list", "patch")),
-        Rule("create", "apps", "daemonsets", namespace, purpose),
+        *(RbacRule(verb, "batch", "jobs", namespace, purpose) for verb in ("create", "delete", "list", "patch")),
+        RbacRule("create", "apps", "daemonsets", namespace, purpose),
     )
 
 
-def drain_rules(namespace: str, node: str | None = None) -> tuple[Rule, ...]:
+def drain_rules(namespace: str, node: str | None = None) -> tuple[RbacRule, ...]:
     """Return the permissions to cordon a node (any, if None) and to evict the probe pods in `namespace`."""
     return (
         # RBAC has no narrower permission for cordoning, but a role can restrict it to named nodes.
-        Rule("patch", "", "nodes", None, "to cordon a node temporarily (--allow-disruption)", node),
-        Rule("create", "", "pods/eviction", namespace, "to evict a probe pod from a node (--allow-disruption)"),
+        RbacRule("patch", "", "nodes", None, "to cordon a node temporarily (--allow-disruption)", node),
+        RbacRule("create", "", "pods/eviction", namespace, "to evict a probe pod from a node (--allow-disruption)"),
     )
 
 
-def _exec_rules(namespace: str, purpose: str) -> tuple[Rule, ...]:
+def _exec_rules(namespace: str, purpose: str) -> tuple[RbacRule, ...]:
     # Servers before 1.35 check "get" for a WebSocket exec, later ones check "create".
-    return tuple(Rule(verb, "", "pods/exec", namespace, purpose) for verb in ("get", "create"))
+    return tuple(RbacRule(verb, "", "pods/exec", namespace, purpose) for verb in ("get", "create"))

@@ -11,7 +11,7 @@ from tenacity.wait import wait_base
 
 T = TypeVar("T")
 
-LOOK_AGAIN = wait_incrementing(start=0.1, increment=0.05, max=0.5)
+POLL_BACKOFF = wait_incrementing(start=0.1, increment=0.05, max=0.5)
 """Seconds between polls. Short at first, because most changes take effect immediately."""
 
 
@@ -21,15 +21,15 @@ def poll(
     until: Callable[[T], bool],
     within: timedelta,
     wait: wait_base | None = None,
-    looks: int = 1,
+    min_attempts: int = 1,
 ) -> T:
     """Call `fetch` until its result satisfies `until` or `within` has elapsed; return the last result in both cases.
 
     The timeout applies only after `min_attempts` calls. Exceptions propagate.
     """
     attempts = Retrying(
-        wait=wait or LOOK_AGAIN,
-        stop=stop_all(stop_after_delay(within.total_seconds()), stop_after_attempt(looks)),
+        wait=wait or POLL_BACKOFF,
+        stop=stop_all(stop_after_delay(within.total_seconds()), stop_after_attempt(min_attempts)),
         retry=retry_if_result(lambda result: not until(result)),
         retry_error_callback=lambda state: state.outcome.result() if state.outcome else None,
     )

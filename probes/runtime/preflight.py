@@ -14,7 +14,14 @@ from probes.runtime.calico_api import calico_group, calico_namespace
 from probes.runtime.deploy import namespaces
 from probes.runtime.errors import MissingPermissions
 from probes.runtime.mesh import Mesh
-from probes.runtime.permissions import CALICO_GROUPS, CALICO_NAMESPACES, CILIUM_NAMESPACE, Rule, cluster_rules, roles
+from probes.runtime.permissions import (
+    CALICO_GROUPS,
+    CALICO_NAMESPACES,
+    CILIUM_NAMESPACE,
+    RbacRule,
+    cluster_rules,
+    roles,
+)
 from probes.runtime.selectors import pod_selectors
 
 REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
@@ -28,7 +35,7 @@ def check(mesh: Mesh) -> None:
         ProbeError: a cluster is unreachable, its kubeconfig is unusable, or a user's object would select a test pod.
     """
     problems = []
-    for region, missing in mesh.each_region(lambda cluster: _missing(mesh, cluster)):
+    for region, missing in mesh.each_region(lambda cluster: _missing_permissions(mesh, cluster)):
         if isinstance(missing, MissingPermissions):
             problems += [f"{region}: {missing}", f"  remedy    {_remedy(mesh, region)}"]
         elif isinstance(missing, ProbeError):
@@ -68,37 +75,37 @@ def _refuse_selected(mesh: Mesh, cluster: Cluster) -> None:
         selectors[namespace].refuse(policy.labels(role.name, cluster.region))
 
 
-def _missing(mesh: Mesh, cluster: Cluster) -> list[Rule]:
+def _missing_permissions(mesh: Mesh, cluster: Cluster) -> list[RbacRule]:
     namespace, cni = mesh.fleet.probe_namespace, mesh.fleet.plan.cni
     base_rules = cluster_rules(cni)  # finding the CNI's namespace needs `list pods`
-    missing = lacking(cluster, base_rules)
-    cni_namespace = agents_namespace(cluster, cni, unlisted=any(rule.resource == "pods" for rule in missing))
+    missing = denied_permissions(cluster, base_rules)
+    cni_namespace = agents_namespace(cluster, cni, list_denied=any(rule.resource == "pods" for rule in missing))
     required = (
         rule for role in roles(mesh.fleet, cluster.region, cni_namespace) if role.required for rule in role.rules
     )
-    missing += lacking(cluster, (rule for rule in required if rule not in base_rules))
+    missing += denied_permissions(cluster, (rule for rule in required if rule not in base_rules))
     if cni is Cni.CALICO_BGP:
         other_groups = set(CALICO_GROUPS) - {calico_group(cluster)}
         missing = [rule for rule in missing if rule.group not in other_groups]
     if not any(rule.resource == "namespaces" for rule in missing) and not cluster.has_namespace(namespace):
-        create = Rule("create", "", "namespaces", None, f"because namespace {namespace} does not exist yet")
-        missing += lacking(cluster, [create])
+        create = RbacRule("create", "", "namespaces", None, f"because namespace {namespace} does not exist yet")
+        missing += denied_permissions(cluster, [create])
     return missing
 
 
-def agents_namespace(cluster: Cluster, cni: Cni, *, unlisted: bool = False) -> str:
+def agents_namespace(cluster: Cluster, cni: Cni, *, list_denied: bool = False) -> str:
     """Return the namespace of the CNI's agents; its default if `list pods` is denied. Raises ApiError."""
     if cni is not Cni.CALICO_BGP:
         return CILIUM_NAMESPACE
-    return (None if unlisted else calico_namespace(cluster)) or "calico-system"
+    return (None if list_denied else calico_namespace(cluster)) or "calico-system"
 
 
-def lacking(cluster: Cluster, rules: Iterable[Rule]) -> list[Rule]:
+def denied_permissions(cluster: Cluster, rules: Iterable[RbacRule]) -> list[RbacRule]:
     """Return the permissions that a SelfSubjectAccessReview denies. Raises ProbeError if a review fails."""
     return [rule for rule in rules if not _allowed(cluster, rule)]
 
 
-def _allowed(cluster: Cluster, rule: Rule) -> bool:
+def _allowed(cluster: Cluster, rule: RbacRule) -> bool:
     resource, _, subresource = rule.resource.partition("/")
     attributes = {"verb": rule.verb, "group": rule.group, "resource": resource}
     if subresource:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
-from analysis.facts import Endpoint, Gap
+from analysis.facts import Gap, ProbeEndpoint
 from kube.labels import OWNED as OWNED
 from kube.labels import ROLE as ROLE
 from kube.labels import RUN as RUN
@@ -51,10 +51,12 @@ class ProbePod:
         return (str(self.address), self.tcp_port, self.identity)
 
     @property
-    def endpoint(self) -> Endpoint:
+    def endpoint(self) -> ProbeEndpoint:
         """The pod as a probe endpoint. Requires `ready`."""
         assert self.address is not None
-        return Endpoint(self.region, self.node, self.node if self.on_host else self.name, self.address, self.on_host)
+        return ProbeEndpoint(
+            self.region, self.node, self.node if self.on_host else self.name, self.address, self.on_host
+        )
 
 
 @dataclass(frozen=True)

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from analysis.core.fleet import Capability, Fleet
-from probes.runtime.permissions import RBAC_GROUP, Role, Rule
+from probes.runtime.permissions import RBAC_GROUP, FeatureRole, RbacRule
 
 
 def probe_namespace(fleet: Fleet) -> dict[str, Any]:
@@ -18,7 +18,7 @@ def probe_namespace(fleet: Fleet) -> dict[str, Any]:
     return {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": fleet.probe_namespace, "labels": labels}}
 
 
-def rbac_objects(fleet: Fleet, roles: Sequence[Role]) -> Iterator[dict[str, Any]]:
+def rbac_objects(fleet: Fleet, roles: Sequence[FeatureRole]) -> Iterator[dict[str, Any]]:
     """Yield the ServiceAccounts, then a Role or ClusterRole and its binding for each scope of each role."""
     account_namespace = fleet.probe_namespace
     for account in dict.fromkeys(role.account for role in roles):
@@ -45,7 +45,7 @@ def _object(kind: str, name: str, namespace: str | None) -> dict[str, Any]:
     return {"apiVersion": f"{RBAC_GROUP}/v1", "kind": kind, "metadata": metadata}
 
 
-def _policy_rules(rules: Iterable[Rule]) -> list[dict[str, list[str]]]:
+def _policy_rules(rules: Iterable[RbacRule]) -> list[dict[str, list[str]]]:
     """Merge the resources that have the same API group, object name and verbs."""
     verbs: dict[tuple[str, str, str | None], set[str]] = defaultdict(set)
     resources: dict[tuple[str, str | None, frozenset[str]], list[str]] = defaultdict(list)

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from http import HTTPStatus
 
-from analysis.policy.selectors.label_selector import Selector, matches, read_selector
+from analysis.policy.selectors.label_selector import Selector, matches, parse_label_selector
 from kube.cluster import Cluster
 from kube.errors import ApiError, ProbeError
 from kube.labels import OWNED
@@ -52,5 +52,5 @@ def pod_selectors(cluster: Cluster, namespace: str) -> PodSelectors:
             if not group:  # core kinds have a plain map, which selects nothing when it is empty
                 selector = {"matchLabels": selector} if selector else None
             if selector is not None and OWNED not in (item["metadata"].get("labels") or {}):
-                selectors[f"{resource}/{item['metadata']['name']}"] = read_selector(selector)
+                selectors[f"{resource}/{item['metadata']['name']}"] = parse_label_selector(selector)
     return PodSelectors(cluster.region, namespace, selectors)

@@ -18,32 +18,36 @@ from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import PurePath
 
-from analysis.core.fleet import Fleet, Outpost, Stand
+from analysis.core.fleet import Fleet, VantageKind, VantagePoint
 from analysis.facts import ProbeOutcome
 from kube.errors import DeadlineExceeded, ExecFailed
-from kube.exec import Answer, Completed, run_to_completion
+from kube.exec import ExecResult, StdoutHandler, run_to_completion
 from probes.runtime.agent_client import AgentRun, Operation, run_agent
 
 SSH = "ssh"
 SSH_FAILED = 255
 """The exit code of `ssh` for its own errors."""
 
-SYSTEM_FOLDERS = ("/usr/local/sbin", "/usr/sbin", "/sbin")
+SBIN_DIRECTORIES = ("/usr/local/sbin", "/usr/sbin", "/sbin")
 """Appended to PATH, which may lack them for non-root users."""
 
 
-def outposts(fleet: Fleet, kind: Stand) -> tuple[Outpost, ...]:
+def list_vantage_points(fleet: Fleet, kind: VantageKind) -> tuple[VantagePoint, ...]:
     """Return the vantage points of one kind."""
-    return tuple(vantage_point for vantage_point in fleet.outposts if vantage_point.stand is kind)
+    return tuple(vantage_point for vantage_point in fleet.vantage_points if vantage_point.kind is kind)
 
 
-def outpost(fleet: Fleet, kind: Stand, region: str = "", name: str | None = None) -> Outpost | None:
+def find_vantage_point(
+    fleet: Fleet, kind: VantageKind, region: str = "", name: str | None = None
+) -> VantagePoint | None:
     """Return the first vantage point that matches the kind, the region and the name, if one is given."""
-    matches = (point for point in outposts(fleet, kind) if point.region == region and name in (None, point.name))
+    matches = (
+        point for point in list_vantage_points(fleet, kind) if point.region == region and name in (None, point.name)
+    )
     return next(matches, None)
 
 
-def run(vantage_point: Outpost, argv: list[str], *, stdin: bytes = b"", within: timedelta) -> Completed:
+def run(vantage_point: VantagePoint, argv: list[str], *, stdin: bytes = b"", within: timedelta) -> ExecResult:
     """Run a command at a vantage point and wait for it to exit.
 
     It has no terminal, so it cannot prompt for a password. A timeout or interrupt kills the local process group.
@@ -57,9 +61,9 @@ def run(vantage_point: Outpost, argv: list[str], *, stdin: bytes = b"", within: 
     )
 
 
-def _run(vantage_point: Outpost, argv: list[str], *, stdin: bytes, within: timedelta) -> Completed:
+def _run(vantage_point: VantagePoint, argv: list[str], *, stdin: bytes, within: timedelta) -> ExecResult:
     command = command_line(vantage_point, argv)
-    path = os.pathsep.join((os.environ.get("PATH", os.defpath), *SYSTEM_FOLDERS))
+    path = os.pathsep.join((os.environ.get("PATH", os.defpath), *SBIN_DIRECTORIES))
     try:
         process = subprocess.Popen(
             command,
@@ -85,15 +89,15 @@ def _run(vantage_point: Outpost, argv: list[str], *, stdin: bytes, within: timed
     if process.returncode == SSH_FAILED and uses_ssh(vantage_point):
         message = stderr[-400:].decode("utf-8", "replace").strip()
         raise ExecFailed(f"{vantage_point.name}: ssh failed: {message or 'no error output'}")
-    return Completed(process.returncode, stdout, stderr)
+    return ExecResult(process.returncode, stdout, stderr)
 
 
-def run_agent_at(vantage_point: Outpost, operations: list[Operation], *, within: timedelta) -> AgentRun:
+def run_agent_at(vantage_point: VantagePoint, operations: list[Operation], *, within: timedelta) -> AgentRun:
     """Run agent operations at a vantage point, which needs python3. Raises as `run_agent`.
 
     The host's routes select the source address unless a batch sets "source".
     """
-    return run_agent(_OneOutpost(vantage_point), "", vantage_point.name, operations, within=within)
+    return run_agent(_VantagePointExecutor(vantage_point), "", vantage_point.name, operations, within=within)
 
 
 def connect_from_runner(targets: Iterable[tuple[str, int]], timeout: float) -> list[tuple[ProbeOutcome, str]]:
@@ -118,27 +122,27 @@ def connect_from_runner(targets: Iterable[tuple[str, int]], timeout: float) -> l
         return list(pool.map(connect, targets))
 
 
-def command_line(vantage_point: Outpost, argv: list[str]) -> list[str]:
+def command_line(vantage_point: VantagePoint, argv: list[str]) -> list[str]:
     """Return the local command line. Each `ssh` in the prefix adds a remote shell, and so one level of quoting."""
-    for _ in range(_shells(vantage_point)):
+    for _ in range(_ssh_hops(vantage_point)):
         argv = [shlex.join(argv)]
     return [*vantage_point.command, *argv]
 
 
-def uses_ssh(vantage_point: Outpost) -> bool:
+def uses_ssh(vantage_point: VantagePoint) -> bool:
     """Return whether the vantage point is reached over SSH."""
-    return _shells(vantage_point) > 0
+    return _ssh_hops(vantage_point) > 0
 
 
-def _shells(vantage_point: Outpost) -> int:
+def _ssh_hops(vantage_point: VantagePoint) -> int:
     return sum(PurePath(argument).name == SSH for argument in vantage_point.command)
 
 
 @dataclass
-class _OneOutpost:
+class _VantagePointExecutor:
     """Adapts a vantage point to the executor interface of `run_agent`."""
 
-    outpost: Outpost
+    vantage_point: VantagePoint
     retries: int = 0
 
     def exec(
@@ -150,7 +154,7 @@ class _OneOutpost:
         within: timedelta,
         stdin: bytes = b"",
         container: str | None = None,
-        on_stdout: Answer | None = None,
-    ) -> Completed:
+        on_stdout: StdoutHandler | None = None,
+    ) -> ExecResult:
         """Run the command. Output is not streamed, so `on_stdout` is ignored and the "clock" operation cannot work."""
-        return run(self.outpost, command, stdin=stdin, within=within)
+        return run(self.vantage_point, command, stdin=stdin, within=within)

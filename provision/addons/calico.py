@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from ipaddress import IPv4Address
 
 from analysis.core.plan import Plan, RegionPlan
-from provision.addons.cluster import Chart, Cluster, ClusterNode, Installation
+from provision.addons.cluster import AddonCluster, Chart, ClusterNode, Installation
 from provision.addons.credentials import BGP_PASSWORD
 from provision.addons.manifests import Manifest, grant, manifest, secret
 from provision.errors import ProvisionError
@@ -22,22 +22,22 @@ _CREDENTIAL = "bgp-password"
 _FIRST_CLUSTER_ID = IPv4Address("244.0.0.1")
 
 
-def install(cluster: Cluster) -> None:
+def install(cluster: AddonCluster) -> None:
     """Install the operator and wait for a pod network inside the cluster."""
-    cluster.install_chart(CHART, "tigera-operator", values(cluster.plan, cluster.region))
+    cluster.install_chart(CHART, "tigera-operator", helm_values(cluster.plan, cluster.region))
     cluster.wait_for_rollout(NAMESPACE, "deployment/calico-apiserver")
     cluster.retry(API_SERVER, "get", "felixconfigurations.projectcalico.org", "default")
 
 
-def peer(cluster: Cluster) -> None:
+def configure_bgp(cluster: AddonCluster) -> None:
     """Replace the node-to-node mesh with route reflectors, and peer them with those of the other clusters."""
     installation, region = cluster.installation, cluster.region
     if installation.settings.bgp_password:
         cluster.apply(_password_objects((installation.certs / BGP_PASSWORD).read_bytes()))
-    names = [node.name for node in reflectors(region, installation.nodes[region.name])]
+    names = [node.name for node in select_reflectors(region, installation.nodes[region.name])]
     cluster.kubectl("label", "--overwrite", "node", *names, "=".join(_reflector_label(region)))
     # Peers first: a node leaves the mesh as soon as it has a cluster id, and Calico's API server is a pod.
-    cluster.apply([*remote_networks(cluster.plan, region), *peers(installation, region)], served_by=API_SERVER)
+    cluster.apply([*remote_networks(cluster.plan, region), *bgp_peers(installation, region)], served_by=API_SERVER)
     cluster_id = region.cluster_id or _FIRST_CLUSTER_ID + cluster.plan.regions.index(region)
     cluster.kubectl(
         "annotate", "--overwrite", "node", *names, f"projectcalico.org/RouteReflectorClusterID={cluster_id}"
@@ -45,7 +45,7 @@ def peer(cluster: Cluster) -> None:
     cluster.apply([bgp_configuration(cluster.plan, region)], served_by=API_SERVER)
 
 
-def wait_for_routes(cluster: Cluster) -> None:
+def wait_for_routes(cluster: AddonCluster) -> None:
     """Wait until the cluster has learned routes from every other one. calico-node is Ready without them."""
     cluster.wait_for_rollout(NAMESPACE, "daemonset/calico-node")
     for other in cluster.plan.others(cluster.region.name):
@@ -56,7 +56,7 @@ def wait_for_routes(cluster: Cluster) -> None:
         )
 
 
-def values(plan: Plan, region: RegionPlan) -> Manifest:
+def helm_values(plan: Plan, region: RegionPlan) -> Manifest:
     """Return the values for the operator's chart."""
     pool = {"cidr": str(region.pod_cidr), "blockSize": region.block_size, "encapsulation": "IPIP"}
     return {
@@ -75,7 +75,7 @@ def values(plan: Plan, region: RegionPlan) -> Manifest:
     }
 
 
-def reflectors(region: RegionPlan, nodes: Sequence[ClusterNode]) -> list[ClusterNode]:
+def select_reflectors(region: RegionPlan, nodes: Sequence[ClusterNode]) -> list[ClusterNode]:
     """Return the nodes that the plan names; else those with its label, filled up to `REFLECTORS`.
 
     Raises:
@@ -104,12 +104,12 @@ def remote_networks(plan: Plan, region: RegionPlan) -> Iterator[Manifest]:
     yield manifest(API_VERSION, "FelixConfiguration", "default", spec={"externalNodesList": subnets})
 
 
-def peers(installation: Installation, region: RegionPlan) -> Iterator[Manifest]:
+def bgp_peers(installation: Installation, region: RegionPlan) -> Iterator[Manifest]:
     """Yield BGPPeers: iBGP from every node to the reflectors, and eBGP from these to every remote reflector."""
     selector = "{} == '{}'".format(*_reflector_label(region))
     specs: dict[str, Manifest] = {"route-reflectors": {"nodeSelector": "all()", "peerSelector": selector}}
     for other in installation.plan.others(region.name):
-        for node in reflectors(other, installation.nodes[other.name]):
+        for node in select_reflectors(other, installation.nodes[other.name]):
             specs[f"{other.name}-{node.name}"] = {
                 "nodeSelector": selector,
                 "peerIP": str(node.address),

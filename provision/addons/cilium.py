@@ -5,7 +5,7 @@ from __future__ import annotations
 from base64 import b64encode
 
 from analysis.core.plan import RegionPlan, mesh_name
-from provision.addons.cluster import Chart, Cluster, Installation
+from provision.addons.cluster import AddonCluster, Chart, Installation
 from provision.addons.credentials import CILIUM_CA, key_of
 from provision.addons.manifests import Manifest
 
@@ -15,13 +15,13 @@ NODE_PORT = 32379
 """Not a LoadBalancer: k3s would implement it with host port 2379, which is its own etcd's (MESH-CP-013)."""
 
 
-def install(cluster: Cluster) -> None:
+def install(cluster: AddonCluster) -> None:
     """Install the chart."""
-    cluster.refuse_other_ca(NAMESPACE, "cilium-ca", cluster.installation.certs / CILIUM_CA)
-    cluster.install_chart(CHART, NAMESPACE, values(cluster.installation, cluster.region))
+    cluster.require_same_ca(NAMESPACE, "cilium-ca", cluster.installation.certs / CILIUM_CA)
+    cluster.install_chart(CHART, NAMESPACE, helm_values(cluster.installation, cluster.region))
 
 
-def wait_for_mesh(cluster: Cluster) -> None:
+def wait_for_mesh(cluster: AddonCluster) -> None:
     """Wait for the agents, the mesh's API server, and an agent's connection to all other clusters."""
     for workload in ("daemonset/cilium", "deployment/cilium-operator", "deployment/clustermesh-apiserver"):
         cluster.wait_for_rollout(NAMESPACE, workload)
@@ -33,7 +33,7 @@ def wait_for_mesh(cluster: Cluster) -> None:
     )
 
 
-def values(installation: Installation, region: RegionPlan) -> Manifest:
+def helm_values(installation: Installation, region: RegionPlan) -> Manifest:
     """Return the values for the chart. They hold the CA's private key."""
     plan, ca = installation.plan, installation.certs / CILIUM_CA
     replicas = min(2, region.node_count)

@@ -60,7 +60,7 @@ class Installation:
 
 
 @dataclass(frozen=True)
-class Cluster:
+class AddonCluster:
     """One region's cluster during one step. Every method raises `ProvisionError` on failure or timeout.
 
     Manifests and values go through stdin and objects that are read are not logged, so no secret reaches a log.
@@ -135,7 +135,7 @@ class Cluster:
         ]
         self.step.run(command, stdin=json.dumps(values))
 
-    def refuse_other_ca(self, namespace: str, name: str, ca_file: Path) -> None:
+    def require_same_ca(self, namespace: str, name: str, ca_file: Path) -> None:
         """Fail if that Secret holds another CA: replacing it would disconnect what is running."""
         if self.secret(namespace, name).get("ca.crt") not in (None, ca_file.read_bytes()):
             raise ProvisionError(

@@ -7,10 +7,10 @@ from pathlib import Path
 
 from analysis.core.plan import CLIENT, DATABASE, DatabasePlan, Plan, RegionPlan
 from analysis.formation.members import database_of
-from provision.addons.cluster import Chart, Cluster, ClusterNode
+from provision.addons.cluster import AddonCluster, Chart, ClusterNode
 from provision.addons.credentials import DATABASE_CA, ROOT_CERTIFICATE, key_of, node_certificate
 from provision.addons.manifests import Manifest, deployment, manifest, secret
-from provision.environment.values import write_memory
+from provision.environment.values import serialize_memory
 from provision.errors import ProvisionError
 
 CHART = Chart("cockroachdb", "https://charts.cockroachdb.com", "cockroachdb", "19.0.6")
@@ -26,16 +26,16 @@ def check_capacity(database: DatabasePlan, nodes: Sequence[ClusterNode]) -> None
         raise ProvisionError(
             f"{database.replicas} database pods need a node each, and {fitting} of {len(nodes)} nodes are large enough",
             expected=", ".join(f"allocatable {name} above {amount}" for name, amount in _requests(database).items()),
-            observed="; ".join(f"{n.name}: cpu {n.cpu}m, memory {write_memory(n.memory)}" for n in nodes),
+            observed="; ".join(f"{n.name}: cpu {n.cpu}m, memory {serialize_memory(n.memory)}" for n in nodes),
             remedy="use more or larger machines, or lower database.replicas, cpu or memory",
         )
 
 
-def install(cluster: Cluster) -> None:
+def install(cluster: AddonCluster) -> None:
     """Create the Secrets, the release and a client. Database pods are not Ready before `initialize`."""
     database, certs = database_of(cluster.plan), cluster.installation.certs
     namespace = database.namespace(cluster.region.name)
-    cluster.refuse_other_ca(namespace, database.node_secret, certs / DATABASE_CA)
+    cluster.require_same_ca(namespace, database.node_secret, certs / DATABASE_CA)
     cluster.apply(
         [
             manifest("v1", "Namespace", namespace),
@@ -45,12 +45,12 @@ def install(cluster: Cluster) -> None:
             secret(database.client_secret, namespace, _files(certs, "client.root", ROOT_CERTIFICATE)),
         ]
     )
-    cluster.install_chart(CHART, namespace, values(cluster.plan, cluster.region))
+    cluster.install_chart(CHART, namespace, helm_values(cluster.plan, cluster.region))
     server = cluster.get("statefulset", database.service, "-n", namespace)["spec"]["template"]["spec"]
     cluster.apply([_client(cluster.plan, cluster.region, server)])
 
 
-def initialize(cluster: Cluster) -> None:
+def initialize(cluster: AddonCluster) -> None:
     """Run `cockroach init`, which the chart leaves out when it is given a join list. For one region only."""
     database = database_of(cluster.plan)
     namespace, client = database.namespace(cluster.region.name), f"deployment/{database.service}-client"
@@ -62,13 +62,13 @@ def initialize(cluster: Cluster) -> None:
     cluster.retry("cockroach init", "exec", client, "-n", namespace, "--", "sh", "-c", INIT_SCRIPT, "sh", *init)
 
 
-def wait_until_ready(cluster: Cluster) -> None:
+def wait_until_ready(cluster: AddonCluster) -> None:
     """Wait until all pods of the region have joined."""
     database = database_of(cluster.plan)
     cluster.wait_for_rollout(database.namespace(cluster.region.name), f"statefulset/{database.service}")
 
 
-def values(plan: Plan, region: RegionPlan) -> Manifest:
+def helm_values(plan: Plan, region: RegionPlan) -> Manifest:
     """Return the values for the chart."""
     database = database_of(plan)
     join = [
@@ -97,14 +97,14 @@ def values(plan: Plan, region: RegionPlan) -> Manifest:
             "volumes": [_secret_volume("certs-secret", database.node_secret)],
         },
         "service": {"ports": {"grpc": {"external": sql, "internal": sql}, "http": {"port": database.console_port}}},
-        "storage": {"persistentVolume": {"size": str(write_memory(database.storage))} if database.storage else {}},
+        "storage": {"persistentVolume": {"size": str(serialize_memory(database.storage))} if database.storage else {}},
         "tls": {"copyCerts": {"image": "busybox:1.37.0"}, "certs": {"selfSigner": {"enabled": False}}},
     }
 
 
 def _requests(database: DatabasePlan) -> dict[str, str]:
     cpu = {"cpu": f"{database.cpu}m"} if database.cpu else {}
-    return cpu | ({"memory": str(write_memory(database.memory))} if database.memory else {})
+    return cpu | ({"memory": str(serialize_memory(database.memory))} if database.memory else {})
 
 
 def _files(certs: Path, stem: str, certificate: Path) -> dict[str, bytes]:

@@ -12,7 +12,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from analysis.core.plan import Cni, DatabasePlan, Plan
 from provision.errors import ProvisionError
 from provision.files import write_secret
-from provision.pki import LOOPBACK, Authority, node_names
+from provision.pki import LOOPBACK, CertificateAuthority, node_certificate_sans
 
 BGP_PASSWORD = Path(Cni.CALICO_BGP.value, "password")
 CILIUM_CA = Path(Cni.CILIUM_CLUSTERMESH.value, "ca.pem")
@@ -37,11 +37,13 @@ def ensure_credentials(plan: Plan, certs: Path) -> None:
         ProvisionError: the existing certificates were issued for other namespaces.
     """
     if plan.cni is Cni.CALICO_BGP:
-        _once(certs / BGP_PASSWORD, lambda to: write_secret(to / BGP_PASSWORD.name, secrets.token_hex(24).encode()))
+        _create_once(
+            certs / BGP_PASSWORD, lambda to: write_secret(to / BGP_PASSWORD.name, secrets.token_hex(24).encode())
+        )
     elif plan.cni is Cni.CILIUM_CLUSTERMESH:
-        _once(certs / CILIUM_CA, lambda to: Authority("Cilium CA", to).write_key())
+        _create_once(certs / CILIUM_CA, lambda to: CertificateAuthority("Cilium CA", to).write_key())
     if database := plan.database:
-        _once(certs / DATABASE_CA, lambda to: _issue_database_certificates(database, to))
+        _create_once(certs / DATABASE_CA, lambda to: _issue_database_certificates(database, to))
         for region, namespace in database.namespaces:
             if not (path := certs / node_certificate(namespace)).exists():
                 raise ProvisionError(
@@ -52,7 +54,7 @@ def ensure_credentials(plan: Plan, certs: Path) -> None:
                 )
 
 
-def _once(file: Path, fill: Callable[[Path], object]) -> None:
+def _create_once(file: Path, fill: Callable[[Path], object]) -> None:
     """Create the file's directory atomically, so that a killed run never leaves a CA without its certificates."""
     if not file.parent.exists():
         staging = file.parent.with_suffix(".new")
@@ -64,10 +66,10 @@ def _once(file: Path, fill: Callable[[Path], object]) -> None:
 
 def _issue_database_certificates(database: DatabasePlan, folder: Path) -> None:
     client, server = ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH
-    ca = Authority("Cockroach CA", folder)
+    ca = CertificateAuthority("Cockroach CA", folder)
     ca.write_key()
     ca.issue("root", usages=[client])
     for region, namespace in database.namespaces:
         (folder / namespace).mkdir(mode=0o700, exist_ok=True)
-        names = node_names(database, region)
+        names = node_certificate_sans(database, region)
         ca.issue("node", usages=[server, client], names=names, addresses=[LOOPBACK], folder=folder / namespace)

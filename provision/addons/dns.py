@@ -9,7 +9,7 @@ import re
 from analysis.core.plan import RegionPlan
 from analysis.dns.config import zone_of
 from analysis.formation.members import database_of
-from provision.addons.cluster import Cluster, Installation
+from provision.addons.cluster import AddonCluster, Installation
 from provision.addons.manifests import Manifest, manifest
 from provision.errors import ProvisionError
 
@@ -25,7 +25,7 @@ _BEGIN, _END = "# BEGIN meshproof\n", "# END meshproof\n"
 _CUSTOM_IMPORT = re.compile(r"^\s*import \S*custom/\*\.server", re.MULTILINE)
 
 
-def install(cluster: Cluster) -> None:
+def install(cluster: AddonCluster) -> None:
     """Add the stub zones, and run at least two CoreDNS pods on different nodes (NET-DNS-014)."""
     config = cluster.get("configmap", "coredns", "-n", NAMESPACE)
     deployment = cluster.get("deployment", "coredns", "-n", NAMESPACE)

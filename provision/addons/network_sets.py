@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from analysis.core.plan import Plan, PolicyRole, RegionPlan
 from provision.addons import calico
-from provision.addons.cluster import Cluster
+from provision.addons.cluster import AddonCluster
 from provision.addons.manifests import Manifest, deployment, grant, manifest, secret
 from provision.incluster import python_container
 from provision.incluster.network_set_sync import READY_PORT
@@ -21,7 +21,7 @@ NAMESPACE = "meshproof-system"
 CONTROLLER, READER = "network-set-sync", "remote-pod-reader"
 
 
-def create_reader(cluster: Cluster) -> None:
+def create_reader(cluster: AddonCluster) -> None:
     """Create the ServiceAccount, and its token, with which the other clusters list this one's pods."""
     token = manifest("v1", "Secret", READER, NAMESPACE, type="kubernetes.io/service-account-token")
     token["metadata"]["annotations"] = {"kubernetes.io/service-account.name": READER}
@@ -37,7 +37,7 @@ def create_reader(cluster: Cluster) -> None:
     cluster.step.wait_for("the token", lambda: cluster.secret(NAMESPACE, READER).get("token"))
 
 
-def install(cluster: Cluster) -> None:
+def install(cluster: AddonCluster) -> None:
     """Create the sets and their controller, which is Ready once it has filled them all."""
     files: dict[str, bytes] = {}
     sets, sources = [], []

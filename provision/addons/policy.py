@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from analysis.core.plan import DATABASE, Cni, Plan, PolicyPlan, PolicyRole, RegionPlan, mesh_name
 from analysis.formation.members import database_of
 from provision.addons import calico, dns
-from provision.addons.cluster import Cluster
+from provision.addons.cluster import AddonCluster
 from provision.addons.manifests import Manifest, manifest
 
 NAME = "database-isolation"
@@ -26,7 +26,7 @@ class PeerRule:
     ports: tuple[int, ...]
 
 
-def install(cluster: Cluster) -> None:
+def install(cluster: AddonCluster) -> None:
     """Apply the region's policy."""
     cluster.apply(policies(cluster.plan, cluster.region), served_by="" if cluster.plan.cni is Cni.NATIVE else "the CNI")
 

@@ -16,7 +16,7 @@ from analysis.core.fleet import ClusterHandle
 from analysis.core.plan import Cni, DatabasePlan, Encapsulation, RegionPlan
 from analysis.formation.members import database_of
 from provision.addons import calico, cilium, cockroachdb, dns, network_sets, policy, storage
-from provision.addons.cluster import Cluster, ClusterNode, Installation
+from provision.addons.cluster import AddonCluster, ClusterNode, Installation
 from provision.addons.credentials import DATABASE_CA, ROOT_CERTIFICATE, ensure_credentials, key_of
 from provision.environment.model import Environment
 from provision.environment.sections.addons import Addon
@@ -122,10 +122,10 @@ def with_database_access(environment: Environment, folder: Path) -> Environment:
     return environment.model_copy(update={"database": database.model_copy(update={"access": access})})
 
 
-def _actions(cni: Cni) -> Iterator[tuple[Addon, str, Callable[[Cluster], None]]]:
+def _actions(cni: Cni) -> Iterator[tuple[Addon, str, Callable[[AddonCluster], None]]]:
     if cni is Cni.CALICO_BGP:
         yield "cni", "install Calico", calico.install
-        yield "cni", "configure BGP", calico.peer
+        yield "cni", "configure BGP", calico.configure_bgp
         yield "cni", "wait for BGP routes", calico.wait_for_routes
     elif cni is Cni.CILIUM_CLUSTERMESH:
         yield "cni", "install Cilium", cilium.install
@@ -142,15 +142,15 @@ def _actions(cni: Cni) -> Iterator[tuple[Addon, str, Callable[[Cluster], None]]]
 
 
 def _steps(
-    installation: Installation, name: str, action: Callable[[Cluster], T], regions: Sequence[RegionPlan]
+    installation: Installation, name: str, action: Callable[[AddonCluster], T], regions: Sequence[RegionPlan]
 ) -> list[Step[T]]:
     def run(region: RegionPlan, context: StepContext) -> T:
-        return action(Cluster(installation, region, context))
+        return action(AddonCluster(installation, region, context))
 
     return [Step(name, region.name, partial(run, region), STEP_TIMEOUT) for region in regions]
 
 
-def _check_nodes(selected: Sequence[Addon], cluster: Cluster) -> list[ClusterNode]:
+def _check_nodes(selected: Sequence[Addon], cluster: AddonCluster) -> list[ClusterNode]:
     """Read the nodes, and refuse a wrong cluster or too small a one before anything is changed."""
     region, nodes = cluster.region, []
     for item in cluster.get("nodes").get("items", ()):

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from provision.addons.cluster import Cluster
+from provision.addons.cluster import AddonCluster
 
 MANIFEST = "https://raw.githubusercontent.com/rancher/local-path-provisioner/v0.0.37/deploy/local-path-storage.yaml"
 IS_DEFAULT = "storageclass.kubernetes.io/is-default-class"
 
 
-def install(cluster: Cluster) -> None:
+def install(cluster: AddonCluster) -> None:
     """Install Rancher's local-path provisioner, unless the cluster has a default StorageClass."""
     classes = cluster.get("storageclasses").get("items", ())
     if any(each["metadata"].get("annotations", {}).get(IS_DEFAULT) == "true" for each in classes):

@@ -14,7 +14,7 @@ import yaml
 
 from provision.bootstrap.k3s import K3s
 from provision.bootstrap.kubeadm import Kubeadm
-from provision.bootstrap.ssh import Remote
+from provision.bootstrap.ssh import RemoteHost
 from provision.cluster_spec import ClusterSpec, Distribution, Host
 from provision.errors import ProvisionError
 from provision.steps import Step, StepContext, StepRunner
@@ -48,7 +48,7 @@ def bootstrap(
         validate(cluster)
     runner = StepRunner(folder / "logs", progress)
     remotes = {
-        cluster: [Remote.of(host, folder / "host-keys" / f"{cluster.name}.{host.name}") for host in cluster.hosts]
+        cluster: [RemoteHost.of(host, folder / "host-keys" / f"{cluster.name}.{host.name}") for host in cluster.hosts]
         for cluster in clusters
     }
     hosts = [(cluster, remote) for cluster in clusters for remote in remotes[cluster]]
@@ -82,14 +82,14 @@ def validate(cluster: ClusterSpec) -> None:
         )
 
 
-def _check_steps(cluster: ClusterSpec, remote: Remote, ssh_timeout: float) -> Iterator[Step[None]]:
+def _check_steps(cluster: ClusterSpec, remote: RemoteHost, ssh_timeout: float) -> Iterator[Step[None]]:
     host = remote.host
     yield Step("wait for SSH", f"{cluster.name}/{host.name}", remote.wait, ssh_timeout)
     variables = {"identity": _identity(cluster, host), "address": str(host.private_address)}
     yield _script_step(cluster, remote, "check host", "host:check", **variables)
 
 
-def _install_steps(cluster: ClusterSpec, remote: Remote) -> Iterator[Step[None]]:
+def _install_steps(cluster: ClusterSpec, remote: RemoteHost) -> Iterator[Step[None]]:
     step, distribution = partial(_script_step, cluster, remote), cluster.distribution.value
     yield step("prepare host", "host:prepare", identity=_identity(cluster, remote.host))
     yield step(f"install {distribution}", f"{distribution}:install_kubernetes", version=cluster.version)
@@ -97,7 +97,7 @@ def _install_steps(cluster: ClusterSpec, remote: Remote) -> Iterator[Step[None]]
         yield step("configure native routing", "host:native_routing", **_native_routing(cluster, remote.host))
 
 
-def _cluster_steps(cluster: ClusterSpec, builder: K3s | Kubeadm, remotes: Sequence[Remote]) -> Iterator[Step[None]]:
+def _cluster_steps(cluster: ClusterSpec, builder: K3s | Kubeadm, remotes: Sequence[RemoteHost]) -> Iterator[Step[None]]:
     """One node at a time: pod CIDRs are allocated in the order of registration, and etcd admits one learner."""
     distribution, first = cluster.distribution.value, remotes[0]
 
@@ -114,7 +114,7 @@ def _cluster_steps(cluster: ClusterSpec, builder: K3s | Kubeadm, remotes: Sequen
         yield Step(f"register {remote.host.name}", cluster.name, partial(await_registration, index))
 
 
-def _script_step(cluster: ClusterSpec, remote: Remote, name: str, function: str, **variables: str) -> Step[None]:
+def _script_step(cluster: ClusterSpec, remote: RemoteHost, name: str, function: str, **variables: str) -> Step[None]:
     def action(step: StepContext) -> None:
         remote.call(step, function, **variables)
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import yaml
 
-from provision.bootstrap.ssh import Remote
+from provision.bootstrap.ssh import RemoteHost
 from provision.cluster_spec import ClusterSpec
 from provision.steps import StepContext
 
@@ -17,7 +17,7 @@ _SERVERS = 3
 class K3s:
     """Builds one cluster from prepared hosts. `kubeconfig` is the administrator's once `init` has run."""
 
-    def __init__(self, cluster: ClusterSpec, first: Remote) -> None:
+    def __init__(self, cluster: ClusterSpec, first: RemoteHost) -> None:
         self._cluster = cluster
         self._first = first
         self._token = ""
@@ -29,7 +29,7 @@ class K3s:
         self._token, _, kubeconfig = self._first.call(step, "k3s:credentials").partition("\n")
         self.kubeconfig = yaml.safe_load(kubeconfig)
 
-    def join(self, remote: Remote, step: StepContext) -> None:
+    def join(self, remote: RemoteHost, step: StepContext) -> None:
         """Start a server or an agent."""
         cluster, index = self._cluster, self._cluster.hosts.index(remote.host)
         # Two etcd members tolerate no more failures than one.

@@ -13,7 +13,7 @@ import yaml
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from provision.bootstrap.ssh import Remote
+from provision.bootstrap.ssh import RemoteHost
 from provision.cluster_spec import ClusterSpec, Host
 from provision.steps import StepContext
 
@@ -30,7 +30,7 @@ _TOKEN_TTL = timedelta(minutes=30)
 class Kubeadm:
     """Builds one cluster from prepared hosts. `kubeconfig` is the administrator's once `init` has run."""
 
-    def __init__(self, cluster: ClusterSpec, first: Remote) -> None:
+    def __init__(self, cluster: ClusterSpec, first: RemoteHost) -> None:
         self._cluster = cluster
         self._first = first
         self._token = f"{secrets.token_hex(3)}.{secrets.token_hex(8)}"
@@ -43,7 +43,7 @@ class Kubeadm:
         secret = json.dumps(_token_secret(self._token))
         self.kubeconfig = yaml.safe_load(self._first.call(step, "kubeadm:init", config=config, token_secret=secret))
 
-    def join(self, worker: Remote, step: StepContext) -> None:
+    def join(self, worker: RemoteHost, step: StepContext) -> None:
         """Join a worker."""
         ca_hash = _ca_hash(b64decode(self.kubeconfig["clusters"][0]["cluster"]["certificate-authority-data"]))
         endpoint = f"{self._first.host.private_address}:6443"

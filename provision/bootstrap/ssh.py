@@ -17,14 +17,14 @@ _SSH_FAILED = 255
 
 
 @dataclass(frozen=True)
-class Remote:
+class RemoteHost:
     """A host, and the ssh command line that runs a command on it as root."""
 
     host: Host
     command: tuple[str, ...]
 
     @classmethod
-    def of(cls, host: Host, pinned_keys: Path) -> Remote:
+    def of(cls, host: Host, pinned_keys: Path) -> RemoteHost:
         """Build the command line. If the host has `host_keys`, write them to `pinned_keys` and trust no others."""
         settings = [*host.ssh_options, "ServerAliveInterval=15", "ServerAliveCountMax=4"]
         if host.host_keys:

@@ -17,10 +17,10 @@ try:
 except ModuleNotFoundError as error:
     raise missing_extra("aws") from error
 
-_PATIENT = Config(connect_timeout=5, read_timeout=20, retries={"mode": "standard", "total_max_attempts": 4})
+_CLIENT_CONFIG = Config(connect_timeout=5, read_timeout=20, retries={"mode": "standard", "total_max_attempts": 4})
 
 
-def ask_aws(regions: Sequence[str]) -> dict[str, dict[str, list[Any]]]:
+def query_aws(regions: Sequence[str]) -> dict[str, dict[str, list[Any]]]:
     """Query the regions concurrently with boto3's default credentials; return {region: {key of `COMMANDS`: items}}.
 
     Raises:
@@ -28,12 +28,12 @@ def ask_aws(regions: Sequence[str]) -> dict[str, dict[str, list[Any]]]:
     """
     session = boto3.session.Session()
     # Clients are thread-safe but sessions are not, so create the clients up front.
-    clients = [session.client("ec2", region_name=region, config=_PATIENT) for region in regions]
+    clients = [session.client("ec2", region_name=region, config=_CLIENT_CONFIG) for region in regions]
     with ThreadPoolExecutor(max_workers=len(regions), thread_name_prefix="aws") as pool:
-        return dict(zip(regions, pool.map(_ask_region, clients), strict=True))
+        return dict(zip(regions, pool.map(_query_region, clients), strict=True))
 
 
-def _ask_region(client: Any) -> dict[str, list[Any]]:
+def _query_region(client: Any) -> dict[str, list[Any]]:
     where, resources = client.meta.region_name, {}
     try:
         for kind, command in COMMANDS.items():

@@ -10,12 +10,12 @@ from typing import Any
 
 from analysis.core.plan import RegionPlan
 from analysis.facts import (
+    CloudNetworks,
     CloudRoute,
+    CloudVpc,
     Gap,
     Instance,
     InternetGateway,
-    Network,
-    Networks,
     PeeringEnd,
     RouteTable,
     RouteTarget,
@@ -23,7 +23,7 @@ from analysis.facts import (
     SecurityRule,
 )
 from analysis.underlay.security_groups.flow_sets import ICMP, TCP, UDP
-from provision.cloud.responses import Member, planned_range, whereabouts
+from provision.cloud.responses import GroupMember, group_cidrs, match_planned_cidr
 from provision.errors import ProvisionError
 
 COMMANDS = {
@@ -41,7 +41,7 @@ PROTOCOLS = {"icmp": ICMP, "tcp": TCP, "udp": UDP}
 EVERY_PROTOCOL, ICMP_V6 = "-1", ("icmpv6", "58")
 RUNNING = ("pending", "running")
 GATEWAYS = ("NatGatewayId", "TransitGatewayId", "GatewayId", "LocalGatewayId", "CarrierGatewayId", "CoreNetworkArn")
-ENDPOINT = "vpce-"
+ENDPOINT_PREFIX = "vpce-"
 """Id prefix of gateway endpoints, which reach only AWS services."""
 
 LAST_PORT = 65535
@@ -50,11 +50,11 @@ Json = Mapping[str, Any]
 
 
 @dataclass(frozen=True)
-class _Region:
+class _AwsRegion:
     """One region's responses, filtered to the planned VPCs."""
 
     plan: RegionPlan
-    answers: Mapping[str, Sequence[Json]]
+    responses: Mapping[str, Sequence[Json]]
 
     @property
     def name(self) -> str:
@@ -64,34 +64,34 @@ class _Region:
     def vpcs(self) -> dict[str, IPv4Network]:
         """The CIDR that overlaps the plan, by VPC id. Excludes unrelated VPCs, such as the default one."""
         matches = {}
-        for vpc in self.answers["Vpcs"]:
+        for vpc in self.responses["Vpcs"]:
             secondary = (
                 each["CidrBlock"] for each in _associated(vpc.get("CidrBlockAssociationSet", ()), "CidrBlockState")
             )
             cidrs = [IPv4Network(cidr) for cidr in dict.fromkeys([vpc["CidrBlock"], *secondary])]
-            if overlapping := planned_range(self.plan, cidrs):
+            if overlapping := match_planned_cidr(self.plan, cidrs):
                 matches[vpc["VpcId"]] = overlapping
         return matches
 
-    def of(self, kind: str) -> list[Json]:
+    def resources(self, kind: str) -> list[Json]:
         """Return the resources of one kind in these VPCs."""
-        return [item for item in self.answers[kind] if item.get("VpcId") in self.vpcs]
+        return [item for item in self.responses[kind] if item.get("VpcId") in self.vpcs]
 
     @cached_property
     def subnets(self) -> dict[str, IPv4Network]:
         """IPv4 CIDR by subnet id. IPv6-only subnets are omitted."""
         return {
             subnet["SubnetId"]: IPv4Network(subnet["CidrBlock"])
-            for subnet in self.of("Subnets")
+            for subnet in self.resources("Subnets")
             if not subnet.get("Ipv6Native")
         }
 
     @cached_property
-    def machines(self) -> list[Json]:
+    def instances(self) -> list[Json]:
         """The running instances with an IPv4 address."""
         return [
             instance
-            for reservation in self.answers["Reservations"]
+            for reservation in self.responses["Reservations"]
             for instance in reservation["Instances"]
             if instance.get("VpcId") in self.vpcs and instance["State"]["Name"] in RUNNING
             if instance.get("PrivateIpAddress")
@@ -100,26 +100,28 @@ class _Region:
     def members(self, group: str) -> Iterator[IPv4Network]:
         """Resolve a security group reference to CIDRs."""
         candidates = (
-            Member(
+            GroupMember(
                 IPv4Address(instance["PrivateIpAddress"]),
                 instance["SubnetId"],
                 [each["GroupId"] for each in instance["SecurityGroups"]],
             )
-            for instance in self.machines
+            for instance in self.instances
         )
-        return whereabouts(group, candidates, self.subnets)
+        return group_cidrs(group, candidates, self.subnets)
 
 
-def networks_of(regions: Sequence[RegionPlan], responses: Mapping[str, Mapping[str, Sequence[Json]]]) -> Networks:
+def parse_networks(
+    regions: Sequence[RegionPlan], responses: Mapping[str, Mapping[str, Sequence[Json]]]
+) -> CloudNetworks:
     """Build the facts from {region: {key of `COMMANDS`: items}}.
 
     Raises:
         ProvisionError: a response is missing or malformed, or no VPC matches the plan.
     """
-    views = [_checked(region, responses.get(region.name, {})) for region in regions]
+    views = [_load_region(region, responses.get(region.name, {})) for region in regions]
     vpc_regions = {vpc: (region.name, cidr) for region in views for vpc, cidr in region.vpcs.items()}
     try:
-        return Networks(
+        return CloudNetworks(
             networks=tuple(network for region in views for network in _networks(region)),
             route_tables=tuple(table for region in views for table in _route_tables(region)),
             peerings=tuple(end for region in views for end in _peering_ends(region, vpc_regions)),
@@ -132,13 +134,13 @@ def networks_of(regions: Sequence[RegionPlan], responses: Mapping[str, Mapping[s
         raise ProvisionError(f"cannot parse the AWS response: {error!r}") from error
 
 
-def _checked(plan: RegionPlan, responses: Mapping[str, Sequence[Json]]) -> _Region:
+def _load_region(plan: RegionPlan, responses: Mapping[str, Sequence[Json]]) -> _AwsRegion:
     for kind, command in COMMANDS.items():
         if kind not in responses:
             raise ProvisionError(
                 f"the list {kind} is missing", where=plan.name, remedy=f"add the output of `aws ec2 {command}`"
             )
-    region = _Region(plan, responses)
+    region = _AwsRegion(plan, responses)
     if not region.vpcs:
         raise ProvisionError(
             "no VPC matches the plan",
@@ -155,15 +157,17 @@ def _associated(associations: Sequence[Json], state: str = "AssociationState") -
     return [each for each in associations if each.get(state, {}).get("State", "associated") == "associated"]
 
 
-def _networks(region: _Region) -> Iterator[Network]:
+def _networks(region: _AwsRegion) -> Iterator[CloudVpc]:
     for vpc, cidr in region.vpcs.items():
-        subnets = (region.subnets.get(subnet["SubnetId"]) for subnet in region.of("Subnets") if subnet["VpcId"] == vpc)
-        yield Network(region.name, cidr, tuple(subnet for subnet in subnets if subnet and subnet.subnet_of(cidr)))
+        subnets = (
+            region.subnets.get(subnet["SubnetId"]) for subnet in region.resources("Subnets") if subnet["VpcId"] == vpc
+        )
+        yield CloudVpc(region.name, cidr, tuple(subnet for subnet in subnets if subnet and subnet.subnet_of(cidr)))
 
 
-def _route_tables(region: _Region) -> Iterator[RouteTable]:
+def _route_tables(region: _AwsRegion) -> Iterator[RouteTable]:
     """Yield the route tables. Subnets without an explicit association use the main table."""
-    tables = region.of("RouteTables")
+    tables = region.resources("RouteTables")
     explicit = {
         link["SubnetId"] for table in tables for link in _associated(table["Associations"]) if "SubnetId" in link
     }
@@ -173,14 +177,14 @@ def _route_tables(region: _Region) -> Iterator[RouteTable]:
         if any(link["Main"] for link in links):
             served += [
                 subnet["SubnetId"]
-                for subnet in region.of("Subnets")
+                for subnet in region.resources("Subnets")
                 if subnet["VpcId"] == table["VpcId"] and subnet["SubnetId"] not in explicit
             ]
         yield RouteTable(
             region.name,
             table["RouteTableId"],
             tuple(region.subnets[subnet] for subnet in served if subnet in region.subnets),
-            tuple(_routes(table["Routes"], region.machines)),
+            tuple(_routes(table["Routes"], region.instances)),
         )
 
 
@@ -196,7 +200,7 @@ def _routes(routes: Sequence[Json], instances: Sequence[Json]) -> Iterator[Cloud
 def _target(route: Json) -> tuple[RouteTarget, str]:
     gateway = route.get("GatewayId", "")
     if route.get("State") == "blackhole":
-        return RouteTarget.NOWHERE, ""
+        return RouteTarget.BLACKHOLE, ""
     if gateway == "local":
         return RouteTarget.LOCAL, ""
     if gateway.startswith("igw-"):
@@ -208,9 +212,9 @@ def _target(route: Json) -> tuple[RouteTarget, str]:
     return RouteTarget.GATEWAY, next((route[kind] for kind in GATEWAYS if route.get(kind)), "of an unknown kind")
 
 
-def _peering_ends(region: _Region, vpc_regions: Mapping[str, tuple[str, IPv4Network]]) -> Iterator[PeeringEnd]:
+def _peering_ends(region: _AwsRegion, vpc_regions: Mapping[str, tuple[str, IPv4Network]]) -> Iterator[PeeringEnd]:
     """Yield this region's side of each peering. AWS omits the accepter's CIDR until the peering is accepted."""
-    for peering in region.answers["VpcPeeringConnections"]:
+    for peering in region.responses["VpcPeeringConnections"]:
         sides = peering["RequesterVpcInfo"], peering["AccepterVpcInfo"]
         state = peering["Status"]["Code"]
         for local, remote in (sides, sides[::-1]):
@@ -227,8 +231,8 @@ def _peering_ends(region: _Region, vpc_regions: Mapping[str, tuple[str, IPv4Netw
                 )
 
 
-def _gateways(region: _Region) -> Iterator[InternetGateway]:
-    for gateway in region.answers["InternetGateways"]:
+def _gateways(region: _AwsRegion) -> Iterator[InternetGateway]:
+    for gateway in region.responses["InternetGateways"]:
         attached = any(
             link["VpcId"] in region.vpcs and link["State"] in ("available", "attached")
             for link in gateway["Attachments"]
@@ -236,8 +240,8 @@ def _gateways(region: _Region) -> Iterator[InternetGateway]:
         yield InternetGateway(region.name, gateway["InternetGatewayId"], attached)
 
 
-def _security_groups(region: _Region) -> Iterator[SecurityGroup]:
-    for group in region.of("SecurityGroups"):
+def _security_groups(region: _AwsRegion) -> Iterator[SecurityGroup]:
+    for group in region.resources("SecurityGroups"):
         yield SecurityGroup(
             region.name,
             _group_name(group),
@@ -250,7 +254,7 @@ def _group_name(group: Json) -> str:
     return f"{group['GroupName']} ({group['GroupId']})"
 
 
-def _rules(region: _Region, permission: Json) -> Iterator[SecurityRule]:
+def _rules(region: _AwsRegion, permission: Json) -> Iterator[SecurityRule]:
     """Yield one rule per source of an IpPermissions item."""
     protocol = permission["IpProtocol"]
     if protocol in ICMP_V6:
@@ -272,8 +276,8 @@ def _rules(region: _Region, permission: Json) -> Iterator[SecurityRule]:
             )
 
 
-def _instances(region: _Region) -> Iterator[Instance]:
-    for instance in region.machines:
+def _instances(region: _AwsRegion) -> Iterator[Instance]:
+    for instance in region.instances:
         address, public = IPv4Address(instance["PrivateIpAddress"]), instance.get("PublicIpAddress")
         if address not in region.plan.node_cidr:
             continue
@@ -290,17 +294,17 @@ def _instances(region: _Region) -> Iterator[Instance]:
         )
 
 
-def _gaps(region: _Region) -> Iterator[Gap]:
+def _gaps(region: _AwsRegion) -> Iterator[Gap]:
     """Report references to prefix lists, whose entries are not queried."""
     references = [
         ("route_tables", f"route table {table['RouteTableId']}", route["DestinationPrefixListId"])
-        for table in region.of("RouteTables")
+        for table in region.resources("RouteTables")
         for route in table["Routes"]
-        if route.get("DestinationPrefixListId") and not route.get("GatewayId", "").startswith(ENDPOINT)
+        if route.get("DestinationPrefixListId") and not route.get("GatewayId", "").startswith(ENDPOINT_PREFIX)
     ]
     references += [
         ("security_groups", f"security group {_group_name(group)}", prefix_list["PrefixListId"])
-        for group in region.of("SecurityGroups")
+        for group in region.resources("SecurityGroups")
         for permission in group["IpPermissions"]
         for prefix_list in permission.get("PrefixListIds", ())
     ]

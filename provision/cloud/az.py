@@ -68,7 +68,7 @@ class Az:
         command = " ".join(takewhile(lambda word: not word.startswith("-"), arguments))
         raise ProvisionError(what, where=f"az {command}", observed=reason[:_EXCERPT], remedy=remedy)
 
-    def each(self, ids: Iterable[str], *arguments: str) -> list[Any]:
+    def for_each(self, ids: Iterable[str], *arguments: str) -> list[Any]:
         """Run a command for each resource id, concurrently, and return the outputs in order.
 
         Each id gets its own process. Given several --ids, az exits with 0 if only some fail, and 2.91 sporadically

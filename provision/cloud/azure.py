@@ -13,13 +13,13 @@ from typing import Any
 
 from provision.errors import ProvisionError
 
-LISTED = ("vnet", "nsg", "nic", "public-ip")
+LISTABLE_KINDS = ("vnet", "nsg", "nic", "public-ip")
 """Resource types that az lists for an entire subscription. Route tables are fetched by id."""
 
-PATIENCE = timedelta(seconds=120)
+COMMAND_TIMEOUT = timedelta(seconds=120)
 """Per command; on a busy machine az takes seconds just to start."""
 
-RENAMED = {
+RENAMED_FIELDS = {
     "enableIpForwarding": "enableIPForwarding",
     "privateIpAddress": "privateIPAddress",
     "publicIpAddress": "publicIPAddress",
@@ -27,15 +27,17 @@ RENAMED = {
 """Field name before az 2.46 -> current name."""
 
 
-def ask_azure(subscription: str = "") -> dict[str, list[Any]]:
+def query_azure(subscription: str = "") -> dict[str, list[Any]]:
     """Return the resources of each of `azure_facts.KINDS` in the subscription, by default the current one.
 
     Raises:
         ProvisionError: az is missing or not logged in, permission is denied, or Azure is unreachable.
     """
     scope = ("--subscription", subscription) if subscription else ()
-    with ThreadPoolExecutor(max_workers=len(LISTED), thread_name_prefix="az") as pool:
-        resources = dict(zip(LISTED, pool.map(lambda kind: _ask(kind, "list", *scope), LISTED), strict=True))
+    with ThreadPoolExecutor(max_workers=len(LISTABLE_KINDS), thread_name_prefix="az") as pool:
+        resources = dict(
+            zip(LISTABLE_KINDS, pool.map(lambda kind: _query(kind, "list", *scope), LISTABLE_KINDS), strict=True)
+        )
     subnets = (subnet for vnet in resources["vnet"] for subnet in vnet["subnets"])
     tables = sorted({subnet["routeTable"]["id"] for subnet in subnets if subnet.get("routeTable")})
     return {**resources, "route-table": _route_tables(tables) if tables else []}
@@ -43,7 +45,7 @@ def ask_azure(subscription: str = "") -> dict[str, list[Any]]:
 
 def _route_tables(ids: list[str]) -> list[Any]:
     """`az ... show --ids` exits with 0 when only some of the ids fail, and leaves those out."""
-    tables = [table for table in _ask("route-table", "show", "--ids", *ids) if table]
+    tables = [table for table in _query("route-table", "show", "--ids", *ids) if table]
     returned = {table["id"].lower() for table in tables}
     if missing := [each for each in ids if each.lower() not in returned]:
         raise ProvisionError(
@@ -55,7 +57,7 @@ def _route_tables(ids: list[str]) -> list[Any]:
     return tables
 
 
-def _ask(kind: str, *arguments: str) -> list[Any]:
+def _query(kind: str, *arguments: str) -> list[Any]:
     where = f"az network {kind} {arguments[0]}"
     try:
         code, stdout, stderr = _run(["az", "network", kind, *arguments, "--output", "json", "--only-show-errors"])
@@ -67,7 +69,9 @@ def _ask(kind: str, *arguments: str) -> list[Any]:
         ) from None
     except subprocess.TimeoutExpired:
         raise ProvisionError(
-            f"no response from Azure within {PATIENCE.total_seconds():.0f} s", where=where, cause="no connectivity"
+            f"no response from Azure within {COMMAND_TIMEOUT.total_seconds():.0f} s",
+            where=where,
+            cause="no connectivity",
         ) from None
     if code and "az login" in stderr:
         raise ProvisionError("az is not logged in", where=where, observed=stderr, remedy="run `az login`")
@@ -79,7 +83,9 @@ def _ask(kind: str, *arguments: str) -> list[Any]:
             remedy="check that the signed-in principal has the Reader role in the subscription",
         )
     try:
-        resources = json.loads(stdout, object_hook=lambda item: {RENAMED.get(key, key): item[key] for key in item})
+        resources = json.loads(
+            stdout, object_hook=lambda item: {RENAMED_FIELDS.get(key, key): item[key] for key in item}
+        )
     except ValueError as error:
         raise ProvisionError("the output is not JSON", where=where, observed=str(error)) from error
     return resources if isinstance(resources, list) else [resources]
@@ -97,7 +103,7 @@ def _run(command: list[str]) -> tuple[int, str, str]:
         start_new_session=True,
     ) as process:
         try:
-            stdout, stderr = process.communicate(timeout=PATIENCE.total_seconds())
+            stdout, stderr = process.communicate(timeout=COMMAND_TIMEOUT.total_seconds())
         except BaseException:
             with suppress(ProcessLookupError, PermissionError):  # macOS: EPERM if only zombies are left
                 os.killpg(process.pid, signal.SIGKILL)

@@ -14,21 +14,21 @@ from typing import Any
 
 from analysis.core.plan import RegionPlan
 from analysis.facts import (
+    CloudNetworks,
     CloudRoute,
+    CloudVpc,
     Gap,
     Instance,
-    Network,
-    Networks,
     PeeringEnd,
     RouteTable,
     RouteTarget,
     SecurityGroup,
     SecurityRule,
 )
-from analysis.underlay.security_groups.evaluation import CLOUDS_OWN, NOT_THE_INTERNET
+from analysis.underlay.security_groups.evaluation import AZURE_PLATFORM_CIDR, NON_PUBLIC_CIDRS
 from analysis.underlay.security_groups.flow_sets import ANYWHERE, ICMP, TCP, UDP, WITH_PORTS
-from analysis.underlay.vpc import UNUSED_PRIVATE
-from provision.cloud.responses import Member, planned_range, whereabouts
+from analysis.underlay.vpc import AZURE_DEFAULT_BLACKHOLES
+from provision.cloud.responses import GroupMember, group_cidrs, match_planned_cidr
 from provision.errors import ProvisionError
 
 KINDS = ("vnet", "nsg", "nic", "public-ip", "route-table")
@@ -38,7 +38,7 @@ CONNECTED = "Connected"
 GATEWAY_SUBNET = "GatewaySubnet"
 """The mandatory name of the subnet for VPN and ExpressRoute gateways."""
 
-AZURES_OWN = {"name": "(system routes)", "routes": ()}
+SYSTEM_ROUTE_TABLE = {"name": "(system routes)", "routes": ()}
 """The route table of subnets that have none."""
 
 ANY = "*"
@@ -49,7 +49,7 @@ TARGETS = {
     "internet": RouteTarget.INTERNET,
     "virtualappliance": RouteTarget.INSTANCE,
     "virtualnetworkgateway": RouteTarget.GATEWAY,
-    "none": RouteTarget.NOWHERE,
+    "none": RouteTarget.BLACKHOLE,
 }
 LAST_PORT = 65535
 
@@ -57,18 +57,18 @@ Json = Mapping[str, Any]
 
 
 @dataclass(frozen=True)
-class _Node:
+class _AzureNode:
     """A VM's primary IP configuration. `groups` are NSG ids."""
 
     name: str
     address: IPv4Address
     public_address: IPv4Address | None
-    forwards: bool | None
+    ip_forwarding: bool | None
     groups: tuple[str, ...]
 
 
 @dataclass(frozen=True)
-class _Region:
+class _AzureRegion:
     """One region's view of the subscription.
 
     Attributes:
@@ -78,9 +78,9 @@ class _Region:
     """
 
     plan: RegionPlan
-    lists: Mapping[str, Mapping[str, Json]]
+    resources: Mapping[str, Mapping[str, Json]]
     vnets: Mapping[str, IPv4Network]
-    homes: Mapping[str, RegionPlan]
+    vnet_regions: Mapping[str, RegionPlan]
 
     @property
     def name(self) -> str:
@@ -88,25 +88,25 @@ class _Region:
 
     @cached_property
     def subnets(self) -> dict[str, Json]:
-        return {_id(subnet): subnet for vnet in self.vnets for subnet in self.lists["vnet"][vnet]["subnets"]}
+        return {_id(subnet): subnet for vnet in self.vnets for subnet in self.resources["vnet"][vnet]["subnets"]}
 
     @cached_property
     def peerings(self) -> list[Json]:
-        return [peering for vnet in self.vnets for peering in self.lists["vnet"][vnet]["virtualNetworkPeerings"]]
+        return [peering for vnet in self.vnets for peering in self.resources["vnet"][vnet]["virtualNetworkPeerings"]]
 
     @cached_property
     def interfaces(self) -> list[tuple[Json, Json]]:
         """(NIC, IPv4 configuration) pairs of the VMs in the region's VNets."""
         return [
             (nic, configuration)
-            for nic in self.lists["nic"].values()
+            for nic in self.resources["nic"].values()
             for configuration in nic["ipConfigurations"]
             if nic.get("virtualMachine") and _id(configuration.get("subnet")) in self.subnets
             if configuration.get("privateIPAddressVersion") != "IPv6"
         ]
 
     @cached_property
-    def nodes(self) -> list[_Node]:
+    def nodes(self) -> list[_AzureNode]:
         """The VMs in the node subnet. Secondary IP configurations belong to pods."""
         return [
             _node(self, nic, configuration)
@@ -118,14 +118,14 @@ class _Region:
     @cached_property
     def node_table(self) -> Json:
         """The node subnet's route table."""
-        used = (_id(subnet.get("routeTable")) for subnet in self.subnets.values() if self._holds_nodes(subnet))
-        return self.lists["route-table"].get(next(used, ""), AZURES_OWN)
+        used = (_id(subnet.get("routeTable")) for subnet in self.subnets.values() if self._is_node_subnet(subnet))
+        return self.resources["route-table"].get(next(used, ""), SYSTEM_ROUTE_TABLE)
 
-    def _holds_nodes(self, subnet: Json) -> bool:
-        return self.plan.node_cidr in _ranges(subnet)
+    def _is_node_subnet(self, subnet: Json) -> bool:
+        return self.plan.node_cidr in _prefixes(subnet)
 
     @cached_property
-    def inside(self) -> tuple[IPv4Network, ...]:
+    def virtual_network_cidrs(self) -> tuple[IPv4Network, ...]:
         """The CIDRs of the VirtualNetwork service tag.
 
         Azure includes prefixes routed to a virtual appliance, even 0.0.0.0/0. Unlike Azure, this also includes unpeered
@@ -135,49 +135,53 @@ class _Region:
         return tuple(
             collapse_addresses(
                 [
-                    *(cidr for vnet in self.homes for cidr in _ranges(self.lists["vnet"][vnet]["addressSpace"])),
-                    *(cidr for peering in peers for cidr in _ranges(peering["remoteAddressSpace"])),
+                    *(
+                        cidr
+                        for vnet in self.vnet_regions
+                        for cidr in _prefixes(self.resources["vnet"][vnet]["addressSpace"])
+                    ),
+                    *(cidr for peering in peers for cidr in _prefixes(peering["remoteAddressSpace"])),
                     *(
                         cidr
                         for route in self.node_table["routes"]
                         if _target(route) is RouteTarget.INSTANCE
-                        for cidr in _ranges(route)
+                        for cidr in _prefixes(route)
                     ),
                 ]
             )
         )
 
-    def sources(self, prefix: str) -> tuple[IPv4Network, ...] | None:
+    def resolve_prefix(self, prefix: str) -> tuple[IPv4Network, ...] | None:
         """Resolve an address prefix or service tag to CIDRs; None for an unknown tag."""
         match prefix.lower():
             case "*" | "any":
                 return (ANYWHERE,)
             case "virtualnetwork":
-                return self.inside
+                return self.virtual_network_cidrs
             case "azureloadbalancer":
-                return (CLOUDS_OWN,)
+                return (AZURE_PLATFORM_CIDR,)
             case "internet":
-                return _all_but([*NOT_THE_INTERNET, *self.inside])
+                return _complement([*NON_PUBLIC_CIDRS, *self.virtual_network_cidrs])
         try:
-            return tuple(_parsed([prefix]))
+            return tuple(_parse_ipv4([prefix]))
         except ValueError:
             return None
 
     def members(self, group: str) -> Iterator[IPv4Network]:
         """Resolve an application security group to CIDRs."""
         candidates = (
-            Member(
+            GroupMember(
                 IPv4Address(configuration["privateIPAddress"]),
                 _id(configuration["subnet"]),
                 [_id(each) for each in configuration.get("applicationSecurityGroups") or ()],
             )
             for _, configuration in self.interfaces
         )
-        cidrs = {name: prefixes[0] for name, subnet in self.subnets.items() if (prefixes := _ranges(subnet))}
-        return whereabouts(group, candidates, cidrs)
+        cidrs = {name: prefixes[0] for name, subnet in self.subnets.items() if (prefixes := _prefixes(subnet))}
+        return group_cidrs(group, candidates, cidrs)
 
 
-def networks_of(regions: Sequence[RegionPlan], responses: Mapping[str, Sequence[Json]]) -> Networks:
+def parse_networks(regions: Sequence[RegionPlan], responses: Mapping[str, Sequence[Json]]) -> CloudNetworks:
     """Build the facts from the subscription's resources of each of `KINDS`.
 
     Raises:
@@ -187,14 +191,14 @@ def networks_of(regions: Sequence[RegionPlan], responses: Mapping[str, Sequence[
         resources = {kind: {_id(item): item for item in responses[kind]} for kind in KINDS}
         vnets = {region.name: _vnets(region, resources["vnet"]) for region in regions}
         vnet_regions = {vnet: region for region in regions for vnet in vnets[region.name]}
-        views = [_Region(region, resources, vnets[region.name], vnet_regions) for region in regions]
-        return Networks(
+        views = [_AzureRegion(region, resources, vnets[region.name], vnet_regions) for region in regions]
+        return CloudNetworks(
             networks=tuple(network for region in views for network in _networks(region)),
             route_tables=tuple(table for region in views for table in _route_tables(region)),
             peerings=tuple(_peering_end(region, peering) for region in views for peering in region.peerings),
             security_groups=tuple(group for region in views for group in _security_groups(region)),
             instances=tuple(instance for region in views for instance in _instances(region)),
-            gaps=tuple(gap for region in views for gap in (*_hidden_routes(region), *_hidden_rules(region))),
+            gaps=tuple(gap for region in views for gap in (*_route_gaps(region), *_rule_gaps(region))),
         )
     except (KeyError, TypeError, AttributeError, ValueError, IndexError) as error:
         raise ProvisionError(f"cannot parse the Azure response: {error!r}") from error
@@ -203,10 +207,12 @@ def networks_of(regions: Sequence[RegionPlan], responses: Mapping[str, Sequence[
 def _vnets(plan: RegionPlan, vnets: Mapping[str, Json]) -> dict[str, IPv4Network]:
     """Return {VNet id: CIDR} of the VNets that match the plan, preferring those whose location is the region's name."""
     matches = {
-        name: overlap for name, vnet in vnets.items() if (overlap := planned_range(plan, _ranges(vnet["addressSpace"])))
+        name: overlap
+        for name, vnet in vnets.items()
+        if (overlap := match_planned_cidr(plan, _prefixes(vnet["addressSpace"])))
     }
     if not matches:
-        available = [str(cidr) for vnet in vnets.values() for cidr in _ranges(vnet["addressSpace"])]
+        available = [str(cidr) for vnet in vnets.values() for cidr in _prefixes(vnet["addressSpace"])]
         raise ProvisionError(
             "no VNet matches the plan",
             where=plan.name,
@@ -218,22 +224,22 @@ def _vnets(plan: RegionPlan, vnets: Mapping[str, Json]) -> dict[str, IPv4Network
     return {name: cidr for name, cidr in matches.items() if vnets[name]["location"] == plan.name} or matches
 
 
-def _networks(region: _Region) -> Iterator[Network]:
+def _networks(region: _AzureRegion) -> Iterator[CloudVpc]:
     for vnet, cidr in region.vnets.items():
-        subnets = (each for subnet in region.lists["vnet"][vnet]["subnets"] for each in _ranges(subnet))
-        yield Network(region.name, cidr, tuple(subnet for subnet in subnets if subnet.subnet_of(cidr)))
+        subnets = (each for subnet in region.resources["vnet"][vnet]["subnets"] for each in _prefixes(subnet))
+        yield CloudVpc(region.name, cidr, tuple(subnet for subnet in subnets if subnet.subnet_of(cidr)))
 
 
-def _route_tables(region: _Region) -> Iterator[RouteTable]:
+def _route_tables(region: _AzureRegion) -> Iterator[RouteTable]:
     """Yield each user-defined route table, and the system routes for subnets without one."""
-    for vnet in (region.lists["vnet"][vnet] for vnet in region.vnets):
+    for vnet in (region.resources["vnet"][vnet] for vnet in region.vnets):
         for table_id in dict.fromkeys(_id(subnet.get("routeTable")) for subnet in vnet["subnets"]):
-            table: Json = region.lists["route-table"][table_id] if table_id else AZURES_OWN
+            table: Json = region.resources["route-table"][table_id] if table_id else SYSTEM_ROUTE_TABLE
             served = (subnet for subnet in vnet["subnets"] if _id(subnet.get("routeTable")) == table_id)
             yield RouteTable(
                 region.name,
                 table["name"],
-                tuple(cidr for subnet in served for cidr in _ranges(subnet)),
+                tuple(cidr for subnet in served for cidr in _prefixes(subnet)),
                 tuple(_routes(vnet, table["routes"])),
             )
 
@@ -241,18 +247,18 @@ def _route_tables(region: _Region) -> Iterator[RouteTable]:
 def _routes(vnet: Json, user_routes: Iterable[Json]) -> Iterable[CloudRoute]:
     """Compute the effective routes; a later route overrides an earlier one to the same destination."""
     routes = [CloudRoute(ANYWHERE, RouteTarget.INTERNET)]
-    routes += [CloudRoute(cidr, RouteTarget.NOWHERE) for cidr in UNUSED_PRIVATE]
-    routes += [CloudRoute(cidr, RouteTarget.LOCAL) for cidr in _ranges(vnet["addressSpace"])]
+    routes += [CloudRoute(cidr, RouteTarget.BLACKHOLE) for cidr in AZURE_DEFAULT_BLACKHOLES]
+    routes += [CloudRoute(cidr, RouteTarget.LOCAL) for cidr in _prefixes(vnet["addressSpace"])]
     routes += [
         CloudRoute(cidr, RouteTarget.PEERING, peering["name"])
         for peering in vnet["virtualNetworkPeerings"]
         if peering["peeringState"] == CONNECTED
-        for cidr in _ranges(peering["remoteAddressSpace"])
+        for cidr in _prefixes(peering["remoteAddressSpace"])
     ]
     routes += [
         CloudRoute(cidr, _target(route), route.get("nextHopIpAddress") or "")
         for route in user_routes
-        for cidr in _ranges(route)
+        for cidr in _prefixes(route)
     ]
     return {route.destination: route for route in routes}.values()
 
@@ -261,16 +267,16 @@ def _target(route: Json) -> RouteTarget:
     return TARGETS[route["nextHopType"].lower()]
 
 
-def _peering_end(region: _Region, peering: Json) -> PeeringEnd:
+def _peering_end(region: _AzureRegion, peering: Json) -> PeeringEnd:
     """Use the address space as it was peered: Azure does not sync later changes automatically."""
-    peer = region.homes.get(_id(peering["remoteVirtualNetwork"]))
-    prefixes = _ranges(peering["remoteAddressSpace"])
+    peer = region.vnet_regions.get(_id(peering["remoteVirtualNetwork"]))
+    prefixes = _prefixes(peering["remoteAddressSpace"])
     state = peering["peeringState"]
     return PeeringEnd(
         region=region.name,
         name=peering["name"],
         peer_region=peer.name if peer else "",
-        peer_network=(peer and planned_range(peer, prefixes)) or next(iter(prefixes), None),
+        peer_network=(peer and match_planned_cidr(peer, prefixes)) or next(iter(prefixes), None),
         active=state == CONNECTED,
         state=state,
         allows_traffic=peering.get("allowVirtualNetworkAccess"),
@@ -278,36 +284,36 @@ def _peering_end(region: _Region, peering: Json) -> PeeringEnd:
     )
 
 
-def _node(region: _Region, nic: Json, configuration: Json) -> _Node:
+def _node(region: _AzureRegion, nic: Json, configuration: Json) -> _AzureNode:
     """Build a node with both the subnet's and the NIC's NSG."""
     subnet = region.subnets[_id(configuration["subnet"])]
     groups = (_id(holder.get("networkSecurityGroup")) for holder in (subnet, nic))
-    public = region.lists["public-ip"].get(_id(configuration.get("publicIPAddress")), {}).get("ipAddress")
-    return _Node(
+    public = region.resources["public-ip"].get(_id(configuration.get("publicIPAddress")), {}).get("ipAddress")
+    return _AzureNode(
         name=nic["virtualMachine"]["id"].rpartition("/")[2],
         address=IPv4Address(configuration["privateIPAddress"]),
         public_address=IPv4Address(public) if public else None,
-        forwards=nic.get("enableIPForwarding"),
+        ip_forwarding=nic.get("enableIPForwarding"),
         groups=tuple(dict.fromkeys(filter(None, groups))),
     )
 
 
-def _instances(region: _Region) -> Iterator[Instance]:
+def _instances(region: _AzureRegion) -> Iterator[Instance]:
     for node in region.nodes:
         yield Instance(
             region=region.name,
             node=node.name,
             address=node.address,
             public_address=node.public_address,
-            ip_forwarding=node.forwards,
+            ip_forwarding=node.ip_forwarding,
             groups=tuple(_group_name(group) for group in node.groups),
         )
 
 
-def _groups(region: _Region) -> dict[str, Json]:
+def _groups(region: _AzureRegion) -> dict[str, Json]:
     """Return the NSGs attached to nodes, by id, omitting those that az did not list."""
     used = dict.fromkeys(group for node in region.nodes for group in node.groups)
-    return {group: region.lists["nsg"][group] for group in used if group in region.lists["nsg"]}
+    return {group: region.resources["nsg"][group] for group in used if group in region.resources["nsg"]}
 
 
 def _group_name(group: str) -> str:
@@ -316,7 +322,7 @@ def _group_name(group: str) -> str:
     return f"{parts[4]}/{parts[-1]}"
 
 
-def _security_groups(region: _Region) -> Iterator[SecurityGroup]:
+def _security_groups(region: _AzureRegion) -> Iterator[SecurityGroup]:
     for name, group in _groups(region).items():
         yield SecurityGroup(
             region.name,
@@ -334,20 +340,20 @@ def _inbound(rules: Iterable[Json]) -> Iterator[Json]:
     return (rule for rule in rules if rule["direction"].lower() == "inbound")
 
 
-def _security_rules(region: _Region, group: str, rule: Json, *, builtin: bool) -> Iterator[SecurityRule]:
+def _security_rules(region: _AzureRegion, group: str, rule: Json, *, builtin: bool) -> Iterator[SecurityRule]:
     """Yield one rule per destination port range.
 
     A rule limited to some nodes or source ports is kept if it allows and dropped if it denies. `_rule_gaps` reports it.
     """
     allow = rule["access"].lower() == "allow"
-    matches = _guarded(region, group, rule)
-    sources = [cidr for prefix in _either(rule, "sourceAddressPrefix") for cidr in region.sources(prefix) or ()]
+    matches = _destination_matches(region, group, rule)
+    sources = [cidr for prefix in _values(rule, "sourceAddressPrefix") for cidr in region.resolve_prefix(prefix) or ()]
     for members in rule.get("sourceApplicationSecurityGroups") or ():
         sources += region.members(_id(members))
-    if not sources or not any(matches) or not (allow or _is_whole(rule, matches)):
+    if not sources or not any(matches) or not (allow or _is_unconditional(rule, matches)):
         return
     protocol = PROTOCOLS[rule["protocol"].lower()]
-    for ports in _either(rule, "destinationPortRange"):
+    for ports in _values(rule, "destinationPortRange"):
         first, _, last = ports.partition("-")
         all_ports = ports == ANY or protocol not in (None, *WITH_PORTS) or (first, last) == ("0", str(LAST_PORT))
         yield SecurityRule(
@@ -361,27 +367,31 @@ def _security_rules(region: _Region, group: str, rule: Json, *, builtin: bool) -
         )
 
 
-def _guarded(region: _Region, group: str, rule: Json) -> list[bool]:
+def _destination_matches(region: _AzureRegion, group: str, rule: Json) -> list[bool]:
     """Return, for each node of the NSG, whether it matches the rule's destination."""
-    prefixes = [cidr for prefix in _either(rule, "destinationAddressPrefix") for cidr in region.sources(prefix) or ()]
+    prefixes = [
+        cidr for prefix in _values(rule, "destinationAddressPrefix") for cidr in region.resolve_prefix(prefix) or ()
+    ]
     for members in rule.get("destinationApplicationSecurityGroups") or ():
         prefixes += region.members(_id(members))
     return [any(node.address in cidr for cidr in prefixes) for node in region.nodes if group in node.groups]
 
 
-def _is_whole(rule: Json, matches: Iterable[bool]) -> bool:
-    return all(matches) and ANY in _either(rule, "sourcePortRange")
+def _is_unconditional(rule: Json, matches: Iterable[bool]) -> bool:
+    return all(matches) and ANY in _values(rule, "sourcePortRange")
 
 
-def _hidden_rules(region: _Region) -> Iterator[Gap]:
+def _rule_gaps(region: _AzureRegion) -> Iterator[Gap]:
     """Report rules with unknown service tags, or with conditions that the facts cannot represent."""
     for name, group in _groups(region).items():
         for rule in _inbound(group["securityRules"]):
-            unknown = [prefix for prefix in _either(rule, "sourceAddressPrefix") if region.sources(prefix) is None]
-            matches = _guarded(region, name, rule)
+            unknown = [
+                prefix for prefix in _values(rule, "sourceAddressPrefix") if region.resolve_prefix(prefix) is None
+            ]
+            matches = _destination_matches(region, name, rule)
             if unknown:
                 reason = f"it references {', '.join(unknown)}, whose CIDRs are unknown"
-            elif any(matches) and not _is_whole(rule, matches):
+            elif any(matches) and not _is_unconditional(rule, matches):
                 reason = "it applies only to some nodes or source ports"
             else:
                 continue
@@ -389,12 +399,14 @@ def _hidden_rules(region: _Region) -> Iterator[Gap]:
             yield Gap(region.name, where, reason, ("security_groups",))
 
 
-def _hidden_routes(region: _Region) -> Iterator[Gap]:
+def _route_gaps(region: _AzureRegion) -> Iterator[Gap]:
     """Report that a gateway may propagate a default route, unless the route table overrides or disables it."""
     gateways = any(subnet["name"] == GATEWAY_SUBNET for subnet in region.subnets.values())
     remote_gateways = any(peering.get("useRemoteGateways") for peering in region.peerings)
     table = region.node_table
-    overridden = table.get("disableBgpRoutePropagation") or any(ANYWHERE in _ranges(route) for route in table["routes"])
+    overridden = table.get("disableBgpRoutePropagation") or any(
+        ANYWHERE in _prefixes(route) for route in table["routes"]
+    )
     if (gateways or remote_gateways) and not overridden:
         yield Gap(
             region.name,
@@ -409,22 +421,22 @@ def _id(resource: Json | None) -> str:
     return str(resource["id"]).lower() if resource else ""
 
 
-def _either(item: Json, key: str) -> list[str]:
+def _values(item: Json, key: str) -> list[str]:
     """Return the values of both the singular and the plural form of a key."""
     plural = f"{key}es" if key.endswith("x") else f"{key}s"
     return [value for value in (item.get(key), *(item.get(plural) or ())) if value]
 
 
-def _ranges(item: Json) -> list[IPv4Network]:
+def _prefixes(item: Json) -> list[IPv4Network]:
     """Return the IPv4 prefixes of an address space, subnet or route, skipping service tags."""
-    return list(_parsed(prefix for prefix in _either(item, "addressPrefix") if prefix[0].isdigit()))
+    return list(_parse_ipv4(prefix for prefix in _values(item, "addressPrefix") if prefix[0].isdigit()))
 
 
-def _parsed(prefixes: Iterable[str]) -> Iterator[IPv4Network]:
+def _parse_ipv4(prefixes: Iterable[str]) -> Iterator[IPv4Network]:
     return (IPv4Network(prefix, strict=False) for prefix in prefixes if ":" not in prefix)
 
 
-def _all_but(prefixes: Iterable[IPv4Network]) -> tuple[IPv4Network, ...]:
+def _complement(prefixes: Iterable[IPv4Network]) -> tuple[IPv4Network, ...]:
     remaining = [ANYWHERE]
     for excluded in collapse_addresses(prefixes):
         remaining = [

@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from analysis.core.plan import RegionPlan
-from analysis.facts import Networks
+from analysis.facts import CloudNetworks
 from provision.cloud.tags import ENVIRONMENT_TAG
 
-ANSWERING = ("aws", "azure")
+SUPPORTED_CLOUDS = ("aws", "azure")
 
 
-def ask_cloud(cloud: str, regions: Sequence[RegionPlan], *, subscription: str = "", provisioned: str = "") -> Networks:
+def query_cloud(
+    cloud: str, regions: Sequence[RegionPlan], *, subscription: str = "", provisioned: str = ""
+) -> CloudNetworks:
     """Return the current VPC facts from the cloud API.
 
     Args:
@@ -26,13 +28,13 @@ def ask_cloud(cloud: str, regions: Sequence[RegionPlan], *, subscription: str = 
     if cloud == "azure":
         from provision.cloud import azure, azure_facts
 
-        lists = azure.ask_azure(subscription)
+        lists = azure.query_azure(subscription)
         if provisioned:
             lists["vnet"] = [v for v in lists["vnet"] if (v.get("tags") or {}).get(ENVIRONMENT_TAG) == provisioned]
-        return azure_facts.networks_of(regions, lists)
+        return azure_facts.parse_networks(regions, lists)
     from provision.cloud import aws, aws_facts, ec2
 
-    responses = aws.ask_aws([region.name for region in regions])
+    responses = aws.query_aws([region.name for region in regions])
     for lists in responses.values() if provisioned else ():
         lists["Vpcs"] = [vpc for vpc in lists["Vpcs"] if ec2.tags_of(vpc).get(ENVIRONMENT_TAG) == provisioned]
-    return aws_facts.networks_of(regions, responses)
+    return aws_facts.parse_networks(regions, responses)

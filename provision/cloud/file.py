@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 from pydantic import TypeAdapter
 
-from analysis.facts import Networks
-from provision.cloud.aws_facts import networks_of
-from provision.cloud.clients import ANSWERING, ask_cloud
+from analysis.facts import CloudNetworks
+from provision.cloud.aws_facts import parse_networks
+from provision.cloud.clients import SUPPORTED_CLOUDS, query_cloud
 from provision.environment.errors import one_of
 from provision.errors import ProvisionError
 from provision.json_documents import json_documents
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from provision.environment.model import Environment
 
 
-def cloud_file_of(environment: Environment, saved: Mapping[str, Path]) -> str:
+def generate_cloud_file(environment: Environment, saved: Mapping[str, Path]) -> str:
     """Return the cloud facts file as JSON text.
 
     Args:
@@ -31,29 +31,29 @@ def cloud_file_of(environment: Environment, saved: Mapping[str, Path]) -> str:
         ProvisionError: the query failed, or a file is unreadable or malformed.
     """
     regions = environment.plan().regions
-    if environment.cloud not in ANSWERING:
+    if environment.cloud not in SUPPORTED_CLOUDS:
         raise ProvisionError(
             f"the cloud of {environment.name} cannot be queried",
             expected="underlay.cloud to be aws or azure",
             remedy="write the file by hand, as docs/guides/cloud-facts.md explains",
         )
     if not saved:
-        return _written(ask_cloud(environment.cloud, regions))
+        return _serialize(query_cloud(environment.cloud, regions))
     if environment.cloud != "aws":
         raise ProvisionError("saved responses are supported for AWS only", remedy="omit the files to query Azure")
     resources: dict[str, dict[str, list[Any]]] = {}
     for region, path in saved.items():
         if region not in (known := [each.name for each in regions]):
             raise ProvisionError(f"{region} is not a region of {environment.name}", expected=one_of(region, known))
-        resources[region] = _answers(path)
-    return _written(networks_of(regions, resources))
+        resources[region] = _read_responses(path)
+    return _serialize(parse_networks(regions, resources))
 
 
-def _written(facts: Networks) -> str:
-    return TypeAdapter(Networks).dump_json(facts, indent=1).decode() + "\n"
+def _serialize(facts: CloudNetworks) -> str:
+    return TypeAdapter(CloudNetworks).dump_json(facts, indent=1).decode() + "\n"
 
 
-def _answers(path: Path) -> dict[str, list[Any]]:
+def _read_responses(path: Path) -> dict[str, list[Any]]:
     """Merge the lists of all JSON documents in the file, by key."""
     resources: defaultdict[str, list[Any]] = defaultdict(list)
     try:

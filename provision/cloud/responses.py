@@ -10,7 +10,7 @@ from analysis.core.plan import RegionPlan
 
 
 @dataclass(frozen=True)
-class Member:
+class GroupMember:
     """An instance's address, with the ids of its subnet and security groups."""
 
     address: IPv4Address
@@ -18,13 +18,15 @@ class Member:
     groups: Collection[str]
 
 
-def planned_range(plan: RegionPlan, cidrs: Collection[IPv4Network]) -> IPv4Network | None:
+def match_planned_cidr(plan: RegionPlan, cidrs: Collection[IPv4Network]) -> IPv4Network | None:
     """Return the VPC CIDR that overlaps the node subnet, else the planned VPC CIDR; None for an unrelated VPC."""
     planned = [cidr for cidr in (plan.node_cidr, plan.network) if cidr]
     return next((cidr for each in planned for cidr in cidrs if cidr.overlaps(each)), None)
 
 
-def whereabouts(group: str, members: Iterable[Member], subnets: Mapping[str, IPv4Network]) -> Iterator[IPv4Network]:
+def group_cidrs(
+    group: str, members: Iterable[GroupMember], subnets: Mapping[str, IPv4Network]
+) -> Iterator[IPv4Network]:
     """Yield a group's addresses: a subnet's CIDR if all its instances are members, else the members' /32s."""
     instances = list(members)
     for subnet, cidr in subnets.items():

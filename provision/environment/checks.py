@@ -11,7 +11,7 @@ from stat import S_IRWXG, S_IRWXO, S_ISREG
 from urllib.parse import urlsplit
 
 from analysis.core.plan import Cni, Encapsulation
-from analysis.core.suggestions import nearest
+from analysis.core.suggestions import closest_match
 from kube.config import Kubeconfig, read_kubeconfig
 from kube.errors import KubeconfigError
 from provision.environment.database_checks import check_database
@@ -21,9 +21,9 @@ from provision.environment.model import CLOUDS, DNS_HOST, Environment
 from provision.environment.policy_checks import check_policy
 from provision.environment.provider_checks import check_provider
 from provision.environment.sections.regions import Region
-from provision.environment.values import write_port_range
+from provision.environment.values import serialize_port_range
 
-RESERVED_AS = {0: "RFC 7607", 23456: "AS_TRANS, RFC 6793", 65535: "RFC 7300"}
+RESERVED_ASNS = {0: "RFC 7607", 23456: "AS_TRANS, RFC 6793", 65535: "RFC 7300"}
 CILIUM_CLUSTER_IDS = range(1, 512)
 """Ids above 255 require `max-connected-clusters=511`."""
 ENCAPSULATIONS = {
@@ -31,7 +31,7 @@ ENCAPSULATIONS = {
     Cni.CILIUM_CLUSTERMESH: (Encapsulation.VXLAN, Encapsulation.GENEVE, Encapsulation.NONE),
     Cni.NATIVE: (Encapsulation.NONE,),
 }
-LARGEST_PACKET = {"aws": 8500}
+MAX_PEERING_MTU = {"aws": 8500}
 """Largest MTU, in bytes, of inter-region VPC peering."""
 
 PROFILE_CNIS = {"aws-calico": Cni.CALICO_BGP, "azure-cilium": Cni.CILIUM_CLUSTERMESH}
@@ -40,27 +40,27 @@ PROFILE_CNIS = {"aws-calico": Cni.CALICO_BGP, "azure-cilium": Cni.CILIUM_CLUSTER
 
 def check_plan(environment: Environment) -> Iterator[Problem]:
     """Yield the inconsistencies between fields, without opening the files that they reference."""
-    yield from _profile(environment)
-    yield from _encapsulation(environment)
-    yield from _cloud(environment)
-    yield from _operators(environment)
-    yield from _open_ports(environment)
+    yield from _check_profile(environment)
+    yield from _check_encapsulation(environment)
+    yield from _check_cloud(environment)
+    yield from _check_administrators(environment)
+    yield from _check_open_ports(environment)
     for index, region in enumerate(environment.regions):
         at: Location = ("regions", index)
-        yield from _ranges_of(region, at)
-        yield from _blocks(environment, region, at)
-        yield from _mesh_identity(environment, region, at)
-        yield from _reflectors(environment, region, at)
-    yield from _doubles(environment)
-    yield from _overlaps(environment)
-    yield from _named_regions(environment)
-    yield from _outsiders(environment)
+        yield from _check_region_cidrs(region, at)
+        yield from _check_blocks(environment, region, at)
+        yield from _check_mesh_identity(environment, region, at)
+        yield from _check_reflectors(environment, region, at)
+    yield from _check_duplicates(environment)
+    yield from _check_overlaps(environment)
+    yield from _check_region_references(environment)
+    yield from _check_external_hosts(environment)
     yield from check_database(environment)
     yield from check_policy(environment)
     yield from check_gate(environment)
-    yield from _calico_options(environment)
-    yield from _capture(environment)
-    yield from _lab(environment)
+    yield from _check_calico_options(environment)
+    yield from _check_capture(environment)
+    yield from _check_lab(environment)
     yield from check_provider(environment)
 
 
@@ -68,18 +68,18 @@ def check_key_files(environment: Environment) -> Iterator[Problem]:
     """Verify that the referenced files exist and that only their owner can access keys and passwords."""
     ssh, access = environment.ssh, environment.database and environment.database.access
     if isinstance(facts := environment.underlay.cloud_facts, Path):
-        yield from _file(("underlay", "cloud_facts"), facts, "the verifier")
+        yield from _check_file(("underlay", "cloud_facts"), facts, "the verifier")
     if ssh:
-        yield from _file(("ssh", "identity_file"), ssh.identity_file, "ssh", secret=True)
-        yield from _file(("ssh", "known_hosts"), ssh.known_hosts, "ssh")
+        yield from _check_file(("ssh", "identity_file"), ssh.identity_file, "ssh", secret=True)
+        yield from _check_file(("ssh", "known_hosts"), ssh.known_hosts, "ssh")
     if access:
         at: Location = ("database", "access")
         for key in ("ca_file", "certificate", "key", "password_file"):
             secret = key in ("key", "password_file")
-            yield from _file((*at, key), getattr(access, key), "the SQL client", secret=secret)
+            yield from _check_file((*at, key), getattr(access, key), "the SQL client", secret=secret)
 
 
-def _file(at: Location, path: Path | None, reader: str, *, secret: bool = False) -> Iterator[Problem]:
+def _check_file(at: Location, path: Path | None, reader: str, *, secret: bool = False) -> Iterator[Problem]:
     if path is None:
         return
     advice = f"a local file that {reader} can read"
@@ -116,15 +116,15 @@ def check_kubeconfigs(environment: Environment) -> Iterator[Problem]:
                 str(path),
             )
             continue
-        yield from _context(kubeconfig, context, ("regions", index, "context"), region, servers)
+        yield from _check_context(kubeconfig, context, ("regions", index, "context"), region, servers)
 
 
-def _context(
+def _check_context(
     kubeconfig: Kubeconfig, context: str, at: Location, region: Region, servers: dict[str, Region]
 ) -> Iterator[Problem]:
     if context not in kubeconfig.contexts:
         available = ", ".join(kubeconfig.contexts)
-        suggestion = nearest(context, kubeconfig.contexts)
+        suggestion = closest_match(context, kubeconfig.contexts)
         advice = f"{suggestion}? (available contexts: {available})" if suggestion else f"one of {available}"
         yield Problem(at, f"is not a context of {kubeconfig.path}", advice, context)
         return
@@ -135,7 +135,9 @@ def _context(
         return
     server = cluster.server
     # A gateway can serve many clusters at one URL and select one by user or by SNI.
-    route = f"{_same_server(server)} {cluster.proxy_url} {cluster.tls_server_name} {kubeconfig.context(context).user}"
+    route = (
+        f"{_normalize_server(server)} {cluster.proxy_url} {cluster.tls_server_name} {kubeconfig.context(context).user}"
+    )
     if not server:
         yield Problem(at, f"has no cluster in {kubeconfig.path}", "a context whose cluster has a server", context)
     elif cluster.insecure_skip_tls_verify:
@@ -153,7 +155,7 @@ def _context(
         servers[route] = region
 
 
-def _same_server(url: str) -> str:
+def _normalize_server(url: str) -> str:
     try:
         parts = urlsplit(url if "//" in url else f"https://{url}")
         return f"{(parts.hostname or '').rstrip('.')}:{parts.port or 443}{parts.path.rstrip('/')}"
@@ -161,7 +163,7 @@ def _same_server(url: str) -> str:
         return url
 
 
-def _profile(environment: Environment) -> Iterator[Problem]:
+def _check_profile(environment: Environment) -> Iterator[Problem]:
     kind = PROFILE_CNIS.get(environment.profile, environment.cni.kind)
     if kind is not environment.cni.kind:
         yield Problem(
@@ -172,14 +174,14 @@ def _profile(environment: Environment) -> Iterator[Problem]:
         )
 
 
-def _calico_options(environment: Environment) -> Iterator[Problem]:
+def _check_calico_options(environment: Environment) -> Iterator[Problem]:
     cni = environment.cni
     for key, value in (("federation", cni.federation), ("typha", cni.typha)):
         if value is not None and cni.kind is not Cni.CALICO_BGP:
             yield Problem(("cni", key), "applies to calico-bgp only", f"no such key with {cni.kind.value}")
 
 
-def _encapsulation(environment: Environment) -> Iterator[Problem]:
+def _check_encapsulation(environment: Environment) -> Iterator[Problem]:
     kind = environment.cni.kind
     if environment.encapsulation not in ENCAPSULATIONS[kind]:
         yield Problem(
@@ -192,7 +194,7 @@ def _encapsulation(environment: Environment) -> Iterator[Problem]:
         yield Problem(("cni", "cross_subnet"), "needs calico-bgp with an encapsulation", "false", "true")
 
 
-def _cloud(environment: Environment) -> Iterator[Problem]:
+def _check_cloud(environment: Environment) -> Iterator[Problem]:
     cloud = environment.cloud
     implied = CLOUDS.get(environment.profile, cloud)
     if environment.underlay.cloud and implied != cloud:
@@ -212,7 +214,7 @@ def _cloud(environment: Environment) -> Iterator[Problem]:
     source = environment.underlay.cloud_facts
     if cloud and isinstance(source, str) and source != cloud:
         yield Problem(("underlay", "cloud_facts"), f"conflicts with the regions' cloud, {cloud}", cloud, source)
-    if environment.underlay.path_mtu > (largest := LARGEST_PACKET.get(cloud, environment.underlay.path_mtu)):
+    if environment.underlay.path_mtu > (largest := MAX_PEERING_MTU.get(cloud, environment.underlay.path_mtu)):
         yield Problem(
             ("underlay", "path_mtu"),
             f"exceeds the inter-region MTU of {cloud}",
@@ -221,14 +223,14 @@ def _cloud(environment: Environment) -> Iterator[Problem]:
         )
 
 
-def _operators(environment: Environment) -> Iterator[Problem]:
+def _check_administrators(environment: Environment) -> Iterator[Problem]:
     administrators = environment.underlay.administrators
     for index, source in enumerate(administrators):
         at: Location = ("underlay", "administrators", index)
         for other in administrators[:index]:
             if source.overlaps(other):
                 yield Problem(at, f"overlaps {other}", "each address once", str(source))
-        for location, region, cidr in _ranges(environment):
+        for location, region, cidr in _planned_cidrs(environment):
             if location[-1] in ("pod_cidr", "service_cidr") and source.overlaps(cidr):
                 yield Problem(
                     at,
@@ -238,20 +240,20 @@ def _operators(environment: Environment) -> Iterator[Problem]:
                 )
 
 
-def _open_ports(environment: Environment) -> Iterator[Problem]:
+def _check_open_ports(environment: Environment) -> Iterator[Problem]:
     ranges = environment.underlay.open_ports
     for index, (first, last) in enumerate(ranges):
         for low, high in ranges[:index]:
             if first <= high and low <= last:
                 yield Problem(
                     ("underlay", "open_ports", index),
-                    f"overlaps {write_port_range((low, high))}",
+                    f"overlaps {serialize_port_range((low, high))}",
                     "each port once",
-                    str(write_port_range((first, last))),
+                    str(serialize_port_range((first, last))),
                 )
 
 
-def _ranges_of(region: Region, at: Location) -> Iterator[Problem]:
+def _check_region_cidrs(region: Region, at: Location) -> Iterator[Problem]:
     nodes, vpc = region.node_cidr, region.network
     if vpc and not nodes.subnet_of(vpc):
         yield Problem((*at, "node_cidr"), "is not inside network", f"a subnet of {vpc}", str(nodes))
@@ -276,7 +278,7 @@ def _ranges_of(region: Region, at: Location) -> Iterator[Problem]:
         )
 
 
-def _blocks(environment: Environment, region: Region, at: Location) -> Iterator[Problem]:
+def _check_blocks(environment: Environment, region: Region, at: Location) -> Iterator[Problem]:
     size, pods = environment.block_size_of(region), region.pod_cidr
     location = (*at, "block_size" if region.block_size else "pod_cidr")
     if size < pods.prefixlen:
@@ -295,19 +297,19 @@ def _blocks(environment: Environment, region: Region, at: Location) -> Iterator[
         )
 
 
-def _mesh_identity(environment: Environment, region: Region, at: Location) -> Iterator[Problem]:
+def _check_mesh_identity(environment: Environment, region: Region, at: Location) -> Iterator[Problem]:
     kind = environment.cni.kind
     if kind is Cni.CALICO_BGP:
         if region.as_number is None:
             yield Problem((*at, "as_number"), "is missing", "the cluster's ASN, like as_number: 64512")
-        elif region.as_number in RESERVED_AS:
+        elif region.as_number in RESERVED_ASNS:
             yield Problem(
                 (*at, "as_number"),
-                f"is reserved ({RESERVED_AS[region.as_number]})",
+                f"is reserved ({RESERVED_ASNS[region.as_number]})",
                 "a private ASN: 64512 to 65534, or 4200000000 to 4294967294",
                 str(region.as_number),
             )
-        if region.cluster_id is not None and not _is_dotted(region.cluster_id):
+        if region.cluster_id is not None and not _is_dotted_quad(region.cluster_id):
             yield Problem(
                 (*at, "cluster_id"),
                 "is not a route reflector cluster id",
@@ -327,12 +329,12 @@ def _mesh_identity(environment: Environment, region: Region, at: Location) -> It
         yield Problem((*at, "cluster_id"), "is not a Cilium cluster id", "a number from 1 to 511", region.cluster_id)
 
 
-def _is_dotted(text: str) -> bool:
+def _is_dotted_quad(text: str) -> bool:
     parts = text.split(".")
     return len(parts) == 4 and all(part.isdecimal() and int(part) <= 255 for part in parts)
 
 
-def _reflectors(environment: Environment, region: Region, at: Location) -> Iterator[Problem]:
+def _check_reflectors(environment: Environment, region: Region, at: Location) -> Iterator[Problem]:
     reflectors, location = region.route_reflectors, (*at, "route_reflectors")
     if reflectors is None:
         return
@@ -355,18 +357,18 @@ def _reflectors(environment: Environment, region: Region, at: Location) -> Itera
         )
 
 
-def _doubles(environment: Environment) -> Iterator[Problem]:
+def _check_duplicates(environment: Environment) -> Iterator[Problem]:
     regions = environment.regions
-    yield from _same("name", [region.name for region in regions], regions, "a unique name")
+    yield from _check_unique("name", [region.name for region in regions], regions, "a unique name")
     contexts = [f"{environment.kubeconfig_of(region)} {environment.context_of(region)}" for region in regions]
     display_values = [environment.context_of(region) for region in regions]
-    yield from _same("context", contexts, regions, "a unique context", display_values)
-    yield from _same("as_number", [region.as_number for region in regions], regions, "a unique ASN")
-    yield from _same("cluster_id", [region.cluster_id for region in regions], regions, "a unique cluster id")
-    yield from _same("cluster_name", [region.cluster_name for region in regions], regions, "a unique name")
+    yield from _check_unique("context", contexts, regions, "a unique context", display_values)
+    yield from _check_unique("as_number", [region.as_number for region in regions], regions, "a unique ASN")
+    yield from _check_unique("cluster_id", [region.cluster_id for region in regions], regions, "a unique cluster id")
+    yield from _check_unique("cluster_name", [region.cluster_name for region in regions], regions, "a unique name")
 
 
-def _same(
+def _check_unique(
     key: str,
     values: Iterable[object],
     regions: tuple[Region, ...],
@@ -387,10 +389,10 @@ def _same(
             )
 
 
-def _overlaps(environment: Environment) -> Iterator[Problem]:
+def _check_overlaps(environment: Environment) -> Iterator[Problem]:
     """Report overlapping CIDRs. Service CIDRs may overlap each other unless they are routed between clusters."""
-    for (a_at, a_region, a), (b_at, b_region, b) in combinations(_ranges(environment), 2):
-        if a_region is b_region and b_at[-1] == "pod_cidr" and _pods_share_network(environment, a_region):
+    for (a_at, a_region, a), (b_at, b_region, b) in combinations(_planned_cidrs(environment), 2):
+        if a_region is b_region and b_at[-1] == "pod_cidr" and _pods_share_vpc(environment, a_region):
             continue
         both_services = a_at[-1] == b_at[-1] == "service_cidr"
         if a.overlaps(b) and not (both_services and not environment.services_routed):
@@ -402,14 +404,14 @@ def _overlaps(environment: Environment) -> Iterator[Problem]:
             )
 
 
-def _pods_share_network(environment: Environment, region: Region) -> bool:
+def _pods_share_vpc(environment: Environment, region: Region) -> bool:
     """Natively routed pods may use part of the VPC, and even the node subnet if the VPC allocates each address."""
     return environment.cni.kind is Cni.NATIVE and (
         region.block_size == region.pod_cidr.max_prefixlen or not region.pod_cidr.overlaps(region.node_cidr)
     )
 
 
-def _ranges(environment: Environment) -> Iterator[tuple[Location, Region, IPv4Network]]:
+def _planned_cidrs(environment: Environment) -> Iterator[tuple[Location, Region, IPv4Network]]:
     for index, region in enumerate(environment.regions):
         at: Location = ("regions", index)
         # network contains node_cidr, so only one of the two is compared.
@@ -421,7 +423,7 @@ def _ranges(environment: Environment) -> Iterator[tuple[Location, Region, IPv4Ne
         yield (*at, "service_cidr"), region, region.service_cidr
 
 
-def _named_regions(environment: Environment) -> Iterator[Problem]:
+def _check_region_references(environment: Environment) -> Iterator[Problem]:
     known = [region.name for region in environment.regions]
     references: list[tuple[Location, str]] = []
     if environment.database:
@@ -439,7 +441,7 @@ def _named_regions(environment: Environment) -> Iterator[Problem]:
             yield Problem(location, "is not a region of this file", one_of(name, known), name)
 
 
-def _outsiders(environment: Environment) -> Iterator[Problem]:
+def _check_external_hosts(environment: Environment) -> Iterator[Problem]:
     """Report external hosts that are inside a region, and an unauthorized host in an administrator CIDR."""
     hosts: list[tuple[Location, IPv4Address]] = []
     if environment.egress:
@@ -447,7 +449,7 @@ def _outsiders(environment: Environment) -> Iterator[Problem]:
     if environment.outside and environment.outside.address:
         hosts.append((("outside", "address"), environment.outside.address))
     for location, address in hosts:
-        for at, region, cidr in _ranges(environment):
+        for at, region, cidr in _planned_cidrs(environment):
             if address in cidr:
                 yield Problem(
                     location, f"is inside {at[-1]} {cidr} of {region.name}", "a host outside every region", str(address)
@@ -459,7 +461,7 @@ def _outsiders(environment: Environment) -> Iterator[Problem]:
                 )
 
 
-def _capture(environment: Environment) -> Iterator[Problem]:
+def _check_capture(environment: Environment) -> Iterator[Problem]:
     if environment.probes.capture and not environment.probes.host_network:
         yield Problem(
             ("probes", "capture"),
@@ -469,7 +471,7 @@ def _capture(environment: Environment) -> Iterator[Problem]:
         )
 
 
-def _lab(environment: Environment) -> Iterator[Problem]:
+def _check_lab(environment: Environment) -> Iterator[Problem]:
     if environment.provider.kind != "lab":
         return
     for key in ("outside", "ssh"):

@@ -8,15 +8,15 @@ from pathlib import Path
 
 from pydantic import TypeAdapter, ValidationError
 
-from analysis.facts import Networks
-from provision.environment.errors import EnvironmentFileError, Problem, one_of, translate
-from provision.environment.sections.cloud import CloudFacts
+from analysis.facts import CloudNetworks
+from provision.environment.errors import EnvironmentFileError, Problem, one_of, problem_from_pydantic
+from provision.environment.sections.cloud import CloudFactsFile
 from provision.environment.yaml_document import read_yaml
 
 SAMPLE = "networks: with the VPCs of all regions; docs/guides/cloud-facts.md has an example"
 
 
-def read_cloud_file(path: Path, regions: Collection[str]) -> Networks:
+def read_cloud_file(path: Path, regions: Collection[str]) -> CloudNetworks:
     """Parse a YAML or JSON file of cloud facts that refers only to `regions`.
 
     Raises:
@@ -24,23 +24,23 @@ def read_cloud_file(path: Path, regions: Collection[str]) -> Networks:
     """
     document = read_yaml(path, sample=SAMPLE)
     try:
-        facts = CloudFacts.model_validate(document.data)
+        facts = CloudFactsFile.model_validate(document.data)
     except ValidationError as error:
-        problems = [translate(details, CloudFacts) for details in error.errors()]
+        problems = [problem_from_pydantic(details, CloudFactsFile) for details in error.errors()]
     else:
-        problems = list(_strange_regions(facts, regions))
+        problems = list(_check_region_names(facts, regions))
     if problems:
         raise EnvironmentFileError(
             path,
             [replace(problem, line=document.line(problem.location)) for problem in problems],
             guide="docs/guides/cloud-facts.md",
         )
-    return TypeAdapter(Networks).validate_python(facts.model_dump())
+    return TypeAdapter(CloudNetworks).validate_python(facts.model_dump())
 
 
-def _strange_regions(facts: CloudFacts, regions: Collection[str]) -> Iterator[Problem]:
+def _check_region_names(facts: CloudFactsFile, regions: Collection[str]) -> Iterator[Problem]:
     """Report misspelt regions, which would otherwise look like regions without facts."""
-    for kind in CloudFacts.model_fields:
+    for kind in CloudFactsFile.model_fields:
         for index, item in enumerate(getattr(facts, kind)):
             for key in ("region", "peer_region"):
                 name = getattr(item, key, "")

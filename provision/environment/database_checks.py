@@ -42,10 +42,10 @@ def check_database(environment: Environment) -> Iterator[Problem]:
         if name in database.must_survive[:index]:
             yield Problem((*at, "must_survive", index), "is listed twice", "each database once", name)
     if database.access:
-        yield from _access(database.access, (*at, "access"))
+        yield from _check_access(database.access, (*at, "access"))
 
 
-def _access(access: AccessSettings, at: Location) -> Iterator[Problem]:
+def _check_access(access: AccessSettings, at: Location) -> Iterator[Problem]:
     either = "either certificate and key, or password_file"
     if access.password_file and (access.certificate or access.key):
         yield Problem((*at, "password_file"), "is set together with a certificate", either, str(access.password_file))

@@ -11,14 +11,14 @@ from typing import Any, get_args
 from pydantic import BaseModel
 from pydantic_core import ErrorDetails
 
-from analysis.core.suggestions import nearest
+from analysis.core.suggestions import closest_match
 from provision.environment.sections.provider import PROVIDER_KINDS
 from provision.errors import ProvisionError
 
 Location = tuple[str | int, ...]
 """Keys and indexes from the document root to a value: ("regions", 1, "pod_cidr")."""
 
-LONGEST_VALUE = 80
+MAX_VALUE_LENGTH = 80
 
 
 @dataclass(frozen=True)
@@ -49,7 +49,7 @@ class Problem:
             text += f"[{part}]" if isinstance(part, int) else f".{part}" if text else part
         return text
 
-    def told(self, path: Path) -> str:
+    def render(self, path: Path) -> str:
         """Format the error as a `FILE:LINE:` headline with labelled details."""
         position = f"{path}:{self.line}" if self.line else str(path)
         field = self.field and f"{self.field} ({self.region}) " if self.region else self.field and f"{self.field} "
@@ -84,55 +84,55 @@ class EnvironmentFileError(ProvisionError):
 
     def __str__(self) -> str:
         """List the errors, and their count if there are several."""
-        lines = [problem.told(self.path) for problem in self.problems]
+        lines = [problem.render(self.path) for problem in self.problems]
         if len(lines) > 1:
             lines.append(f"{len(lines)} errors in {self.path}; {self.guide} explains every key")
         return "\n".join(lines)
 
 
-def shown(value: Any) -> str:
+def format_value(value: Any) -> str:
     """Format a YAML value as one line, truncated to `MAX_VALUE_LENGTH` characters."""
     text = "(empty)" if value is None else str(value).lower() if isinstance(value, bool) else str(value)
     line = " ".join(text.split())
-    return line if len(line) <= LONGEST_VALUE else f"{line[: LONGEST_VALUE - 3]}..."
+    return line if len(line) <= MAX_VALUE_LENGTH else f"{line[: MAX_VALUE_LENGTH - 3]}..."
 
 
 def one_of(word: str, known: Collection[str]) -> str:
     """List the valid choices, led by the closest match to `word` if there is one."""
-    suggestion = nearest(word, known)
+    suggestion = closest_match(word, known)
     choice = f"one of {', '.join(known)}" if known else "no value: none are defined"
     return f"{suggestion}? ({choice})" if suggestion else choice
 
 
-def translate(error: ErrorDetails, model: type[BaseModel]) -> Problem:
+def problem_from_pydantic(error: ErrorDetails, model: type[BaseModel]) -> Problem:
     """Convert an error from pydantic's validation of `model` to a `Problem`."""
     location = _without_tags(error["loc"])
     if error["type"] == "union_tag_invalid":
         return Problem(
             (*location, "kind"), *_not_one_of(error["ctx"]["tag"], list(PROVIDER_KINDS)), error["ctx"]["tag"]
         )
-    what, advice = _words(error, error["loc"], model)
-    return Problem(location, what, advice, None if error["type"] == "missing" else shown(error["input"]))
+    what, advice = _describe(error, error["loc"], model)
+    return Problem(location, what, advice, None if error["type"] == "missing" else format_value(error["input"]))
 
 
-def _words(error: ErrorDetails, location: Location, model: type[BaseModel]) -> tuple[str, str]:
+def _describe(error: ErrorDetails, location: Location, model: type[BaseModel]) -> tuple[str, str]:
     kind, context = error["type"], error.get("ctx", {})
     match kind:
         case "invalid_value":
             return context["what"], context["advice"]
         case "extra_forbidden":
-            return _unknown_key(str(location[-1]), _keys(_section(model, location[:-1])))
+            return _unknown_key(str(location[-1]), _keys(_model_at(model, location[:-1])))
         case "missing":
-            return "is missing", _example(_section(model, location[:-1]), str(location[-1]))
+            return "is missing", _example(_model_at(model, location[:-1]), str(location[-1]))
         case "enum" | "literal_error":
             return _not_one_of(error["input"], context["expected"].replace("'", "").replace(" or ", ", ").split(", "))
         case "union_tag_not_found":
             return "has no kind", f"kind: {' or kind: '.join(PROVIDER_KINDS)}"
         case _:
-            return _WRONG_TYPES.get(kind, (error["msg"], "see docs/reference/environment.md"))
+            return _TYPE_ERRORS.get(kind, (error["msg"], "see docs/reference/environment.md"))
 
 
-_WRONG_TYPES = {
+_TYPE_ERRORS = {
     "bool_type": ("is not a boolean", "true or false, without quotes"),
     "string_type": ("is not a string", 'a quoted string, like "1"'),
     "tuple_type": ("is not a list", "a list, like [a, b]"),
@@ -145,12 +145,12 @@ _WRONG_TYPES = {
 
 
 def _unknown_key(key: str, known: Sequence[str]) -> tuple[str, str]:
-    suggestion = nearest(key.replace("-", "_"), known)
+    suggestion = closest_match(key.replace("-", "_"), known)
     return "is an unknown key", f"{suggestion}?" if suggestion else f"one of {', '.join(known)}"
 
 
 def _not_one_of(value: Any, known: Sequence[str]) -> tuple[str, str]:
-    suggestion = nearest(str(value), known)
+    suggestion = closest_match(str(value), known)
     choice = f"one of {', '.join(known)}" if len(known) > 1 else known[0]
     return "is not a known choice", f"{suggestion}? ({choice})" if suggestion and len(known) > 1 else choice
 
@@ -162,7 +162,7 @@ def _without_tags(location: Location) -> Location:
     return location
 
 
-def _section(model: type[BaseModel], location: Location) -> type[BaseModel]:
+def _model_at(model: type[BaseModel], location: Location) -> type[BaseModel]:
     for part, following in pairwise((*location, "")):
         if isinstance(part, str) and (info := model.model_fields.get(part)):
             models = _models_in(info.annotation)

@@ -10,7 +10,7 @@ from pydantic import ValidationError
 
 from provision.environment.checks import check_key_files, check_kubeconfigs, check_plan
 from provision.environment.cloud_facts import read_cloud_file
-from provision.environment.errors import EnvironmentFileError, Problem, translate
+from provision.environment.errors import EnvironmentFileError, Problem, problem_from_pydantic
 from provision.environment.model import Environment
 from provision.environment.yaml_document import YamlDocument, read_yaml
 
@@ -29,7 +29,7 @@ def load_environment(path: Path, *, kubeconfigs: bool = True) -> Environment:
     try:
         environment = Environment.model_validate(document.data, context={"folder": path.absolute().parent})
     except ValidationError as error:
-        raise _error(document, [translate(details, Environment) for details in error.errors()]) from None
+        raise _error(document, [problem_from_pydantic(details, Environment) for details in error.errors()]) from None
     if problems := list(check_plan(environment)):
         raise _error(document, problems)
     if kubeconfigs and (problems := [*check_kubeconfigs(environment), *check_key_files(environment)]):

@@ -40,7 +40,7 @@ from provision.environment.sections.provider import (
 )
 from provision.environment.sections.regions import CniSettings, Region, RouteReflectors, Underlay
 from provision.environment.sections.section import Section
-from provision.environment.values import DnsLabel, FilePath, Whole, Word, at_least
+from provision.environment.values import DnsLabel, FilePath, IntRange, Word, at_least
 
 DEFAULT_BLOCK_SIZE = {Cni.CALICO_BGP: 26, Cni.CILIUM_CLUSTERMESH: 24, Cni.NATIVE: 24}
 DEFAULT_ENCAPSULATION = {
@@ -83,7 +83,7 @@ class Environment(Section):
     policy: PolicyIntent | None = Field(default=None, description="the intent of the network policy")
     budgets: BudgetSettings = Field(default=BudgetSettings(), description="latency, throughput and recovery limits")
     egress: Egress | None = Field(default=None, description="an external host for verifying pod egress and SNAT")
-    bulk_bytes: Annotated[int, Whole(100_000, 100_000_000_000)] = Field(
+    bulk_bytes: Annotated[int, IntRange(100_000, 100_000_000_000)] = Field(
         default=Plan.bulk_bytes, description="size of a bulk transfer between two regions, in bytes"
     )
     probes: Probes = Field(default=Probes(), description="the probe pods")
@@ -149,7 +149,7 @@ class Environment(Section):
             underlay=UnderlayPlan(
                 cloud=self.cloud,
                 path_mtu=self.underlay.path_mtu,
-                operators=self.underlay.administrators,
+                administrators=self.underlay.administrators,
                 open_ports=self.underlay.open_ports,
             ),
             external_name=self.dns.external_name,
@@ -222,7 +222,7 @@ class Environment(Section):
                 {
                     "cloud": plan.underlay.cloud or OTHER_CLOUD,
                     "path_mtu": plan.underlay.path_mtu,
-                    "administrators": plan.underlay.operators,
+                    "administrators": plan.underlay.administrators,
                     "open_ports": plan.underlay.open_ports,
                 }
             ),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from analysis.core.plan import DATABASE
-from analysis.core.suggestions import nearest
+from analysis.core.suggestions import closest_match
 from provision.environment.errors import Location, Problem, one_of
 from provision.environment.model import Environment
 from provision.environment.sections.policy import PolicyIntent
@@ -14,16 +14,16 @@ from provision.environment.sections.policy import PolicyIntent
 def check_policy(environment: Environment) -> Iterator[Problem]:
     """Validate the roles, the allowed flows and the namespace of the test pods."""
     if environment.policy is not None:
-        yield from _roles(environment.policy)
-        yield from _flows(environment.policy)
-        yield from _namespace(environment, environment.policy)
+        yield from _check_roles(environment.policy)
+        yield from _check_flows(environment.policy)
+        yield from _check_namespace(environment, environment.policy)
 
 
-def _roles(policy: PolicyIntent) -> Iterator[Problem]:
+def _check_roles(policy: PolicyIntent) -> Iterator[Problem]:
     at: Location = ("policy", "roles")
     roles = list(policy.roles)
     if DATABASE not in roles:
-        suggestion = nearest(DATABASE, roles)
+        suggestion = closest_match(DATABASE, roles)
         yield Problem(
             at,
             f"lacks {DATABASE}, the role that the policy protects",
@@ -45,7 +45,7 @@ def _roles(policy: PolicyIntent) -> Iterator[Problem]:
             )
 
 
-def _flows(policy: PolicyIntent) -> Iterator[Problem]:
+def _check_flows(policy: PolicyIntent) -> Iterator[Problem]:
     roles = list(policy.roles)
     known = {DATABASE, *roles}  # a missing database role is reported separately
     for index, flow in enumerate(policy.allow):
@@ -74,7 +74,7 @@ def _flows(policy: PolicyIntent) -> Iterator[Problem]:
         )
 
 
-def _namespace(environment: Environment, policy: PolicyIntent) -> Iterator[Problem]:
+def _check_namespace(environment: Environment, policy: PolicyIntent) -> Iterator[Problem]:
     if environment.database is None:
         return
     namespace = policy.namespace or environment.probes.namespace

@@ -19,19 +19,19 @@ def check_provider(environment: Environment) -> Iterator[Problem]:
     elif outages and bool(outages.account) == bool(outages.subscription):
         yield Problem(("outages", "cloud"), "does not name one cloud", "either account (AWS) or subscription (Azure)")
     if isinstance(provider, ProvisionedSettings):
-        yield from _generated(environment)
-        yield from _version(provider)
+        yield from _check_generated_keys(environment)
+        yield from _check_version(provider)
     if isinstance(provider, CloudSettings):
-        yield from _cloud(environment, provider)
+        yield from _check_cloud(environment, provider)
     if isinstance(provider, AwsSettings):
         for key in ("zones", "images"):
             for name in getattr(provider, key):
-                yield from _region(environment, ("provider", key, name), name)
+                yield from _check_region(environment, ("provider", key, name), name)
     if isinstance(provider, SshSettings):
-        yield from _hosts(environment, provider)
+        yield from _check_hosts(environment, provider)
 
 
-def _generated(environment: Environment) -> Iterator[Problem]:
+def _check_generated_keys(environment: Environment) -> Iterator[Problem]:
     given: dict[Location, object] = {("kubeconfig",): environment.kubeconfig}
     for index, region in enumerate(environment.regions):
         given |= {("regions", index, "kubeconfig"): region.kubeconfig, ("regions", index, "context"): region.context}
@@ -42,13 +42,13 @@ def _generated(environment: Environment) -> Iterator[Problem]:
             yield Problem(at, f"is set by provider {environment.provider.kind}", f"no {at[-1]}")
 
 
-def _version(provider: ProvisionedSettings) -> Iterator[Problem]:
+def _check_version(provider: ProvisionedSettings) -> Iterator[Problem]:
     version = provider.kubernetes_version
     if provider.distribution is Distribution.KUBEADM and tuple(map(int, version.split(".")[:2])) < (1, 31):
         yield Problem(("provider", "kubernetes_version"), "is too old for kubeadm's v1beta4", "1.31 or later", version)
 
 
-def _cloud(environment: Environment, provider: CloudSettings) -> Iterator[Problem]:
+def _check_cloud(environment: Environment, provider: CloudSettings) -> Iterator[Problem]:
     underlay = environment.underlay
     if environment.cloud != provider.kind:
         yield Problem(("provider", "kind"), "contradicts profile or underlay.cloud", "one cloud", provider.kind)
@@ -68,13 +68,13 @@ def _cloud(environment: Environment, provider: CloudSettings) -> Iterator[Proble
             yield Problem(("regions", index, "node_cidr"), "is too small", advice, str(region.node_cidr))
 
 
-def _hosts(environment: Environment, provider: SshSettings) -> Iterator[Problem]:
+def _check_hosts(environment: Environment, provider: SshSettings) -> Iterator[Problem]:
     if environment.ssh is None:
         yield Problem(("provider",), "needs the section ssh", "login settings, like ssh: {user: ubuntu}")
     subnets = {region.name: region.node_cidr for region in environment.regions}
     for index, host in enumerate(provider.hosts):
         at: Location = ("provider", "hosts", index)
-        yield from _region(environment, (*at, "region"), host.region)
+        yield from _check_region(environment, (*at, "region"), host.region)
         if (subnet := subnets.get(host.region)) and host.private_address not in subnet:
             yield Problem((*at, "private_address"), "is outside node_cidr", f"in {subnet}", str(host.private_address))
         for key in ("name", "private_address"):
@@ -87,6 +87,6 @@ def _hosts(environment: Environment, provider: SshSettings) -> Iterator[Problem]
             yield Problem(at, "differs from provider.hosts", f"{host_count}, or other hosts", str(region.node_count))
 
 
-def _region(environment: Environment, at: Location, name: str) -> Iterator[Problem]:
+def _check_region(environment: Environment, at: Location, name: str) -> Iterator[Problem]:
     if name not in (known := [region.name for region in environment.regions]):
         yield Problem(at, "is not a region of this file", one_of(name, known), name)

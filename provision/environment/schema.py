@@ -11,7 +11,7 @@ from pydantic.json_schema import GenerateJsonSchema
 
 from analysis.core.plan import UnderlayPlan
 from provision.environment.model import Environment
-from provision.environment.values import write_duration, write_port_range
+from provision.environment.values import serialize_duration, serialize_port_range
 
 SCHEMA_FILE = Path(__file__).resolve().parents[2] / "docs/reference/environment.schema.json"
 
@@ -22,9 +22,9 @@ class _FileSchema(GenerateJsonSchema):
     def encode_default(self, dft: Any) -> Any:
         """Encode durations as "30s" rather than ISO 8601, and single ports as numbers."""
         if isinstance(dft, timedelta):
-            return write_duration(dft)
+            return serialize_duration(dft)
         if dft == UnderlayPlan().open_ports:
-            return [write_port_range(ports) for ports in dft]
+            return [serialize_port_range(ports) for ports in dft]
         return super().encode_default(dft)
 
 

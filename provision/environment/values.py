@@ -44,39 +44,43 @@ _HOST_PORT = re.compile(rf"^({_HOST}):(\d{{1,5}})$")
 _FOLDER = re.compile(r"^(/[A-Za-z0-9._-]+)+$")
 _JUMP = re.compile(rf"^([a-z_][-a-z0-9_.]*@)?{_HOST}(:\d{{1,5}})?$")
 LAST_PORT = 65535
-WIDEST_SOURCE = 8
+MIN_SOURCE_PREFIX = 8
 """The shortest prefix length that counts as restricting a source."""
 
 
-def wrong(what: str, advice: str) -> PydanticCustomError:
+def invalid_value(what: str, advice: str) -> PydanticCustomError:
     """Build a validation error; `what` and `advice` are those of `errors.Problem`."""
     # The texts may contain braces, so they are passed as context rather than as the template.
     return PydanticCustomError("invalid_value", "{what}", {"what": what, "advice": advice})
 
 
-def _network(value: Any) -> IPv4Network:
+def _parse_cidr(value: Any) -> IPv4Network:
     if isinstance(value, IPv4Network):
         return value
     if not isinstance(value, str):
-        raise wrong("is not a CIDR", "an IPv4 network in CIDR notation, like 10.0.0.0/16")
+        raise invalid_value("is not a CIDR", "an IPv4 network in CIDR notation, like 10.0.0.0/16")
     if "/" not in value:
-        raise wrong("has no prefix length", f"address/length, like {value}/16")
+        raise invalid_value("has no prefix length", f"address/length, like {value}/16")
     try:
         network = IPv4Network(value, strict=False)
     except NetmaskValueError:
-        raise wrong("has an invalid prefix length", "a length from 0 to 32 after the slash, like 10.0.0.0/16") from None
+        raise invalid_value(
+            "has an invalid prefix length", "a length from 0 to 32 after the slash, like 10.0.0.0/16"
+        ) from None
     except (AddressValueError, ValueError):
         if ":" in value:
-            raise wrong("is IPv6", "an IPv4 network; IPv6 is not verified yet") from None
-        raise wrong("is not an IPv4 network", "four octets from 0 to 255 and a length, like 10.0.0.0/16") from None
+            raise invalid_value("is IPv6", "an IPv4 network; IPv6 is not verified yet") from None
+        raise invalid_value(
+            "is not an IPv4 network", "four octets from 0 to 255 and a length, like 10.0.0.0/16"
+        ) from None
     if str(network) != value:
         if value.partition("/")[2] != str(network.prefixlen):
-            raise wrong("has a netmask instead of a prefix length", str(network))
-        raise wrong("has host bits set", f"{network}, the network that contains this address")
+            raise invalid_value("has a netmask instead of a prefix length", str(network))
+        raise invalid_value("has host bits set", f"{network}, the network that contains this address")
     return network
 
 
-def _address(value: Any) -> IPv4Address:
+def _parse_address(value: Any) -> IPv4Address:
     if isinstance(value, IPv4Address):
         return value
     try:
@@ -84,28 +88,28 @@ def _address(value: Any) -> IPv4Address:
             raise ValueError
         return IPv4Address(value)
     except ValueError:
-        raise wrong("is not an IPv4 address", "four octets from 0 to 255, like 172.20.0.10") from None
+        raise invalid_value("is not an IPv4 address", "four octets from 0 to 255, like 172.20.0.10") from None
 
 
-def _duration(value: Any) -> timedelta:
+def _parse_duration(value: Any) -> timedelta:
     if isinstance(value, timedelta):
         return value
     if isinstance(value, int | float) and not isinstance(value, bool):
-        raise wrong("has no unit", f"a number with ms, s, m, h or d, like {value}s")
+        raise invalid_value("has no unit", f"a number with ms, s, m, h or d, like {value}s")
     if not isinstance(value, str) or not _DURATION.match(value):
-        raise wrong("is not a duration", "numbers with ms, s, m, h or d, like 30s, 2ms or 1m30s")
+        raise invalid_value("is not a duration", "numbers with ms, s, m, h or d, like 30s, 2ms or 1m30s")
     total = timedelta()
     for number, unit in _DURATION_PART.findall(value):
         unit_length = timedelta(**{_DURATION_UNITS[unit]: 1})
         if float(number) > (timedelta(days=36500) - total) / unit_length:  # far more would overflow a date
-            raise wrong("is too long", "at most 36500d")
+            raise invalid_value("is too long", "at most 36500d")
         total += unit_length * float(number)
     if not total:
-        raise wrong("is zero", "more than zero, like 30s")
+        raise invalid_value("is zero", "more than zero, like 30s")
     return total
 
 
-def write_duration(value: timedelta) -> str:
+def serialize_duration(value: timedelta) -> str:
     """Format a duration in the file's notation: 30s, 2ms, 7d."""
     if value % timedelta(days=1) == timedelta():
         return f"{value.days}d"
@@ -113,29 +117,29 @@ def write_duration(value: timedelta) -> str:
     return f"{milliseconds / 1000:g}s" if milliseconds % 1000 == 0 else f"{milliseconds:g}ms"
 
 
-def _path(value: Any, info: ValidationInfo) -> Path:
+def _parse_path(value: Any, info: ValidationInfo) -> Path:
     """Expand `~`, and resolve a relative path against the environment file's directory."""
     if isinstance(value, Path):
         return value
     if not isinstance(value, str) or not value.strip():
-        raise wrong("is not a path", "the path of a file, like ~/.kube/config")
+        raise invalid_value("is not a path", "the path of a file, like ~/.kube/config")
     folder = (info.context or {}).get("folder", Path())
     return Path(folder / Path(value).expanduser()).absolute()
 
 
-def _source(value: Any) -> IPv4Network:
+def _parse_source_cidr(value: Any) -> IPv4Network:
     if isinstance(value, str) and "/" not in value and ":" not in value:
         value = f"{value}/32"
-    network = _network(value)
-    if network.prefixlen < WIDEST_SOURCE:
-        raise wrong(
+    network = _parse_cidr(value)
+    if network.prefixlen < MIN_SOURCE_PREFIX:
+        raise invalid_value(
             "allows the entire internet" if network.prefixlen == 0 else "is too broad",
-            f"source CIDRs of the administrators, like 198.51.100.20/32, and no prefix under /{WIDEST_SOURCE}",
+            f"source CIDRs of the administrators, like 198.51.100.20/32, and no prefix under /{MIN_SOURCE_PREFIX}",
         )
     return network
 
 
-def _port_range(value: Any) -> tuple[int, int]:
+def _parse_port_range(value: Any) -> tuple[int, int]:
     advice = f"a port from 1 to {LAST_PORT}, like 22, or a range of them, like 30000-32767"
     if isinstance(value, tuple | list) and [type(port) for port in value] == [int, int]:
         first, last = value
@@ -144,53 +148,55 @@ def _port_range(value: Any) -> tuple[int, int]:
     elif isinstance(value, str) and (match := _PORT_RANGE.match(value)):
         first, last = int(match[1]), int(match[2])
     else:
-        raise wrong("is not a port or a range of ports", advice)
+        raise invalid_value("is not a port or a range of ports", advice)
     if not 1 <= first <= LAST_PORT or not 1 <= last <= LAST_PORT:
-        raise wrong("is out of range", advice)
+        raise invalid_value("is out of range", advice)
     if first > last:
-        raise wrong("ends before it begins", f"{last}-{first}")
+        raise invalid_value("ends before it begins", f"{last}-{first}")
     return first, last
 
 
-def _host_port(value: Any) -> tuple[str, int]:
+def _parse_host_port(value: Any) -> tuple[str, int]:
     if isinstance(value, tuple | list) and len(value) == 2:
         value = f"{value[0]}:{value[1]}"
     match = _HOST_PORT.match(value) if isinstance(value, str) else None
     if match is None or not 1 <= int(match[3]) <= LAST_PORT:
-        raise wrong("is not a host with a port", f"host:port, a port from 1 to {LAST_PORT}, like db.example.net:26257")
+        raise invalid_value(
+            "is not a host with a port", f"host:port, a port from 1 to {LAST_PORT}, like db.example.net:26257"
+        )
     return match[1], int(match[3])
 
 
-def write_port_range(value: tuple[int, int]) -> int | str:
+def serialize_port_range(value: tuple[int, int]) -> int | str:
     """Format (first, last) in the file's notation: 22, "30000-32767"."""
     first, last = value
     return first if first == last else f"{first}-{last}"
 
 
-def _cpu(value: Any) -> int:
+def _parse_cpu(value: Any) -> int:
     """Parse a Kubernetes CPU quantity to millicores."""
     match = None if isinstance(value, bool) else _CPU.match(str(value))
     millis = 0 if match is None else int(match[2]) if match[2] else round(float(match[1]) * 1000)
     if not millis:
-        raise wrong("is not a CPU quantity", "cores or millicores, like 2 or 500m")
+        raise invalid_value("is not a CPU quantity", "cores or millicores, like 2 or 500m")
     return millis
 
 
-def write_cpu(millis: int) -> int | str:
+def serialize_cpu(millis: int) -> int | str:
     """Format millicores as a Kubernetes quantity: 2, "500m"."""
     return f"{millis}m" if millis % 1000 else millis // 1000
 
 
-def _memory(value: Any) -> int:
+def _parse_memory(value: Any) -> int:
     """Parse a Kubernetes memory quantity to bytes."""
     match = None if isinstance(value, bool) else _MEMORY.match(str(value))
     size = int(float(match[1]) * _MEMORY_UNITS[match[2]]) if match else 0
     if not size:
-        raise wrong("is not a byte quantity", "bytes with Ki, Mi or Gi, like 8Gi")
+        raise invalid_value("is not a byte quantity", "bytes with Ki, Mi or Gi, like 8Gi")
     return size
 
 
-def write_memory(size: int) -> int | str:
+def serialize_memory(size: int) -> int | str:
     """Format bytes as a Kubernetes quantity, in the largest binary unit that divides them: "8Gi"."""
     for unit in ("Ti", "Gi", "Mi", "Ki"):
         if size % _MEMORY_UNITS[unit] == 0:
@@ -198,39 +204,39 @@ def write_memory(size: int) -> int | str:
     return size
 
 
-def _outside_name(value: Any) -> str:
+def _parse_external_name(value: Any) -> str:
     advice = "a publicly resolvable name, like www.example.net"
     if not isinstance(value, str) or not _DNS_NAME.match(value) or ".." in value:
-        raise wrong("is not a DNS name", advice)
+        raise invalid_value("is not a DNS name", advice)
     if value.replace(".", "").isdecimal():
-        raise wrong("is an address", advice)
+        raise invalid_value("is an address", advice)
     if "." not in value:
-        raise wrong("has no domain", advice)
+        raise invalid_value("has no domain", advice)
     if f".{value}".endswith((".cluster.local", ".svc", ".local")):
-        raise wrong("is a cluster-local name", advice)
+        raise invalid_value("is a cluster-local name", advice)
     return value
 
 
-def _argument(value: Any) -> str:
+def _parse_argument(value: Any) -> str:
     if not isinstance(value, str) or not value:
-        raise wrong("is not a command argument", 'a quoted string, like "22"')
+        raise invalid_value("is not a command argument", 'a quoted string, like "22"')
     return value
 
 
-def _cluster_id(value: Any) -> str:
+def _parse_cluster_id(value: Any) -> str:
     if isinstance(value, bool) or not isinstance(value, int | str):
-        raise wrong("is not a cluster id", "a number (Cilium) or a dotted quad (Calico), like 1 or 244.0.0.1")
+        raise invalid_value("is not a cluster id", "a number (Cilium) or a dotted quad (Calico), like 1 or 244.0.0.1")
     return str(value)
 
 
-def _selector(value: Any) -> str:
+def _parse_selector(value: Any) -> str:
     if not isinstance(value, str) or not _LABEL_SELECTOR.match(value):
-        raise wrong("is not a label", f"key=value, like {REFLECTOR_LABEL}=true")
+        raise invalid_value("is not a label", f"key=value, like {REFLECTOR_LABEL}=true")
     return value
 
 
 @dataclass(frozen=True)
-class Whole:
+class IntRange:
     """Annotates an integer with inclusive bounds. Strings and booleans are not coerced."""
 
     low: int
@@ -238,9 +244,9 @@ class Whole:
 
     def _check(self, value: Any) -> int:
         if not isinstance(value, int) or isinstance(value, bool):
-            raise wrong("is not an integer", f"an integer from {self.low} to {self.high}, without quotes")
+            raise invalid_value("is not an integer", f"an integer from {self.low} to {self.high}, without quotes")
         if not self.low <= value <= self.high:
-            raise wrong("is out of range", f"an integer from {self.low} to {self.high}")
+            raise invalid_value("is out of range", f"an integer from {self.low} to {self.high}")
         return value
 
     def __get_pydantic_core_schema__(self, source: Any, handler: GetCoreSchemaHandler) -> core_schema.CoreSchema:
@@ -250,9 +256,9 @@ class Whole:
         )
 
 
-def _ratio(value: Any) -> float:
+def _parse_ratio(value: Any) -> float:
     if not isinstance(value, int | float) or isinstance(value, bool) or not 0 < value <= 1:
-        raise wrong("is not a ratio", "a number above 0 and up to 1, like 0.8")
+        raise invalid_value("is not a ratio", "a number above 0 and up to 1, like 0.8")
     return float(value)
 
 
@@ -261,7 +267,7 @@ def at_least(count: int, what: str) -> AfterValidator:
 
     def check(value: tuple[Any, ...]) -> tuple[Any, ...]:
         if len(value) < count:
-            raise wrong(f"has only {len(value)}" if value else "is empty", f"at least {count} {what}")
+            raise invalid_value(f"has only {len(value)}" if value else "is empty", f"at least {count} {what}")
         return value
 
     return AfterValidator(check)
@@ -270,49 +276,49 @@ def at_least(count: int, what: str) -> AfterValidator:
 def _matching(pattern: re.Pattern[str], what: str, advice: str) -> BeforeValidator:
     def check(value: Any) -> str:
         if not isinstance(value, str):
-            raise wrong(f"is not {what}", f'{advice}; quote it: "{value}"')
+            raise invalid_value(f"is not {what}", f'{advice}; quote it: "{value}"')
         if not pattern.match(value):
-            raise wrong(f"is not {what}", advice)
+            raise invalid_value(f"is not {what}", advice)
         return value
 
     return BeforeValidator(check)
 
 
-def _text(value: Any) -> str:
+def _parse_word(value: Any) -> str:
     if not isinstance(value, str) or not value.strip() or any(c.isspace() for c in value):
-        raise wrong("is not a single word", "a string without spaces")
+        raise invalid_value("is not a single word", "a string without spaces")
     return value
 
 
-def _line(value: Any) -> str:
+def _parse_line(value: Any) -> str:
     if not isinstance(value, str) or not value.strip():
-        raise wrong("is empty or not a string", "a non-empty string")
+        raise invalid_value("is empty or not a string", "a non-empty string")
     return " ".join(value.split())
 
 
-def _day(value: Any) -> date:
+def _parse_date(value: Any) -> date:
     try:
         return date.fromisoformat(str(value))
     except ValueError:
-        raise wrong("is not a date", "YYYY-MM-DD, like 2027-03-31") from None
+        raise invalid_value("is not a date", "YYYY-MM-DD, like 2027-03-31") from None
 
 
-Line = Annotated[str, BeforeValidator(_line)]
-Day = Annotated[date, BeforeValidator(_day)]
-Network = Annotated[IPv4Network, BeforeValidator(_network)]
-Address = Annotated[IPv4Address, BeforeValidator(_address)]
+Line = Annotated[str, BeforeValidator(_parse_line)]
+Day = Annotated[date, BeforeValidator(_parse_date)]
+Cidr = Annotated[IPv4Network, BeforeValidator(_parse_cidr)]
+Address = Annotated[IPv4Address, BeforeValidator(_parse_address)]
 Duration = Annotated[
     timedelta,
-    BeforeValidator(_duration),
-    PlainSerializer(write_duration),
+    BeforeValidator(_parse_duration),
+    PlainSerializer(serialize_duration),
     WithJsonSchema({"type": "string", "pattern": _DURATION.pattern}),
 ]
-FilePath = Annotated[Path, BeforeValidator(_path)]
-Source = Annotated[IPv4Network, BeforeValidator(_source)]
+FilePath = Annotated[Path, BeforeValidator(_parse_path)]
+SourceCidr = Annotated[IPv4Network, BeforeValidator(_parse_source_cidr)]
 PortRange = Annotated[
     tuple[int, int],
-    BeforeValidator(_port_range),
-    PlainSerializer(write_port_range, when_used="json"),
+    BeforeValidator(_parse_port_range),
+    PlainSerializer(serialize_port_range, when_used="json"),
     WithJsonSchema(
         {
             "anyOf": [
@@ -322,24 +328,31 @@ PortRange = Annotated[
         }
     ),
 ]
-Cpu = Annotated[int, BeforeValidator(_cpu), PlainSerializer(write_cpu), WithJsonSchema({"type": ["number", "string"]})]
+Cpu = Annotated[
+    int, BeforeValidator(_parse_cpu), PlainSerializer(serialize_cpu), WithJsonSchema({"type": ["number", "string"]})
+]
 Memory = Annotated[
-    int, BeforeValidator(_memory), PlainSerializer(write_memory), WithJsonSchema({"type": ["integer", "string"]})
+    int,
+    BeforeValidator(_parse_memory),
+    PlainSerializer(serialize_memory),
+    WithJsonSchema({"type": ["integer", "string"]}),
 ]
 HostPort = Annotated[
     tuple[str, int],
-    BeforeValidator(_host_port),
+    BeforeValidator(_parse_host_port),
     PlainSerializer(lambda value: f"{value[0]}:{value[1]}"),
     WithJsonSchema({"type": "string", "pattern": _HOST_PORT.pattern}),
 ]
-Folder = Annotated[str, _matching(_FOLDER, "a directory path", "an absolute path, like /cockroach/cockroach-certs")]
-OutsideName = Annotated[str, BeforeValidator(_outside_name)]
-Argument = Annotated[str, BeforeValidator(_argument)]
+ContainerPath = Annotated[
+    str, _matching(_FOLDER, "a directory path", "an absolute path, like /cockroach/cockroach-certs")
+]
+ExternalName = Annotated[str, BeforeValidator(_parse_external_name)]
+Argument = Annotated[str, BeforeValidator(_parse_argument)]
 Command = Annotated[tuple[Argument, ...], at_least(1, "argument"), Field(json_schema_extra={"minItems": 1})]
 UserName = Annotated[str, _matching(_USER, "a user name", "lowercase letters, digits, hyphens and dots, like ubuntu")]
 JumpHost = Annotated[str, _matching(_JUMP, "a jump host", "user@host or user@host:port, like me@bastion.example")]
-ClusterId = Annotated[str, BeforeValidator(_cluster_id), WithJsonSchema({"type": ["string", "integer"]})]
-Selector = Annotated[str, BeforeValidator(_selector), WithJsonSchema({"type": "string"})]
+ClusterId = Annotated[str, BeforeValidator(_parse_cluster_id), WithJsonSchema({"type": ["string", "integer"]})]
+Selector = Annotated[str, BeforeValidator(_parse_selector), WithJsonSchema({"type": "string"})]
 DnsLabel = Annotated[
     str, _matching(_DNS_LABEL, "a DNS label", "lowercase letters, digits and hyphens, at most 63, like us-east-1")
 ]
@@ -357,11 +370,11 @@ AzureSubscription = Annotated[
     str, _matching(re.compile(r"^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$"), "a subscription ID", "a lowercase UUID")
 ]
 KubernetesVersion = Annotated[str, _matching(re.compile(r"^1\.\d+\.\d+$"), "a version", "three numbers, like 1.34.3")]
-Word = Annotated[str, BeforeValidator(_text)]
-Port = Annotated[int, Whole(1, 65535)]
+Word = Annotated[str, BeforeValidator(_parse_word)]
+Port = Annotated[int, IntRange(1, 65535)]
 Ports = Annotated[tuple[Port, ...], at_least(1, "port"), Field(json_schema_extra={"minItems": 1})]
 Ratio = Annotated[
     float,
-    BeforeValidator(_ratio),
+    BeforeValidator(_parse_ratio),
     WithJsonSchema({"type": "number", "exclusiveMinimum": 0, "maximum": 1}),
 ]

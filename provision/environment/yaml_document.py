@@ -10,7 +10,7 @@ from typing import Any
 
 import yaml
 
-from provision.environment.errors import EnvironmentFileError, Location, Problem, shown
+from provision.environment.errors import EnvironmentFileError, Location, Problem, format_value
 
 MERGE_KEY = "<<"
 SAMPLE = "name:, cni: and regions:; environments/ has samples"
@@ -42,7 +42,7 @@ class YamlDocument:
         node: yaml.Node = self.root
         line = node.start_mark.line
         for part in location:
-            child = _step(node, part)
+            child = _child(node, part)
             if child is None:
                 break
             mark, node = child
@@ -79,14 +79,14 @@ def read_yaml(path: Path, *, sample: str = SAMPLE) -> YamlDocument:
         if not isinstance(root, yaml.MappingNode):
             raise EnvironmentFileError(
                 path,
-                [Problem((), "is not a mapping", f"a mapping, like {sample}", shown(text[:40]), 1)],
+                [Problem((), "is not a mapping", f"a mapping, like {sample}", format_value(text[:40]), 1)],
             )
         # Check for secrets first, so that no other error can quote one.
-        if problems := list(_secrets(root)) or list(_doubled_keys(root)):
+        if problems := list(_find_secrets(root)) or list(_find_duplicate_keys(root)):
             raise EnvironmentFileError(path, problems)
         return YamlDocument(path, loader.construct_document(root), root)
     except yaml.YAMLError as error:
-        raise EnvironmentFileError(path, [_syntax(error, text)]) from None
+        raise EnvironmentFileError(path, [_syntax_problem(error, text)]) from None
     finally:
         loader.dispose()
 
@@ -105,23 +105,25 @@ def _read_text(path: Path) -> str:
         ) from None
 
 
-def _syntax(error: yaml.YAMLError, text: str) -> Problem:
+def _syntax_problem(error: yaml.YAMLError, text: str) -> Problem:
     mark = getattr(error, "problem_mark", None) or getattr(error, "context_mark", None)
     problem = getattr(error, "problem", None) or str(error).splitlines()[0]
     number = mark.line if mark else 0
     source = text.splitlines()[number : number + 1]
     line = source[0] if source else ""
     if "\t" in line[: len(line) - len(line.lstrip())]:
-        return Problem((), "is indented with a tab", "spaces; YAML allows no tabs there", shown(line), number + 1)
+        return Problem(
+            (), "is indented with a tab", "spaces; YAML allows no tabs there", format_value(line), number + 1
+        )
     if "single document" in (getattr(error, "context", None) or ""):
-        return Problem((), "holds more than one document", "one, without a line of ---", shown(line), number + 1)
+        return Problem((), "holds more than one document", "one, without a line of ---", format_value(line), number + 1)
     if "could not determine a constructor" in problem:
-        return Problem((), "has a YAML tag", "plain text, numbers, lists and mappings", shown(line), number + 1)
+        return Problem((), "has a YAML tag", "plain text, numbers, lists and mappings", format_value(line), number + 1)
     hint = "consistent indentation, closed brackets, and a space after each ':' and '-'"
-    return Problem((), f"is not YAML: {problem}", hint, shown(line), number + 1)
+    return Problem((), f"is not YAML: {problem}", hint, format_value(line), number + 1)
 
 
-def _step(node: yaml.Node, part: str | int) -> tuple[yaml.Node, yaml.Node] | None:
+def _child(node: yaml.Node, part: str | int) -> tuple[yaml.Node, yaml.Node] | None:
     """Return the child as (node that gives its line, value node)."""
     if isinstance(node, yaml.SequenceNode) and isinstance(part, int) and part < len(node.value):
         return node.value[part], node.value[part]
@@ -149,7 +151,7 @@ def _walk(root: yaml.MappingNode) -> Iterator[tuple[Location, yaml.Node, yaml.No
             pending += [((*location, index), value, value) for index, value in enumerate(node.value)]
 
 
-def _secrets(root: yaml.MappingNode) -> Iterator[Problem]:
+def _find_secrets(root: yaml.MappingNode) -> Iterator[Problem]:
     advice = "no secret: credentials belong in the kubeconfig; rotate this one if the file was shared"
     for location, mark, node in _walk(root):
         if not isinstance(node, yaml.ScalarNode):
@@ -163,7 +165,7 @@ def _secrets(root: yaml.MappingNode) -> Iterator[Problem]:
             yield Problem(location, "is a secret", advice, hidden, line)
 
 
-def _doubled_keys(root: yaml.MappingNode) -> Iterator[Problem]:
+def _find_duplicate_keys(root: yaml.MappingNode) -> Iterator[Problem]:
     for location, _, node in _walk(root):
         if not isinstance(node, yaml.MappingNode):
             continue

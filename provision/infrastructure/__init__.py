@@ -20,7 +20,7 @@ from provision.errors import ProvisionError
 if TYPE_CHECKING:
     from analysis.core.plan import Plan, RegionPlan
     from provision.cluster_spec import Host
-    from provision.infrastructure.state import Run
+    from provision.infrastructure.state import ProvisioningRun
 
 
 SSH_USER = "ubuntu"
@@ -29,7 +29,7 @@ GIB = 2**30
 
 
 @dataclass(frozen=True)
-class Resource:
+class ManagedResource:
     """A cloud resource or host that carries meshproof's tags."""
 
     region: str
@@ -65,13 +65,13 @@ class Infrastructure(Protocol):
     def planned(self) -> Mapping[str, int]:
         """Count the resources that `up` creates, by kind. Needs no credentials."""
 
-    def resources(self) -> list[Resource]:
+    def resources(self) -> list[ManagedResource]:
         """Verify the account and list its tagged resources, of every environment and run."""
 
     def preflight(self) -> None:
         """Check quotas and machine types before the first resource is created."""
 
-    def up(self, run: Run) -> dict[str, tuple[Host, ...]]:
+    def up(self, run: ProvisioningRun) -> dict[str, tuple[Host, ...]]:
         """Create what is missing and return each region's hosts, the control plane first."""
 
     def down(self, run_id: str) -> None:

@@ -6,13 +6,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial
 
-from provision.bootstrap.ssh import Remote
+from provision.bootstrap.ssh import RemoteHost
 from provision.cloud.tags import ENVIRONMENT_TAG, RUN_TAG
 from provision.cluster_spec import Host
 from provision.environment.sections.access import Ssh
 from provision.environment.sections.provider import SshSettings
-from provision.infrastructure import Resource, is_managed
-from provision.infrastructure.state import Run, StateDirectory
+from provision.infrastructure import ManagedResource, is_managed
+from provision.infrastructure.state import ProvisioningRun, StateDirectory
 from provision.ssh_command import proxy_command
 from provision.steps import Step, StepRunner
 
@@ -32,12 +32,12 @@ class SshInfrastructure:
         """Count the nodes; no other resource is created."""
         return {"Kubernetes node on an existing host": len(self.settings.hosts)}
 
-    def resources(self) -> list[Resource]:
+    def resources(self) -> list[ManagedResource]:
         """Return the hosts that a run has claimed."""
         timeout = self.settings.ssh_timeout.total_seconds()
         self.runner.run(Step("wait for SSH", scope, remote.wait, timeout) for scope, remote in self._remotes().items())
         return [
-            Resource(host.region, "host", host.name, tags)
+            ManagedResource(host.region, "host", host.name, tags)
             for host, owner in zip(self.settings.hosts, self._call("read owner", "owner"), strict=True)
             if is_managed(tags := dict(zip((ENVIRONMENT_TAG, RUN_TAG), owner.split(), strict=False)))
         ]
@@ -45,7 +45,7 @@ class SshInfrastructure:
     def preflight(self) -> None:
         """Do nothing: the bootstrap stage checks the hosts."""
 
-    def up(self, run: Run) -> dict[str, tuple[Host, ...]]:
+    def up(self, run: ProvisioningRun) -> dict[str, tuple[Host, ...]]:
         """Claim the hosts."""
         self._call("claim host", "claim", run.id)
         hosts: dict[str, tuple[Host, ...]] = {}
@@ -64,7 +64,7 @@ class SshInfrastructure:
             for scope, remote in self._remotes().items()
         )
 
-    def _remotes(self) -> dict[str, Remote]:
+    def _remotes(self) -> dict[str, RemoteHost]:
         ssh = self.ssh
         host = partial(
             Host,

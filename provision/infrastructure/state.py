@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from filelock import FileLock, Timeout
 
-from provision.bootstrap.ssh import Remote
+from provision.bootstrap.ssh import RemoteHost
 from provision.cloud.tags import ENVIRONMENT_TAG, EXPIRES_TAG, OUTAGES_TAG, RUN_TAG
 from provision.cluster_spec import Host
 from provision.errors import ProvisionError
@@ -21,7 +21,7 @@ from provision.files import state_home, write_secret
 
 
 @dataclass(frozen=True)
-class Run:
+class ProvisioningRun:
     """One lifetime of an environment, from the first `up` to `down`.
 
     Attributes:
@@ -94,10 +94,10 @@ class StateDirectory:
         with lock:
             yield
 
-    def read_run(self) -> Run | None:
+    def read_run(self) -> ProvisioningRun | None:
         """Return the current run, if there is one. Raises `ProvisionError` if the file is corrupt."""
         try:
-            return Run(**json.loads(self._run.read_bytes()))
+            return ProvisioningRun(**json.loads(self._run.read_bytes()))
         except FileNotFoundError:
             return None
         except (OSError, ValueError, TypeError) as error:
@@ -107,7 +107,7 @@ class StateDirectory:
                 remedy="delete this file and run `meshproof down FILE`, which finds resources by their tags",
             ) from None
 
-    def write_run(self, run: Run) -> Run:
+    def write_run(self, run: ProvisioningRun) -> ProvisioningRun:
         """Store the run and return it."""
         self.write(self._run.name, json.dumps(asdict(run), indent=2))
         return run
@@ -116,9 +116,9 @@ class StateDirectory:
         """Return the path of the region's admin kubeconfig."""
         return self.path / f"{region}.kubeconfig"
 
-    def remote(self, region: str, host: Host) -> Remote:
+    def remote(self, region: str, host: Host) -> RemoteHost:
         """Return SSH access to a host, with its keys pinned in this directory."""
-        return Remote.of(host, self.path / "host-keys" / f"{region}.{host.name}")
+        return RemoteHost.of(host, self.path / "host-keys" / f"{region}.{host.name}")
 
     def write_nodes(self, hosts: Mapping[str, Sequence[Host]]) -> None:
         """Store the result of the infrastructure stage."""

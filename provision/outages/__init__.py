@@ -11,17 +11,17 @@ from datetime import timedelta
 from typing import Protocol
 
 from analysis.core.fleet import OutageMode
-from analysis.facts.outage import PodEnd
+from analysis.facts.outage import PodTermination
 from provision.errors import ProvisionError
 
 
 @dataclass(frozen=True)
-class OutageOrder:
+class OutageRequest:
     """An outage to inject into all `regions` at once. It ends by itself after `ttl` if the provider has a timer."""
 
     mode: OutageMode
     regions: tuple[str, ...]
-    within: timedelta = timedelta(minutes=5)
+    ttl: timedelta = timedelta(minutes=5)
 
     def __str__(self) -> str:
         """Format as "power of us-east-1, us-east-2"."""
@@ -35,7 +35,7 @@ class Outages(Protocol):
     def modes(self) -> frozenset[OutageMode]:
         """The available outage modes."""
 
-    def begin(self, request: OutageOrder) -> tuple[PodEnd, ...]:
+    def begin(self, request: OutageRequest) -> tuple[PodTermination, ...]:
         """Heal any abandoned outage, inject this one, and wait until it takes effect.
 
         Until `heal`, SIGTERM and SIGHUP raise KeyboardInterrupt, so that the caller's `finally` block runs.
@@ -47,7 +47,7 @@ class Outages(Protocol):
             OutageError: the injection failed and was rolled back.
         """
 
-    def give_back(self, region: str) -> tuple[str, ...]:
+    def restore_region(self, region: str) -> tuple[str, ...]:
         """Restore one region of a multi-region outage; return a line per action. Raises `OutageError`."""
 
     def heal(self) -> tuple[str, ...]:

@@ -14,9 +14,9 @@ from analysis.core.fleet import OutageMode
 from analysis.core.plan import Encapsulation, Plan
 from provision.cloud.ec2 import NOT_FOUND, Ec2, Json, tags_of
 from provision.cloud.tags import OUTAGES_TAG
-from provision.outages import OutageError, OutageOrder
+from provision.outages import OutageError, OutageRequest
 from provision.outages.cloud import require_nodes, run_steps
-from provision.outages.journaled import Course, Prepare
+from provision.outages.journaled import OutagePlanner, OutageSteps
 from provision.steps import StepContext
 
 T = TypeVar("T")
@@ -88,14 +88,16 @@ class AwsOutages:
     account: str
 
     @property
-    def courses(self) -> dict[OutageMode, Prepare]:
+    def planners(self) -> dict[OutageMode, OutagePlanner]:
         """The planner of each supported mode."""
         return {
-            OutageMode.POWER: partial(self._course, self._power),
-            OutageMode.ISOLATION: partial(self._course, self._isolation),
+            OutageMode.POWER: partial(self._plan_steps, self._power),
+            OutageMode.ISOLATION: partial(self._plan_steps, self._isolation),
         }
 
-    def _course(self, prepare: Callable[[Ec2], StoppedInstances | DenyEntries], request: OutageOrder) -> Course:
+    def _plan_steps(
+        self, prepare: Callable[[Ec2], StoppedInstances | DenyEntries], request: OutageRequest
+    ) -> OutageSteps:
         faults = {each.region: each for each in _in_regions("prepare outage", self.account, request.regions, prepare)}
 
         def inject() -> tuple[()]:
@@ -104,7 +106,7 @@ class AwsOutages:
             )
             return ()
 
-        return Course(tuple(faults.values()), inject)
+        return OutageSteps(tuple(faults.values()), inject)
 
     def _nodes(self, ec2: Ec2) -> list[Json]:
         nodes = ec2.describe("instances", {f"tag:{OUTAGES_TAG}": self.plan.name, "instance-state-name": "running"})

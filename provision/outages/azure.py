@@ -14,9 +14,9 @@ from analysis.core.fleet import OutageMode
 from analysis.core.plan import Plan
 from provision.cloud.az import Az
 from provision.cloud.tags import OUTAGES_TAG
-from provision.outages import OutageError, OutageOrder
+from provision.outages import OutageError, OutageRequest
 from provision.outages.cloud import require_nodes, run_steps
-from provision.outages.journaled import Course, Prepare
+from provision.outages.journaled import OutagePlanner, OutageSteps
 from provision.outages.recovery import Remedy
 
 T = TypeVar("T")
@@ -42,7 +42,7 @@ class StoppedMachines:
 
     def apply(self) -> str:
         """Start them and wait until they run. Raises `OutageError`."""
-        _run("start VMs", self.subscription, lambda az: az.each(self.machines, "vm", "start"))
+        _run("start VMs", self.subscription, lambda az: az.for_each(self.machines, "vm", "start"))
         return f"{self.region}: {len(self.machines)} VMs running"
 
 
@@ -86,23 +86,25 @@ class AzureOutages:
     subscription: str
 
     @property
-    def courses(self) -> dict[OutageMode, Prepare]:
+    def planners(self) -> dict[OutageMode, OutagePlanner]:
         """The planner of each supported mode."""
         return {OutageMode.POWER: self._power, OutageMode.ISOLATION: self._isolation}
 
-    def _power(self, request: OutageOrder) -> Course:
+    def _power(self, request: OutageRequest) -> OutageSteps:
         """Power off. Deallocation would shut the guest down cleanly, erase local disks and release the capacity."""
         ids = [vm["id"] for vm in self._opted_in("vm", "list") if vm["location"] in request.regions]
-        machines = _run("prepare outage", self.subscription, lambda az: az.each(ids, "vm", "show", "--show-details"))
+        machines = _run(
+            "prepare outage", self.subscription, lambda az: az.for_each(ids, "vm", "show", "--show-details")
+        )
         remedies = []
         for region in request.regions:
             running = [vm for vm in machines if (vm["location"], vm["powerState"]) == (region, "VM running")]
             require_nodes(self.plan, region, (vm["privateIps"].split(",")[0] for vm in running))
             remedies.append(StoppedMachines(self.subscription, region, [vm["id"] for vm in running]))
         targets = [vm for remedy in remedies for vm in remedy.machines]
-        return self._course(request, remedies, lambda az: az.each(targets, "vm", "stop", "--skip-shutdown"))
+        return self._plan_steps(request, remedies, lambda az: az.for_each(targets, "vm", "stop", "--skip-shutdown"))
 
-    def _isolation(self, request: OutageOrder) -> Course:
+    def _isolation(self, request: OutageRequest) -> OutageSteps:
         vnets, remedies = self._opted_in("network", "vnet", "list"), []
         for index, region in enumerate(request.regions):
             # A peering between two lost regions returns with the later one.
@@ -111,7 +113,7 @@ class AzureOutages:
             remedies += [DeletedPeerings(self.subscription, region, ends)] if ends else []
         # One at a time: Azure rejects concurrent changes to a VNet.
         deletions = [(*_PEERING, "delete", "--ids", end["id"]) for remedy in remedies for end in remedy.ends[::2]]
-        return self._course(request, remedies, lambda az: [az(*command) for command in deletions])
+        return self._plan_steps(request, remedies, lambda az: [az(*command) for command in deletions])
 
     def _end(self, vnets: list[Json], region: str, peer: str) -> Json:
         remote = {vnet["id"].lower() for vnet in vnets if vnet["location"] == peer}
@@ -135,12 +137,14 @@ class AzureOutages:
         resources = _run("prepare outage", self.subscription, lambda az: az(*command))
         return [item for item in resources if (item.get("tags") or {}).get(OUTAGES_TAG) == self.plan.name]
 
-    def _course(self, request: OutageOrder, remedies: Sequence[Remedy], action: Callable[[Az], object]) -> Course:
+    def _plan_steps(
+        self, request: OutageRequest, remedies: Sequence[Remedy], action: Callable[[Az], object]
+    ) -> OutageSteps:
         def inject() -> tuple[()]:
             _run(f"{request.mode.value} outage", self.subscription, action)
             return ()
 
-        return Course(tuple(remedies), inject)
+        return OutageSteps(tuple(remedies), inject)
 
 
 def _create_peering(az: Az, end: Json) -> None:

@@ -17,7 +17,7 @@ NODES = "/api/v1/nodes"
 
 
 @dataclass(frozen=True)
-class Schedulable:
+class UncordonNode:
     """The remedy for a cordoned node."""
 
     kind: ClassVar[str] = "schedulable"
@@ -54,7 +54,7 @@ def node_cordoned(fleet: Fleet, region: str, node: str) -> Iterator[None]:
                     cause="a drain is in progress",
                     remedy=f"try again later, or kubectl --context {handle.context} uncordon {node}",
                 )
-            record(f"{node} of {region} cordoned", [Schedulable(region, handle.kubeconfig, handle.context, node)])
+            record(f"{node} of {region} cordoned", [UncordonNode(region, handle.kubeconfig, handle.context, node)])
             api.patch(f"{NODES}/{node}", {"spec": {"unschedulable": True}})
         yield
 

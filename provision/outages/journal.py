@@ -17,19 +17,19 @@ from typing import Any
 
 from analysis.core.fleet import Fleet
 from provision.files import labs_root, state_home
-from provision.outages import OutageError, OutageOrder, recovery
+from provision.outages import OutageError, OutageRequest, recovery
 from provision.outages.recovery import Remedy
 from provision.process import Process
 
-LAB_JOURNAL = "outage.json"
+JOURNAL_FILE = "outage.json"
 """The journal's file name in a state directory."""
 
-RUNS = ".runs"
+RUNS_SUFFIX = ".runs"
 """Suffix of the directory beside an environment's journal that holds a journal for each run."""
 
 
 @dataclass(frozen=True)
-class Entry:
+class JournalEntry:
     """An active or abandoned outage. The field names are the journal's JSON keys.
 
     Attributes:
@@ -46,7 +46,7 @@ class Entry:
     remedies: tuple[Remedy, ...]
 
     @property
-    def is_anothers(self) -> bool:
+    def has_other_live_owner(self) -> bool:
         """Whether the owner is another running process, which will heal the outage itself."""
         return self.owner.alive and self.owner != Process.of(os.getpid())
 
@@ -62,16 +62,16 @@ class Journal:
 
     path: Path
 
-    def write(self, environment: str, outage: OutageOrder | str, remedies: tuple[Remedy, ...]) -> None:
+    def write(self, environment: str, outage: OutageRequest | str, remedies: tuple[Remedy, ...]) -> None:
         """Record an outage durably (fsync). Raises `OutageError`."""
         begun = datetime.now(UTC).isoformat(timespec="seconds")
-        self._store(Entry(environment, str(outage), Process.of(os.getpid()), begun, remedies))
+        self._store(JournalEntry(environment, str(outage), Process.of(os.getpid()), begun, remedies))
 
-    def read(self) -> Entry | None:
+    def read(self) -> JournalEntry | None:
         """Return the entry, if any. Raises `OutageError` if the file is unreadable or corrupt."""
         try:
             data = json.loads(self.path.read_bytes())
-            return Entry(
+            return JournalEntry(
                 **{
                     **data,
                     "owner": Process(**data["owner"]),
@@ -108,7 +108,7 @@ class Journal:
         entry = self.read()
         if entry is None:
             return ()
-        if entry.is_anothers:
+        if entry.has_other_live_owner:
             raise OutageError(
                 "another running process has an active outage in this environment",
                 where=entry.environment,
@@ -137,15 +137,15 @@ class Journal:
         if deferred:
             return tuple(healed)
         self.path.unlink(missing_ok=True)
-        _sync_folder(self.path.parent)
+        _fsync_directory(self.path.parent)
         return (f"{entry.outage}: over", *healed)
 
     def heal_abandoned(self) -> tuple[str, ...]:
         """Heal the outage unless another live process owns it. Raises OutageError."""
         entry = self.read()
-        return () if entry is None or entry.is_anothers else self.heal()
+        return () if entry is None or entry.has_other_live_owner else self.heal()
 
-    def _store(self, entry: Entry) -> None:
+    def _store(self, entry: JournalEntry) -> None:
         data: dict[str, Any] = {
             **asdict(replace(entry, remedies=())),
             "remedies": list(map(recovery.to_json, entry.remedies)),
@@ -159,7 +159,7 @@ class Journal:
                 file.flush()
                 os.fsync(descriptor)
             temporary.replace(self.path)
-            _sync_folder(self.path.parent)
+            _fsync_directory(self.path.parent)
         except OSError as error:
             raise OutageError(
                 "the outage journal cannot be written, and no outage is injected without it",
@@ -172,27 +172,31 @@ class Journal:
 def journal_of(fleet: Fleet) -> Journal:
     """Return the environment's outage journal."""
     if fleet.state_dir is not None:
-        return Journal(Path(fleet.state_dir) / LAB_JOURNAL)
+        return Journal(Path(fleet.state_dir) / JOURNAL_FILE)
     apis = "\n".join(f"{handle.kubeconfig} {handle.context}" for handle in fleet.clusters)
-    return Journal(_root() / f"{_readable(fleet.plan.name)}-{hashlib.sha256(apis.encode()).hexdigest()[:12]}.json")
+    return Journal(_root() / f"{_safe_name(fleet.plan.name)}-{hashlib.sha256(apis.encode()).hexdigest()[:12]}.json")
 
 
 def run_journal(fleet: Fleet, run: str) -> Journal:
     """Return the journal of a run's probe pods. Unlike outages, runs may be concurrent."""
-    return Journal(journal_of(fleet).path.with_suffix(RUNS) / f"{run}.json")
+    return Journal(journal_of(fleet).path.with_suffix(RUNS_SUFFIX) / f"{run}.json")
 
 
 def run_journals(fleet: Fleet) -> list[Journal]:
     """Return the journals of all runs in that environment that have not removed their probe pods."""
-    return _journals_in(journal_of(fleet).path.with_suffix(RUNS))
+    return _journals_in(journal_of(fleet).path.with_suffix(RUNS_SUFFIX))
 
 
 def run_journals_of(environment: str) -> list[Journal]:
     """Return the run journals of all environments with this name."""
     managed = [
-        (folder / LAB_JOURNAL).with_suffix(RUNS) for folder in _state_directories() if folder.name == environment
+        (folder / JOURNAL_FILE).with_suffix(RUNS_SUFFIX)
+        for folder in _state_directories()
+        if folder.name == environment
     ]
-    attached = [path for path in _root().glob(f"*{RUNS}") if path.stem.rpartition("-")[0] == _readable(environment)]
+    attached = [
+        path for path in _root().glob(f"*{RUNS_SUFFIX}") if path.stem.rpartition("-")[0] == _safe_name(environment)
+    ]
     return _journals_in(*managed, *attached)
 
 
@@ -202,13 +206,13 @@ def _journals_in(*folders: Path) -> list[Journal]:
 
 def journals_of(environment: str) -> tuple[Journal, ...]:
     """Return the outage journals of all environments with this name, which need not be unique."""
-    return tuple(journal for name, journal in journals() if name == _readable(environment))
+    return tuple(journal for name, journal in journals() if name == _safe_name(environment))
 
 
 def journals() -> Iterator[tuple[str, Journal]]:
     """Yield (environment name, journal) for each of the user's non-empty outage journals."""
     for folder in _state_directories():
-        if (path := folder / LAB_JOURNAL).exists():
+        if (path := folder / JOURNAL_FILE).exists():
             yield folder.name, Journal(path)
     root = _root()
     for path in sorted(root.glob("*.json")) if root.is_dir() else ():
@@ -223,11 +227,11 @@ def _root() -> Path:
     return state_home() / "outages"
 
 
-def _readable(environment: str) -> str:
+def _safe_name(environment: str) -> str:
     return re.sub(r"[^\w.-]+", "_", environment)
 
 
-def _sync_folder(folder: Path) -> None:
+def _fsync_directory(folder: Path) -> None:
     """Fsync a directory, to make a rename or unlink in it durable."""
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:

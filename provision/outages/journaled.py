@@ -10,16 +10,16 @@ from dataclasses import dataclass
 from types import FrameType
 
 from analysis.core.fleet import Capability, Fleet, OutageMode
-from analysis.facts.outage import PodEnd
-from provision.outages import OutageError, OutageOrder
+from analysis.facts.outage import PodTermination
+from provision.outages import OutageError, OutageRequest
 from provision.outages.journal import journal_of
 from provision.outages.recovery import Remedy
 
-ENDINGS = (signal.SIGTERM, signal.SIGHUP)
+TERMINATION_SIGNALS = (signal.SIGTERM, signal.SIGHUP)
 
 
 @dataclass(frozen=True)
-class Course:
+class OutageSteps:
     """How to inject one outage and roll it back.
 
     Attributes:
@@ -28,32 +28,32 @@ class Course:
     """
 
     remedies: tuple[Remedy, ...]
-    harm: Callable[[], tuple[PodEnd, ...]]
+    inject: Callable[[], tuple[PodTermination, ...]]
 
 
-Prepare = Callable[[OutageOrder], Course]
+OutagePlanner = Callable[[OutageRequest], OutageSteps]
 """Plans an outage without changing the environment. Raises OutageError."""
 
 
 class JournaledOutages:
     """Implements `provision.outages.Outages` for the modes that have a planner and that the fleet allows."""
 
-    def __init__(self, fleet: Fleet, planners: Mapping[OutageMode, Prepare]) -> None:
+    def __init__(self, fleet: Fleet, planners: Mapping[OutageMode, OutagePlanner]) -> None:
         self._environment = fleet.plan.name
         self._regions = {handle.region for handle in fleet.clusters}
         self._journal = journal_of(fleet)
         allowed = fleet.outage_modes if Capability.DISRUPTION in fleet.capabilities else frozenset()
-        self._prepare = {mode: planner for mode, planner in planners.items() if mode in allowed}
-        self._unwound = ExitStack()
+        self._planners = {mode: planner for mode, planner in planners.items() if mode in allowed}
+        self._signal_handlers = ExitStack()
 
     @property
     def modes(self) -> frozenset[OutageMode]:
         """The available outage modes."""
-        return frozenset(self._prepare)
+        return frozenset(self._planners)
 
-    def begin(self, request: OutageOrder) -> tuple[PodEnd, ...]:
+    def begin(self, request: OutageRequest) -> tuple[PodTermination, ...]:
         """Journal and inject the outage."""
-        if request.mode not in self._prepare:
+        if request.mode not in self._planners:
             raise OutageError(
                 f"outage mode {request.mode.value} is not available",
                 where=self._environment,
@@ -67,11 +67,11 @@ class JournaledOutages:
                 observed=", ".join(request.regions) or "none",
             )
         self._journal.heal()
-        steps = self._prepare[request.mode](request)
-        self._unwound.enter_context(unwound_by_signals())
+        steps = self._planners[request.mode](request)
+        self._signal_handlers.enter_context(interrupt_on_termination())
         try:
             self._journal.write(self._environment, request, steps.remedies)
-            return steps.harm()
+            return steps.inject()
         except BaseException:
             self.heal()
             raise
@@ -81,19 +81,19 @@ class JournaledOutages:
         try:
             return self._journal.heal()
         finally:
-            self._unwound.close()
+            self._signal_handlers.close()
 
-    def give_back(self, region: str) -> tuple[str, ...]:
+    def restore_region(self, region: str) -> tuple[str, ...]:
         """Roll back one region's part of the outage."""
         return self._journal.heal(region)
 
 
-WriteDown = Callable[[str, Sequence[Remedy]], None]
+RecordFault = Callable[[str, Sequence[Remedy]], None]
 """Journals the description and the remedies of a fault before its injection. Raises OutageError."""
 
 
 @contextmanager
-def journaled(fleet: Fleet) -> Iterator[WriteDown]:
+def journaled(fleet: Fleet) -> Iterator[RecordFault]:
     """Heal any abandoned outage, yield a function that journals a fault, and heal that fault on exit.
 
     Raises:
@@ -101,7 +101,7 @@ def journaled(fleet: Fleet) -> Iterator[WriteDown]:
     """
     journal = journal_of(fleet)
     journal.heal()
-    with unwound_by_signals():
+    with interrupt_on_termination():
         try:
             yield lambda outage, remedies: journal.write(fleet.plan.name, outage, tuple(remedies))
         finally:
@@ -109,12 +109,12 @@ def journaled(fleet: Fleet) -> Iterator[WriteDown]:
 
 
 @contextmanager
-def unwound_by_signals() -> Iterator[None]:
+def interrupt_on_termination() -> Iterator[None]:
     """Turn SIGTERM and SIGHUP into KeyboardInterrupt inside the block. Has no effect outside the main thread."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return
-    handlers = {number: signal.signal(number, _interrupt) for number in ENDINGS}
+    handlers = {number: signal.signal(number, _interrupt) for number in TERMINATION_SIGNALS}
     try:
         yield
     finally:

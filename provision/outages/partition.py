@@ -18,11 +18,11 @@ from typing import ClassVar
 
 from analysis.core.fleet import ClusterHandle, Fleet, OutageMode
 from analysis.core.plan import Plan
-from analysis.facts.outage import PodEnd
+from analysis.facts.outage import PodTermination
 from kube.cluster import KubeObject
 from provision.connection import connected
-from provision.outages import OutageError, OutageOrder, jobs
-from provision.outages.journaled import Course
+from provision.outages import OutageError, OutageRequest, jobs
+from provision.outages.journaled import OutageSteps
 
 CONTAINER = "partition"
 EXEC_TIMEOUT = timedelta(seconds=30)
@@ -32,7 +32,7 @@ _RUN_NFT = 'printf "%s\\n" "$0" | nft -f -'
 
 
 @dataclass(frozen=True)
-class Partition:
+class NftPartition:
     """The remedy. `name` is that of the DaemonSet, of the Job that owns it, and of the nftables table."""
 
     kind: ClassVar[str] = "partition"
@@ -57,29 +57,29 @@ class Partition:
         return f"{self.region}: partition lifted"
 
 
-def partition_course(fleet: Fleet, request: OutageOrder) -> Course:
+def plan_partition(fleet: Fleet, request: OutageRequest) -> OutageSteps:
     """Plan an isolation or one-way outage. No rule is loaded unless every node has a working pod."""
     name = jobs.unique_name("partition")
     partitions = tuple(
-        Partition(handle.region, handle.kubeconfig, handle.context, fleet.probe_namespace, name)
+        NftPartition(handle.region, handle.kubeconfig, handle.context, fleet.probe_namespace, name)
         for handle in map(fleet.cluster, request.regions)
     )
 
-    def inject() -> tuple[PodEnd, ...]:
+    def inject() -> tuple[PodTermination, ...]:
         started = time.monotonic()
         startup = (len(partitions) * jobs.START_TIMEOUT + 2 * EXEC_TIMEOUT).total_seconds()
         pods = [(each, pod) for each in partitions for pod in _deploy(fleet, each, ceil(startup))]
         _run_nft(pods, ruleset(fleet.plan, request, name))
-        lifetime = ceil(time.monotonic() - started + request.within.total_seconds()) + 1
+        lifetime = ceil(time.monotonic() - started + request.ttl.total_seconds()) + 1
         for each in partitions:
             with connected(each.handle, OutageError) as api:
                 api.patch(f"{jobs.jobs_path(each.namespace)}/{name}", {"spec": {"activeDeadlineSeconds": lifetime}})
         return ()
 
-    return Course(partitions, inject)
+    return OutageSteps(partitions, inject)
 
 
-def ruleset(plan: Plan, request: OutageOrder, table: str) -> str:
+def ruleset(plan: Plan, request: OutageRequest, table: str) -> str:
     """Return an nft script that drops traffic to and, unless one-way, from the other regions for `request.ttl`.
 
     The rules are stateless, so they cut established connections too. Postrouting sees addresses after DNAT, and the
@@ -92,7 +92,7 @@ def ruleset(plan: Plan, request: OutageOrder, table: str) -> str:
         for cidr in (region.node_cidr, region.pod_cidr, *([region.service_cidr] if plan.services_routed else []))
     )
     # A timeout of 0 means none at all.
-    elements = ", ".join(f"{cidr} timeout {max(1, ceil(request.within.total_seconds()))}s" for cidr in cidrs)
+    elements = ", ".join(f"{cidr} timeout {max(1, ceil(request.ttl.total_seconds()))}s" for cidr in cidrs)
     hooks = {"postrouting": "daddr"} | ({} if request.mode is OutageMode.ONE_WAY else {"prerouting": "saddr"})
     chains = "".join(
         f"  chain {hook} {{ type filter hook {hook} priority -450; ip {address} @remote counter drop; }}\n"
@@ -102,7 +102,7 @@ def ruleset(plan: Plan, request: OutageOrder, table: str) -> str:
     return f"table ip {table} {{\n{remote}{chains}}}"
 
 
-def _deploy(fleet: Fleet, partition: Partition, lifetime: int) -> list[KubeObject]:
+def _deploy(fleet: Fleet, partition: NftPartition, lifetime: int) -> list[KubeObject]:
     """Start a pod on every node. A DaemonSet has no TTL, so a Job without pods owns it and expires in its place."""
     name, namespace, template = partition.name, partition.namespace, _pod_template(fleet, partition.name)
     unused = template | {"spec": template["spec"] | {"restartPolicy": "Never"}}
@@ -144,10 +144,10 @@ def _pod_template(fleet: Fleet, name: str) -> KubeObject:
     )
 
 
-def _run_nft(pods: Sequence[tuple[Partition, KubeObject]], script: str) -> None:
+def _run_nft(pods: Sequence[tuple[NftPartition, KubeObject]], script: str) -> None:
     """Run an nft script in all pods concurrently; one failure does not stop the others. Raises OutageError."""
 
-    def run(partition: Partition, pod: KubeObject) -> None:
+    def run(partition: NftPartition, pod: KubeObject) -> None:
         name, command = pod["metadata"]["name"], ["sh", "-c", _RUN_NFT, script]
         with connected(partition.handle, OutageError) as api:
             process = api.exec(partition.namespace, name, command, within=EXEC_TIMEOUT, container=CONTAINER)

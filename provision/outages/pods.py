@@ -10,14 +10,14 @@ from datetime import timedelta
 from http import HTTPStatus
 
 from analysis.core.fleet import ClusterHandle
-from analysis.facts.outage import PodEnd
+from analysis.facts.outage import PodTermination
 from kube.cluster import KubeObject
 from kube.errors import suppress_status
 from provision.connection import connected
 from provision.outages import OutageError
-from provision.outages.replicas import listed, pods_of
+from provision.outages.replicas import list_pods, pods_path
 
-GONE_AFTER_GRACE = timedelta(seconds=60)
+DELETION_MARGIN = timedelta(seconds=60)
 """Time beyond the grace period for the kubelet and the API server to remove a pod."""
 
 DEFAULT_GRACE_S = 30.0
@@ -25,7 +25,7 @@ DEFAULT_GRACE_S = 30.0
 
 
 @dataclass(frozen=True)
-class Doomed:
+class TargetPods:
     """Pods of one namespace that an outage terminates.
 
     Attributes:
@@ -38,32 +38,34 @@ class Doomed:
     namespace: str
     selector: str
     pods: tuple[KubeObject, ...]
-    version: str
-    found: float
+    resource_version: str
+    listed_at: float
 
 
-def find(handle: ClusterHandle, namespace: str, selector: str, predicate: Callable[[KubeObject], bool]) -> Doomed:
+def find_targets(
+    handle: ClusterHandle, namespace: str, selector: str, predicate: Callable[[KubeObject], bool]
+) -> TargetPods:
     """Return the pods that match both the label selector and the predicate.
 
     Raises:
         OutageError: no pod matches, or an API request failed.
     """
     with connected(handle, OutageError) as api:
-        pods, version = listed(api, namespace, selector)
+        pods, version = list_pods(api, namespace, selector)
     targets = tuple(filter(predicate, pods))
     if not targets:
         raise OutageError("no matching pod", where=f"{handle.region}: {namespace}", expected=selector)
-    return Doomed(handle, namespace, selector, targets, version, time.monotonic())
+    return TargetPods(handle, namespace, selector, targets, version, time.monotonic())
 
 
-def delete(targets: Doomed, *, grace: int | None = None) -> None:
+def delete_targets(targets: TargetPods, *, grace: int | None = None) -> None:
     """Delete the pods with a grace period of `grace` seconds, by default their own. Raises `OutageError`."""
     with connected(targets.handle, OutageError) as api:
         for pod in targets.pods:
-            api.delete(f"{pods_of(targets.namespace)}/{pod['metadata']['name']}", grace_seconds=grace)
+            api.delete(f"{pods_path(targets.namespace)}/{pod['metadata']['name']}", grace_seconds=grace)
 
 
-def all_ends(targets: Sequence[Doomed]) -> tuple[PodEnd, ...]:
+def wait_for_termination(targets: Sequence[TargetPods]) -> tuple[PodTermination, ...]:
     """Wait until all pods are removed and return their termination status.
 
     Raises:
@@ -72,17 +74,17 @@ def all_ends(targets: Sequence[Doomed]) -> tuple[PodEnd, ...]:
     # The threads only watch, so an interrupted caller can heal at once without racing against them.
     pool = ThreadPoolExecutor(max_workers=max(1, len(targets)))
     try:
-        return tuple(end for ends in pool.map(_ends, targets) for end in ends)
+        return tuple(end for ends in pool.map(_watch_termination, targets) for end in ends)
     finally:
         pool.shutdown(wait=False, cancel_futures=True)
 
 
-def _ends(targets: Doomed) -> list[PodEnd]:
-    namespace, selector, version = targets.namespace, targets.selector, targets.version
+def _watch_termination(targets: TargetPods) -> list[PodTermination]:
+    namespace, selector, version = targets.namespace, targets.selector, targets.resource_version
     pending = {pod["metadata"]["uid"]: pod for pod in targets.pods}
-    longest = max(map(_grace, targets.pods), default=0.0)
-    deadline = targets.found + longest + GONE_AFTER_GRACE.total_seconds()
-    terminations: list[PodEnd] = []
+    longest = max(map(_grace_period, targets.pods), default=0.0)
+    deadline = targets.listed_at + longest + DELETION_MARGIN.total_seconds()
+    terminations: list[PodTermination] = []
     with connected(targets.handle, OutageError) as api:
         while pending:
             remaining = timedelta(seconds=deadline - time.monotonic())
@@ -90,31 +92,35 @@ def _ends(targets: Doomed) -> list[PodEnd]:
                 raise OutageError(
                     "pods are stuck terminating",
                     where=f"{api.region}: {namespace}",
-                    expected=f"removal within {GONE_AFTER_GRACE.total_seconds():g} s after {longest:g} s of grace",
+                    expected=f"removal within {DELETION_MARGIN.total_seconds():g} s after {longest:g} s of grace",
                     observed=", ".join(str(pod["metadata"]["name"]) for pod in pending.values()),
                     cause="their node is unreachable",
                 )
             with suppress_status(HTTPStatus.GONE):
-                for kind, pod in api.watch(pods_of(namespace), since=version, within=remaining, labelSelector=selector):
+                for kind, pod in api.watch(
+                    pods_path(namespace), since=version, within=remaining, labelSelector=selector
+                ):
                     if (uid := pod["metadata"]["uid"]) in pending:
                         pending[uid] = pod
                         if kind == "DELETED":
-                            terminations.append(_end(api.region, pending.pop(uid), time.monotonic() - targets.found))
+                            terminations.append(
+                                _termination(api.region, pending.pop(uid), time.monotonic() - targets.listed_at)
+                            )
                     if not pending:
                         return terminations
-            existing, version = listed(api, namespace, selector)  # the watch expired and may have missed deletions
+            existing, version = list_pods(api, namespace, selector)  # the watch expired and may have missed deletions
             for uid in pending.keys() - {pod["metadata"]["uid"] for pod in existing}:
-                terminations.append(_end(api.region, pending.pop(uid), None))
+                terminations.append(_termination(api.region, pending.pop(uid), None))
     return terminations
 
 
-def _end(region: str, pod: KubeObject, seconds: float | None) -> PodEnd:
+def _termination(region: str, pod: KubeObject, seconds: float | None) -> PodTermination:
     """Read the last status of the database container, which is the pod's first."""
     name = pod["spec"]["containers"][0]["name"]
     states = {each["name"]: each for each in pod.get("status", {}).get("containerStatuses") or ()}
     terminated = states.get(name, {}).get("state", {}).get("terminated") or {}
-    return PodEnd(region, pod["metadata"]["name"], seconds, terminated.get("exitCode"), _grace(pod))
+    return PodTermination(region, pod["metadata"]["name"], seconds, terminated.get("exitCode"), _grace_period(pod))
 
 
-def _grace(pod: KubeObject) -> float:
+def _grace_period(pod: KubeObject) -> float:
     return float(pod["spec"].get("terminationGracePeriodSeconds", DEFAULT_GRACE_S))

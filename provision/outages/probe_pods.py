@@ -9,11 +9,11 @@ from analysis.core.fleet import ClusterHandle
 from kube.labels import OWNED, ROLE, RUN, churn_prefix
 from provision.connection import connected
 from provision.outages import OutageError
-from provision.outages.replicas import pods_of
+from provision.outages.replicas import pods_path
 
 
 @dataclass(frozen=True)
-class ProbePods:
+class DeleteProbePods:
     """The remedy for the probe pods with this `run` label, in all namespaces of one cluster."""
 
     kind: ClassVar[str] = "probe-pods"
@@ -31,7 +31,7 @@ class ProbePods:
                 pod for pod in candidates if self._covers(pod["labels"].get(RUN, "")) and "deletionTimestamp" not in pod
             ]
             for pod in pods:
-                api.delete(f"{pods_of(pod['namespace'])}/{pod['name']}")
+                api.delete(f"{pods_path(pod['namespace'])}/{pod['name']}")
         return f"{self.region}: {len(pods)} probe pods deleted"
 
     def _covers(self, run: str) -> bool:

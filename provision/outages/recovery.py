@@ -15,10 +15,10 @@ KINDS = {
     "azure-peerings": "provision.outages.azure:DeletedPeerings",
     "azure-vms": "provision.outages.azure:StoppedMachines",
     "lab": "lab.outages:LabRemedy",
-    "partition": "provision.outages.partition:Partition",
-    "replicas": "provision.outages.replicas:Replicas",
-    "probe-pods": "provision.outages.probe_pods:ProbePods",
-    "schedulable": "provision.outages.cordon:Schedulable",
+    "partition": "provision.outages.partition:NftPartition",
+    "replicas": "provision.outages.replicas:RestoreReplicas",
+    "probe-pods": "provision.outages.probe_pods:DeleteProbePods",
+    "schedulable": "provision.outages.cordon:UncordonNode",
 }
 """Kind of remedy -> "module:class". Imported only when a journal holds one."""
 

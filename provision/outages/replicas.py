@@ -20,14 +20,14 @@ from provision.outages.journaled import journaled
 
 DEPLOYMENTS, STATEFUL_SETS = "deployments", "statefulsets"
 
-GONE_WITHIN = timedelta(seconds=60)
-BACK_WITHIN = timedelta(seconds=120)
+SCALE_DOWN_TIMEOUT = timedelta(seconds=60)
+SCALE_UP_TIMEOUT = timedelta(seconds=120)
 TIMER_ACCOUNT = "outage-timer"
-LOOK_AGAIN = wait_incrementing(start=0.1, increment=0.05, max=0.5)
+POLL_BACKOFF = wait_incrementing(start=0.1, increment=0.05, max=0.5)
 
 
 @dataclass(frozen=True)
-class Replicas:
+class RestoreReplicas:
     """The remedy for a workload that is scaled to zero.
 
     Attributes:
@@ -68,14 +68,14 @@ class Replicas:
         return f"{subject} has {actual} replicas" if actual else f"{subject} scaled back to {self.replicas}"
 
 
-def with_timer(fleet: Fleet, workload: Replicas) -> Replicas:
+def with_timer(fleet: Fleet, workload: RestoreReplicas) -> RestoreReplicas:
     """Name a timer if the fleet uses them, so that the journal knows the Job before it exists."""
     if not fleet.outage_timer:
         return workload
     return replace(workload, timer=jobs.unique_name("timer"), timer_namespace=fleet.probe_namespace)
 
 
-def start_timer(fleet: Fleet, workload: Replicas, delay: timedelta) -> None:
+def start_timer(fleet: Fleet, workload: RestoreReplicas, delay: timedelta) -> None:
     """Start the Job that scales the workload back after `delay`; return once it has proved by a dry run that it can.
 
     Raises:
@@ -106,7 +106,7 @@ def start_timer(fleet: Fleet, workload: Replicas, delay: timedelta) -> None:
         jobs.wait_for_pods(api, workload.timer_namespace, workload.timer, 1, remedy=remedy)
 
 
-def present_replicas(handle: ClusterHandle, namespace: str, resource: str, name: str) -> Replicas:
+def snapshot_replicas(handle: ClusterHandle, namespace: str, resource: str, name: str) -> RestoreReplicas:
     """Return the remedy that restores a workload's current replica count.
 
     Raises:
@@ -114,7 +114,7 @@ def present_replicas(handle: ClusterHandle, namespace: str, resource: str, name:
     """
     with connected(handle, OutageError) as api:
         replicas = replicas_of(api, workload_path(namespace, resource, name))
-    workload = Replicas(handle.region, handle.kubeconfig, handle.context, namespace, resource, name, replicas)
+    workload = RestoreReplicas(handle.region, handle.kubeconfig, handle.context, namespace, resource, name, replicas)
     if not replicas:
         raise OutageError(
             "the workload already has no replicas",
@@ -127,7 +127,7 @@ def present_replicas(handle: ClusterHandle, namespace: str, resource: str, name:
 
 
 @contextmanager
-def deployment_away(fleet: Fleet, region: str, namespace: str, name: str) -> Iterator[None]:
+def deployment_scaled_to_zero(fleet: Fleet, region: str, namespace: str, name: str) -> Iterator[None]:
     """Scale a Deployment to zero for the duration of the block, then wait until all replicas are Ready again.
 
     Raises:
@@ -135,46 +135,48 @@ def deployment_away(fleet: Fleet, region: str, namespace: str, name: str) -> Ite
     """
     handle = fleet.cluster(region)
     with journaled(fleet) as record:
-        workload = with_timer(fleet, present_replicas(handle, namespace, DEPLOYMENTS, name))
+        workload = with_timer(fleet, snapshot_replicas(handle, namespace, DEPLOYMENTS, name))
         record(f"{name} of {region} scaled to zero", [workload])
         start_timer(fleet, workload, timedelta(minutes=3) + 4 * fleet.plan.budgets.convergence)
         try:
             with connected(handle, OutageError) as api:
                 scale(api, workload.path, 0)
-            _wait(handle, workload, "deleted", lambda pods: not pods, GONE_WITHIN)
+            _wait(handle, workload, "deleted", lambda pods: not pods, SCALE_DOWN_TIMEOUT)
             yield
         finally:
             workload.apply()  # before the journal heals, in order to wait for Ready pods
-            _wait(handle, workload, "Ready", lambda pods: sum(map(_serves, pods)) >= workload.replicas, BACK_WITHIN)
+            _wait(
+                handle, workload, "Ready", lambda pods: sum(map(_is_ready, pods)) >= workload.replicas, SCALE_UP_TIMEOUT
+            )
 
 
 def _wait(
     handle: ClusterHandle,
-    workload: Replicas,
+    workload: RestoreReplicas,
     state: str,
     condition: Callable[[list[KubeObject]], bool],
-    within: timedelta,
+    timeout: timedelta,
 ) -> None:
     attempts = Retrying(
-        wait=LOOK_AGAIN,
-        stop=stop_after_delay(within.total_seconds()),
+        wait=POLL_BACKOFF,
+        stop=stop_after_delay(timeout.total_seconds()),
         retry=retry_if_result(lambda pods: not condition(pods)),
     )
     try:
         with connected(handle, OutageError) as api:
             selector = selector_of(api, workload.path)
-            attempts(lambda: listed(api, workload.namespace, selector)[0])
+            attempts(lambda: list_pods(api, workload.namespace, selector)[0])
     except RetryError as error:
         pods = error.last_attempt.result()
         raise OutageError(
             f"the workload's pods were not {state} in time",
             where=f"{workload.region}: {workload}",
-            expected=f"{state} within {within.total_seconds():g} s",
-            observed=f"{len(pods)} pods, {sum(map(_serves, pods))} of them ready",
+            expected=f"{state} within {timeout.total_seconds():g} s",
+            observed=f"{len(pods)} pods, {sum(map(_is_ready, pods))} of them ready",
         ) from None
 
 
-def _serves(pod: KubeObject) -> bool:
+def _is_ready(pod: KubeObject) -> bool:
     conditions = {each["type"]: each["status"] for each in pod.get("status", {}).get("conditions") or ()}
     return conditions.get("Ready") == "True" and not pod["metadata"].get("deletionTimestamp")
 
@@ -210,13 +212,13 @@ def selector_of(api: Cluster, path: str) -> str:
     return str(api.get(f"{path}/scale")["status"]["selector"])
 
 
-def listed(api: Cluster, namespace: str, selector: str) -> tuple[list[KubeObject], str]:
+def list_pods(api: Cluster, namespace: str, selector: str) -> tuple[list[KubeObject], str]:
     """Return the matching pods and the list's resourceVersion. Raises ApiError."""
-    pod_list = api.get(pods_of(namespace), labelSelector=selector)
+    pod_list = api.get(pods_path(namespace), labelSelector=selector)
     return pod_list["items"], str(pod_list["metadata"]["resourceVersion"])
 
 
-def pods_of(namespace: str) -> str:
+def pods_path(namespace: str) -> str:
     """Return the path of a namespace's pods."""
     return f"/api/v1/namespaces/{namespace}/pods"
 

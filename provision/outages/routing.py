@@ -7,12 +7,12 @@ from analysis.core.plan import Cni, RegionPlan
 from kube.cluster import Cluster
 from provision.connection import connected
 from provision.outages import OutageError
-from provision.outages.pods import Doomed, find
+from provision.outages.pods import TargetPods, find_targets
 
 SELECTORS = {Cni.CALICO_BGP: "k8s-app=calico-node", Cni.CILIUM_CLUSTERMESH: "k8s-app=clustermesh-apiserver"}
 
 
-def routing_pods(fleet: Fleet, region: str) -> Doomed:
+def routing_pods(fleet: Fleet, region: str) -> TargetPods:
     """Return calico-node on the region's route reflectors, or its clustermesh-apiserver pods. Raises OutageError."""
     handle, cni = fleet.cluster(region), fleet.plan.cni
     with connected(handle, OutageError) as api:
@@ -22,7 +22,7 @@ def routing_pods(fleet: Fleet, region: str) -> Doomed:
         reflectors = _reflectors(api, fleet.plan.region(region)) if cni is Cni.CALICO_BGP else frozenset()
     if not namespaces:
         raise OutageError("the region has no mesh control plane pods", where=region, expected=SELECTORS[cni])
-    return find(
+    return find_targets(
         handle,
         min(namespaces),
         SELECTORS[cni],

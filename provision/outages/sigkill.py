@@ -16,9 +16,9 @@ from kube.errors import ProbeError
 from kube.exec import ExecStream, deadline_in
 from provision.connection import connected
 from provision.outages import OutageError
-from provision.outages.pods import Doomed
+from provision.outages.pods import TargetPods
 
-WITHIN = timedelta(seconds=10)
+EXEC_TIMEOUT = timedelta(seconds=10)
 """Applies separately to starting a shell and to running the script."""
 
 READY = "ready"
@@ -31,7 +31,7 @@ exiting immediately.
 """
 
 
-def kill_all(targets: Iterable[Doomed]) -> None:
+def kill_all(targets: Iterable[TargetPods]) -> None:
     """Kill the first container of every pod at once. The kubelets restart them.
 
     Raises:
@@ -40,10 +40,10 @@ def kill_all(targets: Iterable[Doomed]) -> None:
     with ExitStack() as stack:
         shells = [stack.enter_context(_shell(each.handle, pod)) for each in targets for pod in each.pods]
         for shell in shells:
-            shell.write(b"go\n", deadline_in(WITHIN))
+            shell.write(b"go\n", deadline_in(EXEC_TIMEOUT))
         for shell in shells:
             with suppress(ProbeError):  # the stream may end with its container, without a status
-                shell.wait(deadline_in(WITHIN))
+                shell.wait(deadline_in(EXEC_TIMEOUT))
 
 
 @contextmanager
@@ -61,14 +61,14 @@ def _shell(handle: ClusterHandle, pod: KubeObject) -> Iterator[ExecStream]:
     container = pod["spec"]["containers"][0]["name"]
     with (
         connected(handle, OutageError) as api,
-        closing(api.start(namespace, name, ["sh", "-c", SCRIPT], within=WITHIN, container=container)) as shell,
+        closing(api.start(namespace, name, ["sh", "-c", SCRIPT], within=EXEC_TIMEOUT, container=container)) as shell,
     ):
-        output = shell.first_line(deadline_in(WITHIN))
+        output = shell.first_line(deadline_in(EXEC_TIMEOUT))
         if output != READY:
             raise OutageError(
                 "the processes of a database pod cannot be killed",
                 where=where,
-                expected=f"a shell (sh) in container {container}, within {WITHIN.total_seconds():g} s",
+                expected=f"a shell (sh) in container {container}, within {EXEC_TIMEOUT.total_seconds():g} s",
                 observed=output or "no output",
             )
         yield shell

@@ -16,20 +16,20 @@ from analysis.core.fleet import (
     DatabaseAccess,
     Fleet,
     OutageMode,
-    Outpost,
-    Stand,
+    VantageKind,
+    VantagePoint,
 )
-from analysis.core.formatting import listed
+from analysis.core.formatting import format_list
 from analysis.core.plan import Cni
-from analysis.facts import Gap, Networks
-from provision.cloud.clients import ANSWERING, ask_cloud
+from analysis.facts import CloudNetworks, Gap
+from provision.cloud.clients import SUPPORTED_CLOUDS, query_cloud
 from provision.errors import ProvisionError
 from provision.extras import has_extra
 from provision.identity import (
-    follow_each_other,
+    detect_federation,
     identify,
     node_addresses,
-    refuse_one_cluster_twice,
+    require_distinct_clusters,
     server_versions,
 )
 from provision.outages.cloud import heal_before_attaching
@@ -39,7 +39,7 @@ from provision.ssh_command import node_command
 if TYPE_CHECKING:
     from provision.environment.model import Environment
     from provision.outages import Outages
-    from provision.outages.journaled import Prepare
+    from provision.outages.journaled import OutagePlanner
     from provision.progress import Progress
 
 CNI_CAPABILITIES = {
@@ -75,34 +75,34 @@ class AttachProvider:
         if environment.outages.cloud:
             heal_before_attaching(journal_of(Fleet(environment.plan(), self.name, handles, frozenset())), handles)
         progress.stage(f"connecting to {len(handles)} API servers")
-        refuse_one_cluster_twice(handles, identify(handles, environment.cni.kind))
-        refuse_undeclared_federation(environment, handles)
+        require_distinct_clusters(handles, identify(handles, environment.cni.kind))
+        require_declared_federation(environment, handles)
         return Fleet(
             plan=environment.plan(),
             provider=self.name,
             clusters=handles,
-            kubernetes=in_words(server_versions(handles)),
+            kubernetes=format_versions(server_versions(handles)),
             capabilities=capabilities(environment),
             probe_image=environment.probes.image,
             probe_namespace=environment.probes.namespace,
             probe_pull_secret=environment.probes.pull_secret,
             probes_per_node=environment.probes.per_node,
             full_mesh_limit=environment.probes.full_mesh_limit,
-            outposts=(*outside(environment), *nodes(environment, handles)),
+            vantage_points=(*external_vantage_points(environment), *node_vantage_points(environment, handles)),
             database=database_access(environment),
             outage_timer=environment.outage_timer,
             partition_image=environment.outages.partition_image,
-            cloud_facts=text(environment.underlay.cloud_facts),
+            cloud_facts=_optional_str(environment.underlay.cloud_facts),
             cloud_account=cloud_account(environment),
         )
 
-    def lasting(
+    def persist(
         self, environment: Environment, *, progress: Progress, needs: frozenset[Capability] = frozenset()
     ) -> Environment:
         """Return the environment unchanged."""
         return environment
 
-    def wait_ready(self, fleet: Fleet, within: timedelta) -> None:
+    def wait_ready(self, fleet: Fleet, timeout: timedelta) -> None:
         """Do nothing: the checks report the health of attached clusters."""
 
     def down(self, fleet: Fleet) -> None:
@@ -113,9 +113,9 @@ class AttachProvider:
         from provision.outages.journaled import JournaledOutages
         from provision.outages.kubernetes import KubernetesOutages
 
-        return JournaledOutages(fleet, cloud_courses(fleet) | KubernetesOutages(fleet).courses)
+        return JournaledOutages(fleet, cloud_planners(fleet) | KubernetesOutages(fleet).planners)
 
-    def networks(self, fleet: Fleet) -> Networks:
+    def networks(self, fleet: Fleet) -> CloudNetworks:
         """Read the VPC facts from the cloud API or the `cloud_facts` file; failing that, return a gap per region.
 
         Raises:
@@ -123,13 +123,13 @@ class AttachProvider:
         """
         names = [handle.region for handle in fleet.clusters]
         reason = "underlay.cloud_facts is not set"
-        if fleet.cloud_facts in ANSWERING:
+        if fleet.cloud_facts in SUPPORTED_CLOUDS:
             try:
-                return ask_cloud(
+                return query_cloud(
                     fleet.cloud_facts,
                     fleet.plan.regions,
                     subscription=fleet.cloud_account.id if fleet.cloud_account else "",
-                    provisioned=fleet.plan.name if fleet.provider in ANSWERING else "",
+                    provisioned=fleet.plan.name if fleet.provider in SUPPORTED_CLOUDS else "",
                 )
             except ProvisionError as error:
                 reason = str(error)
@@ -137,7 +137,7 @@ class AttachProvider:
             from provision.environment.cloud_facts import read_cloud_file
 
             return read_cloud_file(Path(fleet.cloud_facts), names)
-        return Networks(networks=(), gaps=tuple(Gap(name, "VPC and subnets", reason) for name in names))
+        return CloudNetworks(networks=(), gaps=tuple(Gap(name, "VPC and subnets", reason) for name in names))
 
 
 def capabilities(environment: Environment) -> frozenset[Capability]:
@@ -168,38 +168,38 @@ def cloud_account(environment: Environment) -> CloudAccount | None:
     return CloudAccount(cloud, account, frozenset(map(OutageMode, section.modes)))
 
 
-def cloud_courses(fleet: Fleet) -> dict[OutageMode, Prepare]:
+def cloud_planners(fleet: Fleet) -> dict[OutageMode, OutagePlanner]:
     """Return the planners of the outage modes allowed through the cloud API."""
     if (account := fleet.cloud_account) is None:
         return {}
     if account.cloud == "aws":
         from provision.outages.aws import AwsOutages
 
-        planners = AwsOutages(fleet.plan, account.id).courses
+        planners = AwsOutages(fleet.plan, account.id).planners
     else:
         from provision.outages.azure import AzureOutages
 
-        planners = AzureOutages(fleet.plan, account.id).courses
+        planners = AzureOutages(fleet.plan, account.id).planners
     return {mode: planners[mode] for mode in account.outage_modes}
 
 
-def in_words(versions: Mapping[str, str]) -> str:
+def format_versions(versions: Mapping[str, str]) -> str:
     """Format {region: version}, naming the regions only if their versions differ."""
     regions: defaultdict[str, list[str]] = defaultdict(list)
     for region, version in versions.items():
         regions[version].append(region)
     if len(regions) == 1:
         return next(iter(regions))
-    return "; ".join(f"{version} in {listed(names)}" for version, names in regions.items())
+    return "; ".join(f"{version} in {format_list(names)}" for version, names in regions.items())
 
 
-def refuse_undeclared_federation(environment: Environment, handles: Iterable[ClusterHandle]) -> None:
+def require_declared_federation(environment: Environment, handles: Iterable[ClusterHandle]) -> None:
     """Make the file state a federation that exists; otherwise its requirements would silently not apply.
 
     Raises:
         ProvisionError: a cluster has RemoteClusterConfigurations and `cni.federation` is unset, or it is unreachable.
     """
-    if environment.cni.kind is Cni.CALICO_BGP and environment.cni.federation is None and follow_each_other(handles):
+    if environment.cni.kind is Cni.CALICO_BGP and environment.cni.federation is None and detect_federation(handles):
         raise ProvisionError(
             "the environment file does not declare the clusters' federation",
             where=f"{environment.name}: cni.federation",
@@ -216,30 +216,32 @@ def database_access(environment: Environment) -> DatabaseAccess | None:
         return None
     return DatabaseAccess(
         user=access.user,
-        authority=str(access.ca_file),
-        certificate=text(access.certificate),
-        key=text(access.key),
-        password=text(access.password_file),
+        ca_file=str(access.ca_file),
+        certificate=_optional_str(access.certificate),
+        key=_optional_str(access.key),
+        password=_optional_str(access.password_file),
         addresses=tuple((region, host, port) for region, (host, port) in access.addresses.items()),
     )
 
 
-def text(path: Path | str | None) -> str | None:
+def _optional_str(path: Path | str | None) -> str | None:
     """Convert a path to a string, passing None through."""
     return None if path is None else str(path)
 
 
-def outside(environment: Environment) -> Iterator[Outpost]:
+def external_vantage_points(environment: Environment) -> Iterator[VantagePoint]:
     """Yield the runner as the administrator's vantage point, and the unauthorized `outside` host if set."""
-    yield Outpost(Stand.OPERATOR, "this machine", ())
+    yield VantagePoint(VantageKind.ADMIN, "this machine", ())
     if environment.outside:
-        yield Outpost(Stand.INTERNET, "outside", environment.outside.command, address=environment.outside.address)
+        yield VantagePoint(
+            VantageKind.INTERNET, "outside", environment.outside.command, address=environment.outside.address
+        )
 
 
-def nodes(environment: Environment, handles: Iterable[ClusterHandle]) -> Iterator[Outpost]:
+def node_vantage_points(environment: Environment, handles: Iterable[ClusterHandle]) -> Iterator[VantagePoint]:
     """Yield a vantage point per node if `ssh` is set. Raises `ProvisionError` if nodes cannot be listed."""
     if environment.ssh is None:
         return
     for handle in handles:
         for name, address in node_addresses(handle):
-            yield Outpost(Stand.NODE, name, node_command(environment.ssh, address), handle.region, address)
+            yield VantagePoint(VantageKind.NODE, name, node_command(environment.ssh, address), handle.region, address)

@@ -13,18 +13,18 @@ from typing import TYPE_CHECKING, Any
 from analysis.core.fleet import Capability, ClusterHandle, Fleet, OutageMode
 from analysis.core.plan import Cni
 from analysis.core.suggestions import did_you_mean
-from analysis.facts import POSTGRESQL, Gap, Networks
+from analysis.facts import POSTGRESQL, CloudNetworks, Gap
 from lab import state
-from lab.calico.authentication import kernel_signs_segments
+from lab.access import ROUTER, LabAccess
+from lab.access import environment as host_environment
+from lab.calico.authentication import supports_tcp_md5
 from lab.cluster.profiles import PROFILES, Profile
 from lab.database import standin
 from lab.database.certificates import database_access
-from lab.entry import ROUTER, Entry
-from lab.entry import environment as host_environment
 from lab.kube.real.assets import find_assets
-from lab.launcher import await_stage, database_engine, ends_with_this_process, launch, let_live
+from lab.launcher import await_stage, database_engine, detach, ends_with_this_process, launch
 from lab.network import cloud_facts
-from lab.runtime.host import etcd_program, version_in_words
+from lab.runtime.host import etcd_program, program_version
 from lab.runtime.paths import LabFolder
 from lab.runtime.stages import Stage
 from lab.topology import TOPOLOGIES, LabTopology
@@ -62,12 +62,12 @@ class LabProvider:
         """
         settings = _settings(environment)
         lab = (
-            self._named(settings.name, environment)
+            self._find_named(settings.name, environment)
             if settings.name
             else self._launch(environment, settings, folder, progress, needs)
         )
         profile = PROFILES[lab.state.profile]
-        topology = Entry(lab).topology
+        topology = LabAccess(lab).topology
         access = database_access(lab.folder.pki) if topology.database else None
         return Fleet(
             plan=environment.plan(),
@@ -93,12 +93,12 @@ class LabProvider:
             probe_pull_secret=environment.probes.pull_secret,
             probes_per_node=environment.probes.per_node,
             full_mesh_limit=environment.probes.full_mesh_limit,
-            outposts=Entry(lab).outposts(),
+            vantage_points=LabAccess(lab).vantage_points(),
             database=access,
             outage_modes=frozenset(OutageMode) - ({OutageMode.ROUTING} if topology.cni is Cni.NATIVE else set()),
         )
 
-    def lasting(
+    def persist(
         self, environment: Environment, *, progress: Progress, needs: frozenset[Capability] = frozenset()
     ) -> Environment:
         """Start a lab named after the environment, unless the environment already refers to a named lab.
@@ -113,12 +113,12 @@ class LabProvider:
         try:
             lab = self._launch(environment, settings, folder.path, progress, needs)
         except BaseException:
-            state.forget(folder)
+            state.delete_directory(folder)
             raise
-        let_live(lab)
+        detach(lab)
         return load_environment(lab.folder.environment)
 
-    def wait_ready(self, fleet: Fleet, within: timedelta) -> None:
+    def wait_ready(self, fleet: Fleet, timeout: timedelta) -> None:
         """Wait until BGP sessions, routes, pods and DNS have converged once.
 
         The lab's own start-up deadline applies instead of `timeout`, so that it can report what was missing.
@@ -133,7 +133,7 @@ class LabProvider:
         lab = state.read_lab(LabFolder(Path(fleet.state_dir or "")))
         if lab is None or not ends_with_this_process(lab):
             return
-        state.end(lab)
+        state.stop(lab)
         for leftover in lab.folder.path.iterdir():
             if leftover == lab.folder.logs:
                 continue
@@ -147,11 +147,11 @@ class LabProvider:
         from lab.outages import LabOutages
         from provision.outages.journaled import JournaledOutages
 
-        return JournaledOutages(fleet, LabOutages(_lab(fleet), fleet).courses)
+        return JournaledOutages(fleet, LabOutages(_lab(fleet), fleet).planners)
 
-    def networks(self, fleet: Fleet) -> Networks:
+    def networks(self, fleet: Fleet) -> CloudNetworks:
         """Derive the VPC facts from the current links, routes and rules of the lab's VPC routers."""
-        entry = Entry(_lab(fleet))
+        entry = LabAccess(_lab(fleet))
         states, gaps = [], []
         with ThreadPoolExecutor() as pool:
             futures = [(region.name, pool.submit(_router_state, entry, region.name)) for region in fleet.plan.regions]
@@ -164,10 +164,10 @@ class LabProvider:
         return replace(facts, gaps=(*gaps, *facts.gaps))
 
     @staticmethod
-    def _named(name: str, environment: Environment) -> state.Lab:
+    def _find_named(name: str, environment: Environment) -> state.Lab:
         lab = state.find_lab(name)
         planned = environment.plan().regions
-        actual = Entry(lab).topology.plan.regions
+        actual = LabAccess(lab).topology.plan.regions
         if {region.name for region in planned} != {region.name for region in actual}:
             raise ProvisionError(
                 "the named lab has other regions",
@@ -192,12 +192,12 @@ class LabProvider:
         try:
             await_stage(lab, Stage.API, progress=progress)
         except BaseException:
-            state.end(lab)
+            state.stop(lab)
             raise
         return lab
 
 
-_UNSIGNED = (("BGP passwords", "configured but not enforced: this kernel lacks TCP MD5 signatures"),)
+_NO_TCP_MD5 = (("BGP passwords", "configured but not enforced: this kernel lacks TCP MD5 signatures"),)
 
 
 def stand_ins(profile: Profile, api_server: str, coredns: str = "") -> tuple[tuple[str, str], ...]:
@@ -211,16 +211,16 @@ def stand_ins(profile: Profile, api_server: str, coredns: str = "") -> tuple[tup
         ("cloud", "VPC routers in network namespaces"),
         ("kubernetes", f"{server} node agents and controllers"),
         *((part, implementation.format_map(_Versions())) for part, implementation in profile.stand_ins),
-        *(_UNSIGNED if Capability.BGP in profile.capabilities and not kernel_signs_segments() else ()),
-        ("dns", coredns or f"{version_in_words('pdns_recursor')} in place of CoreDNS"),
+        *(_NO_TCP_MD5 if Capability.BGP in profile.capabilities and not supports_tcp_md5() else ()),
+        ("dns", coredns or f"{program_version('pdns_recursor')} in place of CoreDNS"),
     )
 
 
 def _kubeadm_stand_ins(lab: state.Lab, profile: Profile, topology: LabTopology) -> tuple[tuple[str, str], ...]:
     from lab.kubeadm import rootfs
-    from lab.kubeadm.settings import Settings
+    from lab.kubeadm.settings import KubeadmSettings
 
-    root = Path(Settings.read(lab.folder).rootfs)
+    root = Path(KubeadmSettings.read(lab.folder).rootfs)
     containerd = rootfs.debian_version(root, "containerd")
     postgresql = rootfs.debian_version(root, f"postgresql-{rootfs.POSTGRESQL}")
     database = ("database", f"PostgreSQL {postgresql} with Patroni and etcd in place of CockroachDB")
@@ -236,7 +236,7 @@ def database_stand_in(topology: LabTopology) -> tuple[tuple[str, str], ...]:
     """Describe the stand-in for CockroachDB, if the lab runs one."""
     if not topology.database or topology.engine != POSTGRESQL:
         return ()
-    parts = f"{standin.version_of_member()} and {version_in_words(etcd_program())}"
+    parts = f"{standin.member_version()} and {program_version(etcd_program())}"
     return (("database", f"{parts} in place of CockroachDB"),)
 
 
@@ -291,7 +291,7 @@ def _lab(fleet: Fleet) -> state.Lab:
     return lab
 
 
-def _router_state(entry: Entry, region: str) -> cloud_facts.RouterState:
+def _router_state(entry: LabAccess, region: str) -> cloud_facts.RouterState:
     argv = entry.command(f"{region}/{ROUTER}", cloud_facts.COMMAND)
     result = subprocess.run(argv, capture_output=True, text=True, check=True, env=host_environment(), timeout=10)
     return cloud_facts.read_state(region, result.stdout)
@@ -301,7 +301,7 @@ class _Versions(dict[str, str]):
     """Looks up tool versions on demand for `str.format_map`."""
 
     def __missing__(self, tool: str) -> str:
-        return version_in_words(etcd_program() if tool == "etcd" else tool)
+        return program_version(etcd_program() if tool == "etcd" else tool)
 
 
 def lab_environment(

@@ -8,7 +8,7 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from analysis.core.fleet import Capability, Fleet, Outpost, Stand
+from analysis.core.fleet import Capability, Fleet, VantageKind, VantagePoint
 from provision.errors import CompoundError, ProvisionError
 from provision.outages.cloud import heal_before_attaching
 from provision.pipeline import Pipeline
@@ -54,7 +54,9 @@ class ProvisioningProvider(AttachProvider):
                     raise CompoundError("provisioning failed, and so did the teardown", [error, second]) from error
                 raise
             nodes = [
-                Outpost(Stand.NODE, node.name, tuple(node.ssh), node.region, IPv4Address(node.private_address))
+                VantagePoint(
+                    VantageKind.NODE, node.name, tuple(node.ssh), node.region, IPv4Address(node.private_address)
+                )
                 for node in pipeline.state.read_nodes()
             ]
             if not run.keep:
@@ -64,10 +66,10 @@ class ProvisioningProvider(AttachProvider):
             provider=environment.provider.kind,
             state_dir=str(pipeline.state.path),
             capabilities=fleet.capabilities | {Capability.NODE_SHELL},
-            outposts=(*fleet.outposts, *nodes),
+            vantage_points=(*fleet.vantage_points, *nodes),
         )
 
-    def lasting(
+    def persist(
         self, environment: Environment, *, progress: Progress, needs: frozenset[Capability] = frozenset()
     ) -> Environment:
         """Mark the environment as one that only `meshproof down` deletes."""

@@ -9,18 +9,18 @@ from textwrap import wrap
 from typing import TypeAlias
 
 from analysis.core.fleet import OutageMode
-from analysis.core.formatting import listed
+from analysis.core.formatting import format_list
 from analysis.core.plan import Plan
-from analysis.facts import Event, Moment, NodeSight, Outage
-from analysis.history.operation import Operation, Result
-from analysis.survival.availability import Work, service
-from analysis.survival.downtime import timetable
-from analysis.survival.network import Fact, Got, looks
+from analysis.facts import Milestone, Outage, OutageEvent, ReadinessSample
+from analysis.history.operation import Operation, OperationResult
+from analysis.survival.availability import AccessType, measure_availability
+from analysis.survival.downtime import downtime_rows
+from analysis.survival.network import NetworkSignal, SignalState, network_samples
 from reporting.figures.canvas import FAINT, RIGHT, TEXT, WIDTH, Canvas
 
 OK, FAILED, UNKNOWN = "#009e73", "#e69f00", "#d55e00"
-WELL, SOME, NONE, LEADS = "#8fd3bd", "#f3cf87", "#d55e00", "#0072b2"
-AWAY, RETURN = "#efefef", "#f8f8f8"
+UP, DEGRADED, DOWN, PRIMARY = "#8fd3bd", "#f3cf87", "#d55e00", "#0072b2"
+FAULT_SHADE, RECOVERY_SHADE = "#efefef", "#f8f8f8"
 """Colours that remain distinct with the common forms of colour blindness."""
 
 DECLINED = "#66c9a4"
@@ -28,14 +28,14 @@ COLOURS = {"acknowledged": OK, "declined": DECLINED, "failed": FAILED, "indeterm
 """Colours by operation result. Declined operations are green because the database was available."""
 
 BIN_S = 0.25
-NAME_ROWS = 3
-LINE = 190
+LABEL_ROWS = 3
+WRAP_WIDTH = 190
 """The wrap width of remarks (characters)."""
 
-BARS, STRIP = 34.0, 9.0
+BAR_HEIGHT, STRIP_HEIGHT = 34.0, 9.0
 """The heights of an operation lane and a state lane (pixels)."""
 
-WORDS = {
+TITLES = {
     OutageMode.PODS: "database pods in {} killed and kept down",
     OutageMode.ISOLATION: "{} partitioned from the other regions",
     OutageMode.POWER: "power loss in {}",
@@ -47,29 +47,29 @@ WORDS = {
     OutageMode.SHUTDOWN: "graceful shutdown of a database pod in {}",
 }
 
-GOT = {Got.ALL: WELL, Got.SOME: SOME, Got.NOTHING: NONE}
-NETWORK = {
-    Fact.PATHS: "new TCP connections between probes",
-    Fact.ROUTES: "to remote pod CIDRs, in the data plane of one node",
-    Fact.NAMES: "DNS resolution of each region's database Service",
+STATE_COLOURS = {SignalState.UP: UP, SignalState.DEGRADED: DEGRADED, SignalState.DOWN: DOWN}
+CAPTIONS = {
+    NetworkSignal.PATHS: "new TCP connections between probes",
+    NetworkSignal.ROUTES: "to remote pod CIDRs, in the data plane of one node",
+    NetworkSignal.NAMES: "DNS resolution of each region's database Service",
 }
 
-SHOWN = {
-    Moment.BEGUN: "injection",
-    Moment.EFFECTIVE: "in effect",
-    Moment.HEALING: "healing",
-    Moment.REST: "healing remainder",
-    Moment.WHOLE: "recovered",
-    Moment.ENDED: "workload stopped",
+MILESTONE_LABELS = {
+    Milestone.INJECTING: "injection",
+    Milestone.EFFECTIVE: "in effect",
+    Milestone.HEALING: "healing",
+    Milestone.HEALING_REMAINDER: "healing remainder",
+    Milestone.RECOVERED: "recovered",
+    Milestone.ENDED: "workload stopped",
 }
 
-Change: TypeAlias = tuple[float, str, str]
+StateSample: TypeAlias = tuple[float, str, str]
 """(time, colour, description) of a sampled state."""
 
 
-def draw(plan: Plan, outage: Outage) -> str:
+def draw_timeline(plan: Plan, outage: Outage) -> str:
     """Return the timeline as an SVG document. Times are seconds since fault injection."""
-    origin = outage.at(Moment.BEGUN) or outage.origin
+    origin = outage.at(Milestone.INJECTING) or outage.origin
     starts = [operation.invoked for operation in outage.operations] or [outage.origin]
     ends = [event.at for event in outage.events] + [operation.completed for operation in outage.operations]
     canvas = Canvas(min(starts) - origin, max(ends, default=origin + 1) - origin)
@@ -78,7 +78,7 @@ def draw(plan: Plan, outage: Outage) -> str:
     _operations(canvas, plan, outage, origin)
     _network(canvas, outage, origin)
     _pods(canvas, outage, origin)
-    _moments(canvas, outage.events, origin, top)
+    _milestones(canvas, outage.events, origin, top)
     canvas.y += 8
     canvas.axis()
     _legend(canvas)
@@ -87,11 +87,11 @@ def draw(plan: Plan, outage: Outage) -> str:
 
 
 def _title(canvas: Canvas, outage: Outage) -> None:
-    title = WORDS[outage.mode].format(listed(outage.regions))
+    title = TITLES[outage.mode].format(format_list(outage.regions))
     primary = f"initial primary region: {outage.primary or 'unknown'}"
     canvas.label(f"{outage.name}: {title}", 12, 26, size=16, bold=True)
     canvas.label(f"{outage.engine} {outage.version}; {primary}; duration {outage.seconds:.1f} s", 12, 44, colour=FAINT)
-    canvas.y = 62 + 12 * NAME_ROWS  # space for the milestone labels
+    canvas.y = 62 + 12 * LABEL_ROWS  # space for the milestone labels
 
 
 def _operations(canvas: Canvas, plan: Plan, outage: Outage, origin: float) -> None:
@@ -101,27 +101,27 @@ def _operations(canvas: Canvas, plan: Plan, outage: Outage, origin: float) -> No
     for operation in outage.operations:
         lanes[operation.region][int((operation.completed - origin) // BIN_S)][_outcome(operation)] += 1
     peak = max((counts.total() for lane in lanes.values() for counts in lane.values()), default=1)
-    rows = {(row.region, row.work): row for row in timetable(plan, outage)}
+    rows = {(row.region, row.work): row for row in downtime_rows(plan, outage)}
     for region in (region.name for region in plan.regions):
-        base = canvas.y + BARS
-        canvas.name(region, base - 12)
+        base = canvas.y + BAR_HEIGHT
+        canvas.lane_label(region, base - 12)
         if region in outage.regions:
-            canvas.name(outage.mode.value, base + 1, colour=UNKNOWN)
+            canvas.lane_label(outage.mode.value, base + 1, colour=UNKNOWN)
         for number, counts in lanes[region].items():
-            _bar(canvas, number, counts, base, BARS / peak)
+            _bar(canvas, number, counts, base, BAR_HEIGHT / peak)
         canvas.rule(base)
         canvas.y = base + 2
-        for work in Work:
-            row, availability = rows.get((region, work)), service(outage, region, work)
+        for work in AccessType:
+            row, availability = rows.get((region, work)), measure_availability(outage, region, work)
             if row and availability:
                 canvas.y += 12
-                text = f"{work.value} {row.gap:.2f} s" + ("" if row.served else ", not resumed before healing")
+                text = f"{work.value} {row.downtime:.2f} s" + ("" if row.resumed else ", not resumed before healing")
                 text += "" if row.budget is None else f" (budget {row.budget:g} s)"
                 canvas.bracket(
                     availability.since - origin,
                     availability.until - origin,
                     canvas.y,
-                    TEXT if row.kept else UNKNOWN,
+                    TEXT if row.within_budget else UNKNOWN,
                     text,
                 )
         canvas.y += 12
@@ -130,7 +130,11 @@ def _operations(canvas: Canvas, plan: Plan, outage: Outage, origin: float) -> No
 def _outcome(operation: Operation) -> str:
     if operation.declined:
         return "declined"
-    return {Result.OK: "acknowledged", Result.FAILED: "failed", Result.UNKNOWN: "indeterminate"}[operation.result]
+    return {
+        OperationResult.OK: "acknowledged",
+        OperationResult.FAILED: "failed",
+        OperationResult.UNKNOWN: "indeterminate",
+    }[operation.result]
 
 
 def _bar(canvas: Canvas, number: int, counts: Counter[str], base: float, height: float) -> None:
@@ -143,74 +147,74 @@ def _bar(canvas: Canvas, number: int, counts: Counter[str], base: float, height:
 
 
 def _network(canvas: Canvas, outage: Outage, origin: float) -> None:
-    lanes: defaultdict[Fact, defaultdict[str, list[Change]]] = defaultdict(lambda: defaultdict(list))
-    for sample in looks(outage):
+    lanes: defaultdict[NetworkSignal, defaultdict[str, list[StateSample]]] = defaultdict(lambda: defaultdict(list))
+    for sample in network_samples(outage):
         lanes[sample.fact][f"{sample.region} → {sample.remote}"].append(
-            (sample.at - origin, GOT[sample.got], sample.told)
+            (sample.at - origin, STATE_COLOURS[sample.state], sample.detail)
         )
-    for fact, remark in NETWORK.items():
+    for fact, remark in CAPTIONS.items():
         _strips(canvas, fact.value.capitalize(), remark, dict(sorted(lanes[fact].items())))
 
 
 def _pods(canvas: Canvas, outage: Outage, origin: float) -> None:
-    lanes: defaultdict[str, list[Change]] = defaultdict(list)
+    lanes: defaultdict[str, list[StateSample]] = defaultdict(list)
     for sample in sorted(outage.readiness, key=lambda sample: (sample.region, sample.pod, sample.at)):
         lanes[sample.pod if sample.region in sample.pod else f"{sample.region}/{sample.pod}"].append(
-            _seen(sample, origin)
+            _readiness_state(sample, origin)
         )
     _strips(canvas, "Pods", "readiness of the database pods", lanes)
 
 
-def _seen(sample: NodeSight, origin: float) -> Change:
+def _readiness_state(sample: ReadinessSample, origin: float) -> StateSample:
     if not sample.ready:
         text = "no response" if sample.ready is None else "not ready"
-        return sample.at - origin, NONE, f"{text}, {sample.role}" if sample.role else text
-    return sample.at - origin, LEADS if sample.role == "primary" else WELL, f"ready, {sample.role or 'role unknown'}"
+        return sample.at - origin, DOWN, f"{text}, {sample.role}" if sample.role else text
+    return sample.at - origin, PRIMARY if sample.role == "primary" else UP, f"ready, {sample.role or 'role unknown'}"
 
 
-def _strips(canvas: Canvas, heading: str, remark: str, lanes: dict[str, list[Change]]) -> None:
+def _strips(canvas: Canvas, heading: str, remark: str, lanes: dict[str, list[StateSample]]) -> None:
     """Draw one strip per lane, coloured by the most recent sample."""
     if not lanes:
         return
     canvas.heading(heading, remark)
     for name, changes in lanes.items():
-        canvas.name(name, canvas.y + STRIP - 1)
+        canvas.lane_label(name, canvas.y + STRIP_HEIGHT - 1)
         changes.sort()
         ends = [*(later[0] for _, later in pairwise(changes)), canvas.last]
         since, colour, text = changes[0]
         for change, until in zip(changes, ends, strict=True):
             if change[1:] != (colour, text):
-                canvas.span(since, change[0], canvas.y, STRIP, colour, f"{since:+.2f} s: {text}")
+                canvas.span(since, change[0], canvas.y, STRIP_HEIGHT, colour, f"{since:+.2f} s: {text}")
                 since, colour, text = change
             if until == canvas.last:
-                canvas.span(since, until, canvas.y, STRIP, colour, f"{since:+.2f} s: {text}")
-        canvas.y += STRIP + 4
+                canvas.span(since, until, canvas.y, STRIP_HEIGHT, colour, f"{since:+.2f} s: {text}")
+        canvas.y += STRIP_HEIGHT + 4
 
 
-def _moments(canvas: Canvas, events: Sequence[Event], origin: float, top: float) -> None:
+def _milestones(canvas: Canvas, events: Sequence[OutageEvent], origin: float, top: float) -> None:
     """Draw the milestones, and shade the fault and recovery intervals."""
     at = {event.milestone: event.at - origin for event in events}
     mark = canvas.mark()
     height = canvas.y - top
-    healing = at.get(Moment.HEALING, canvas.last)
-    canvas.span(at.get(Moment.BEGUN, 0.0), healing, top, height, AWAY)
-    canvas.span(healing, at.get(Moment.WHOLE, canvas.last), top, height, RETURN)
-    canvas.behind(mark)
-    row_ends = [0.0] * NAME_ROWS  # the right edge of the last label in each row
-    for milestone, name in SHOWN.items():
+    healing = at.get(Milestone.HEALING, canvas.last)
+    canvas.span(at.get(Milestone.INJECTING, 0.0), healing, top, height, FAULT_SHADE)
+    canvas.span(healing, at.get(Milestone.RECOVERED, canvas.last), top, height, RECOVERY_SHADE)
+    canvas.send_to_back(mark)
+    row_ends = [0.0] * LABEL_ROWS  # the right edge of the last label in each row
+    for milestone, name in MILESTONE_LABELS.items():
         if milestone not in at:
             continue
         canvas.vertical(at[milestone], top, canvas.y, FAINT, dashes="3 3")
         text = f"{name} {at[milestone]:.1f} s" if at[milestone] else name
         width = 5.8 * len(text)
         x = min(canvas.x(at[milestone]), WIDTH - RIGHT - width)
-        row = next((row for row, end in enumerate(row_ends) if end <= x), NAME_ROWS - 1)
+        row = next((row for row, end in enumerate(row_ends) if end <= x), LABEL_ROWS - 1)
         canvas.label(text, x, top - 4 - 12 * row, size=10.5)
         row_ends[row] = x + width + 6
 
 
 def _remarks(canvas: Canvas, remarks: Sequence[str]) -> None:
-    for line in (line for remark in remarks for line in wrap(remark, LINE)):
+    for line in (line for remark in remarks for line in wrap(remark, WRAP_WIDTH)):
         canvas.y += 14
         canvas.label(line, 60, canvas.y)
     canvas.y += 14 if remarks else 0
@@ -223,10 +227,10 @@ def _legend(canvas: Canvas) -> None:
         (DECLINED, "declined"),
         (FAILED, "failed"),
         (UNKNOWN, "indeterminate"),
-        (WELL, "up, ready"),
-        (LEADS, "ready, primary"),
-        (SOME, "routes missing, no A record"),
-        (NONE, "down, not ready"),
+        (UP, "up, ready"),
+        (PRIMARY, "ready, primary"),
+        (DEGRADED, "routes missing, no A record"),
+        (DOWN, "down, not ready"),
     ):
         canvas.swatch(x, y, colour)
         canvas.label(text, x + 14, y + 9, size=10.5)

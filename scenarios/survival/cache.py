@@ -13,7 +13,7 @@ from filelock import FileLock
 from analysis.core.errors import RequirementInconclusive
 from analysis.facts import Outage
 from scenarios.survival.experiments import Experiment
-from scenarios.survival.runner import Unfit
+from scenarios.survival.runner import PreconditionError
 from storage.facts import GATHERING, OUTAGE_PREFIX, facts_file, read_facts, write_facts
 from storage.files import write_json
 
@@ -23,11 +23,11 @@ ALL_WANTED = "all-outages.json"
 HISTORIES = "histories"
 """The subdirectory of a run that holds the operation histories and pod logs."""
 
-Campaign: TypeAlias = Callable[[Sequence[Experiment]], AbstractContextManager[Callable[[Experiment], Outage]]]
+RunnerFactory: TypeAlias = Callable[[Sequence[Experiment]], AbstractContextManager[Callable[[Experiment], Outage]]]
 """Opens a context for a series of experiments and yields the function that runs one."""
 
 
-class Experiments:
+class OutageCache:
     """The outage records of a run, one file each.
 
     The first read runs all selected experiments, so that they share one workload. A failed experiment is not retried.
@@ -40,12 +40,12 @@ class Experiments:
         open_runner: provides the function that runs them.
     """
 
-    def __init__(self, folder: Path, selected: Sequence[Experiment], open_runner: Campaign) -> None:
+    def __init__(self, folder: Path, selected: Sequence[Experiment], open_runner: RunnerFactory) -> None:
         self._folder = folder
-        self._wanted = selected
-        self._campaign = open_runner
-        self._unfit = folder / f"{OUTAGE_PREFIX}environment.failed"
-        self._known: dict[str, Outage] = {}
+        self._selected = selected
+        self._open_runner = open_runner
+        self._precondition_file = folder / f"{OUTAGE_PREFIX}environment.failed"
+        self._loaded: dict[str, Outage] = {}
 
     def file(self, experiment: Experiment) -> Path:
         """Return the path of an experiment's record."""
@@ -57,38 +57,42 @@ class Experiments:
         Raises:
             RequirementInconclusive: the experiment could not be run.
         """
-        if experiment.name not in self._known:
+        if experiment.name not in self._loaded:
             # The disruptive lease already serializes experiments; this lock is a cheap safeguard.
             with FileLock(self._folder / f".{OUTAGE_PREFIX}experiments.lock"):
-                if not self.decided(experiment):
-                    self._make(experiment)
-            for reason in (self._failure(experiment), self._unfit):
+                if not self.is_finished(experiment):
+                    self._run_pending(experiment)
+            for reason in (self._failure_file(experiment), self._precondition_file):
                 if reason.exists() and not self.file(experiment).exists():
                     raise RequirementInconclusive(json.loads(reason.read_text(encoding="utf-8")))
-            self._known[experiment.name] = read_facts(self.file(experiment), Outage)
-        return self._known[experiment.name]
+            self._loaded[experiment.name] = read_facts(self.file(experiment), Outage)
+        return self._loaded[experiment.name]
 
-    def decided(self, experiment: Experiment) -> bool:
+    def is_finished(self, experiment: Experiment) -> bool:
         """Return whether the experiment has a record or a recorded failure."""
-        return any(path.exists() for path in (self.file(experiment), self._failure(experiment), self._unfit))
+        return any(
+            path.exists() for path in (self.file(experiment), self._failure_file(experiment), self._precondition_file)
+        )
 
-    def _failure(self, experiment: Experiment) -> Path:
+    def _failure_file(self, experiment: Experiment) -> Path:
         return self._folder / f"{OUTAGE_PREFIX}{experiment.name}.failed"
 
-    def _make(self, requested: Experiment) -> None:
-        pending = [candidate for candidate in dict.fromkeys([*self._wanted, requested]) if not self.decided(candidate)]
-        with self._campaign(pending) as run_experiment:
+    def _run_pending(self, requested: Experiment) -> None:
+        pending = [
+            candidate for candidate in dict.fromkeys([*self._selected, requested]) if not self.is_finished(candidate)
+        ]
+        with self._open_runner(pending) as run_experiment:
             for experiment in pending:
                 marker = self._folder / f"{OUTAGE_PREFIX}{experiment.name}{GATHERING}"
                 marker.touch()
                 try:
                     write_facts(self.file(experiment), run_experiment(experiment))
                 except RequirementInconclusive as error:
-                    write_json(self._failure(experiment), str(error))
+                    write_json(self._failure_file(experiment), str(error))
                 except Exception as error:
                     message = f"the outage {experiment.name} could not be run: {str(error) or type(error).__name__}"
-                    fatal = isinstance(error, Unfit)
-                    write_json(self._unfit if fatal else self._failure(experiment), message)
+                    fatal = isinstance(error, PreconditionError)
+                    write_json(self._precondition_file if fatal else self._failure_file(experiment), message)
                     if fatal:
                         return
                 finally:

@@ -15,7 +15,7 @@ from analysis.core.plan import Plan
 from analysis.facts import Gap, Outage
 
 
-class Victims(Enum):
+class TargetRegions(Enum):
     """The rule that selects an experiment's target regions at run time."""
 
     NAMED = "named"
@@ -42,7 +42,7 @@ class Experiment:
 
     name: str
     mode: OutageMode
-    victims: Victims = Victims.NAMED
+    targets: TargetRegions = TargetRegions.NAMED
     region: str = ""
 
     def regions(self, plan: Plan, primary: str) -> tuple[str, ...]:
@@ -50,28 +50,28 @@ class Experiment:
         names = tuple(region.name for region in plan.regions)
         primary = primary or names[0]
         return {
-            Victims.NAMED: (self.region,),
-            Victims.PRIMARY: (primary,),
-            Victims.OTHERS: tuple(name for name in names if name != primary)[:2],
-            Victims.ALL: names,
-        }[self.victims]
+            TargetRegions.NAMED: (self.region,),
+            TargetRegions.PRIMARY: (primary,),
+            TargetRegions.OTHERS: tuple(name for name in names if name != primary)[:2],
+            TargetRegions.ALL: names,
+        }[self.targets]
 
 
-def programme(plan: Plan, modes: Iterable[OutageMode], *, everything: bool) -> tuple[Experiment, ...]:
+def plan_experiments(plan: Plan, modes: Iterable[OutageMode], *, all_outages: bool) -> tuple[Experiment, ...]:
     """Return the experiments that `modes` supports, in execution order. `all_outages` adds the optional ones."""
     regions = [region.name for region in plan.regions]
     experiments = [
-        Experiment("control-plane-primary", OutageMode.CONTROL_PLANE, Victims.PRIMARY),
-        Experiment("routing-primary", OutageMode.ROUTING, Victims.PRIMARY),
+        Experiment("control-plane-primary", OutageMode.CONTROL_PLANE, TargetRegions.PRIMARY),
+        Experiment("routing-primary", OutageMode.ROUTING, TargetRegions.PRIMARY),
         *(Experiment(f"pods-{region}", OutageMode.PODS, region=region) for region in regions),
-        Experiment("shutdown-primary", OutageMode.SHUTDOWN, Victims.PRIMARY),
-        Experiment("isolation-primary", OutageMode.ISOLATION, Victims.PRIMARY),
-        Experiment("two-regions", OutageMode.POWER, Victims.OTHERS),
-        Experiment("pod-each", OutageMode.POD_EACH, Victims.ALL),
+        Experiment("shutdown-primary", OutageMode.SHUTDOWN, TargetRegions.PRIMARY),
+        Experiment("isolation-primary", OutageMode.ISOLATION, TargetRegions.PRIMARY),
+        Experiment("two-regions", OutageMode.POWER, TargetRegions.OTHERS),
+        Experiment("pod-each", OutageMode.POD_EACH, TargetRegions.ALL),
     ]
-    if everything:
+    if all_outages:
         # Tests quorum loss without power control. It is opt-in because it makes the database unavailable.
-        experiments.append(Experiment("pods-two-regions", OutageMode.PODS, Victims.OTHERS))
+        experiments.append(Experiment("pods-two-regions", OutageMode.PODS, TargetRegions.OTHERS))
         experiments += (
             Experiment(f"{mode.value}-{region}", mode, region=region)
             for mode in (OutageMode.ISOLATION, OutageMode.POWER, OutageMode.HANG, OutageMode.ONE_WAY)
@@ -81,7 +81,7 @@ def programme(plan: Plan, modes: Iterable[OutageMode], *, everything: bool) -> t
     return tuple(experiment for experiment in experiments if experiment.mode in supported)
 
 
-def serving(requirement: str, experiments: Iterable[Experiment]) -> tuple[Experiment, ...]:
+def experiments_for(requirement: str, experiments: Iterable[Experiment]) -> tuple[Experiment, ...]:
     """Return the experiments that a requirement's catalogue entry selects."""
     entry = load_catalogue().get(requirement)
     modes = set(map(OutageMode, entry.outages))
@@ -90,11 +90,11 @@ def serving(requirement: str, experiments: Iterable[Experiment]) -> tuple[Experi
     return tuple(
         experiment
         for experiment in experiments
-        if experiment.mode in modes and (experiment.victims is Victims.OTHERS) is entry.two_regions
+        if experiment.mode in modes and (experiment.targets is TargetRegions.OTHERS) is entry.two_regions
     )
 
 
-def unmade(experiment: Experiment, plan: Plan, version: str, reason: str) -> Outage:
+def failed_outage(experiment: Experiment, plan: Plan, version: str, reason: str) -> Outage:
     """Return a record with only a gap for an experiment that failed, so that the others can still be judged."""
     assert plan.database is not None
     return Outage(

@@ -18,16 +18,16 @@ from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from analysis.history.operation import READS, Act, Operation, Result
+from analysis.history.operation import READS, Operation, OperationResult, OperationType
 
 if TYPE_CHECKING:
-    from probes.database.interface import Answer
+    from probes.database.interface import OperationResponse
 
-LOOK_AGAIN_S = 0.2
+POLL_INTERVAL_S = 0.2
 """The polling interval when no operation completes: a condition may depend on elapsed time alone."""
 
 
-class History:
+class HistoryRecorder:
     """The thread-safe history of all clients in an experiment."""
 
     def __init__(self, path: Path) -> None:
@@ -38,31 +38,33 @@ class History:
         self._number = 0
 
     def invoke(
-        self, client: int, region: str, op_type: Act, key: str, value: Callable[[int], tuple[int, ...]]
+        self, client: int, region: str, op_type: OperationType, key: str, value: Callable[[int], tuple[int, ...]]
     ) -> Operation:
         """Record an invocation before it is sent. `value` builds the arguments from the unique operation number."""
         with self._changed:
             self._number += 1
             number, now = self._number, time.monotonic()
-            invocation = Operation(number, client, region, op_type, key, value(number), (), now, now, Result.UNKNOWN)
+            invocation = Operation(
+                number, client, region, op_type, key, value(number), (), now, now, OperationResult.UNKNOWN
+            )
             self._write(
                 sent=number, client=client, region=region, op_type=op_type, key=key, value=invocation.value, at=now
             )
         return invocation
 
-    def complete(self, invocation: Operation, answer: Answer) -> Operation:
+    def complete(self, invocation: Operation, response: OperationResponse) -> Operation:
         """Record a completion and return the completed operation."""
         with self._changed:
             completion = replace(
                 invocation,
                 completed=time.monotonic(),
-                output=answer.answer,
-                result=answer.result,
-                code=answer.code,
-                message=answer.message,
-                node=answer.node,
+                output=response.values,
+                result=response.result,
+                code=response.code,
+                message=response.message,
+                node=response.node,
             )
-            outcome = {name: getattr(completion, name) for name in OUTCOME}
+            outcome = {name: getattr(completion, name) for name in COMPLETION_FIELDS}
             self._write(done=completion.number, at=completion.completed, **outcome)
             self._operations.append(completion)
             self._changed.notify_all()
@@ -81,7 +83,7 @@ class History:
         with self._changed:
             return tuple(sorted(self._operations, key=lambda operation: operation.number))
 
-    def served(self, regions: Collection[str], since: float) -> int:
+    def min_acknowledged(self, regions: Collection[str], since: float) -> int:
         """Count successful reads and writes invoked since `since` in each region, and return the lowest count."""
         counts = Counter(
             (operation.region, operation.op_type in READS)
@@ -90,13 +92,13 @@ class History:
         )
         return min((counts[region, reads] for region in regions for reads in (True, False)), default=0)
 
-    def tried(self, regions: Collection[str], since: float) -> int:
+    def min_write_attempts(self, regions: Collection[str], since: float) -> int:
         """Count completed writes invoked since `since` in each region, and return the lowest count."""
         with self._changed:
             counts = Counter(op.region for op in self._operations if op.op_type not in READS and op.invoked >= since)
         return min((counts[region] for region in regions), default=0)
 
-    def quiet(self, regions: Collection[str], since: float) -> float:
+    def seconds_since_write(self, regions: Collection[str], since: float) -> float:
         """Return the seconds since the last acknowledged write in `regions`, or since `since` if that is later."""
         ack_times = [op.completed for op in self._succeeded(regions) if op.op_type not in READS]
         return time.monotonic() - max(since, *ack_times)
@@ -109,15 +111,15 @@ class History:
             if remaining <= 0:
                 return False
             with self._changed:
-                self._changed.wait(min(remaining, LOOK_AGAIN_S))
+                self._changed.wait(min(remaining, POLL_INTERVAL_S))
         return True
 
     def _succeeded(self, regions: Collection[str]) -> list[Operation]:
         with self._changed:
-            return [op for op in self._operations if op.result is Result.OK and op.region in regions]
+            return [op for op in self._operations if op.result is OperationResult.OK and op.region in regions]
 
 
-OUTCOME = ("result", "output", "code", "message", "node")
+COMPLETION_FIELDS = ("result", "output", "code", "message", "node")
 """The fields of an operation that its completion sets."""
 
 
@@ -131,13 +133,22 @@ def read_history(path: Path) -> tuple[Operation, ...]:
             line = json.loads(text)
         last = line.get("at", last)
         if number := line.get("sent"):
-            fields = (number, line["client"], line["region"], Act(line["op_type"]), line["key"], tuple(line["value"]))
-            operations[number] = Operation(*fields, (), last, float("inf"), Result.UNKNOWN, message=CUT_SHORT)
+            fields = (
+                number,
+                line["client"],
+                line["region"],
+                OperationType(line["op_type"]),
+                line["key"],
+                tuple(line["value"]),
+            )
+            operations[number] = Operation(
+                *fields, (), last, float("inf"), OperationResult.UNKNOWN, message=NO_COMPLETION
+            )
         elif number := line.get("done"):
-            outcome = {name: line[name] for name in OUTCOME}
-            outcome |= {"result": Result(line["result"]), "output": tuple(line["output"])}
+            outcome = {name: line[name] for name in COMPLETION_FIELDS}
+            outcome |= {"result": OperationResult(line["result"]), "output": tuple(line["output"])}
             operations[number] = replace(operations[number], completed=last, **outcome)
     return tuple(replace(op, completed=min(op.completed, last)) for op in operations.values())
 
 
-CUT_SHORT = "no completion recorded"
+NO_COMPLETION = "no completion recorded"

@@ -10,56 +10,56 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import TYPE_CHECKING, Protocol
 
-from analysis.core.formatting import count, listed
+from analysis.core.formatting import format_list, pluralize
 from analysis.core.plan import DATABASE, Cni, PolicyPlan, RegionPlan
 from analysis.dns.config import zone_of
-from analysis.facts import DatabasePod, Gap, NameSample, NodeSight, PathSample, RouteSample
+from analysis.facts import DatabasePod, DnsSample, Gap, PathSample, ReadinessSample, RouteSample
 from analysis.formation.members import database_of
 
 if TYPE_CHECKING:
     from kube.cluster import Cluster, KubeObject
     from kube.errors import ProbeError
-    from probes.database.interface import Database
+    from probes.database.interface import DatabaseAdapter
     from probes.runtime.mesh import Mesh
     from probes.runtime.probe_pods import ProbeSet
 
-KNOCK_EVERY = timedelta(milliseconds=250)
-KNOCK_TIMEOUT = timedelta(seconds=1)
-NAMES_EACH = 4
+CONNECT_INTERVAL = timedelta(milliseconds=250)
+CONNECT_TIMEOUT = timedelta(seconds=1)
+ROUNDS_PER_DNS_QUERY = 4
 """DNS is queried in every n-th probe round: once per second unless probes time out."""
 
-SIGHT_EVERY = timedelta(seconds=1)
-ROUTES_EVERY = timedelta(seconds=2)
-TRY_AGAIN = timedelta(seconds=1)
+READINESS_INTERVAL = timedelta(seconds=1)
+ROUTES_INTERVAL = timedelta(seconds=2)
+RETRY_DELAY = timedelta(seconds=1)
 LOG_LINES = 10_000
 """Large, because rejected connections flood the database log."""
 
-LONGEST = timedelta(minutes=20)
+WATCH_TIMEOUT = timedelta(minutes=20)
 """Stops an orphaned agent."""
 
 
 @dataclass(frozen=True)
-class Seen:
+class MonitorSamples:
     """The samples of one outage. The lists grow while the monitor runs; gaps and remarks are added when it stops."""
 
     paths: list[PathSample] = field(default_factory=list)
     routes: list[RouteSample] = field(default_factory=list)
-    names: list[NameSample] = field(default_factory=list)
-    readiness: list[NodeSight] = field(default_factory=list)
+    names: list[DnsSample] = field(default_factory=list)
+    readiness: list[ReadinessSample] = field(default_factory=list)
     gaps: list[Gap] = field(default_factory=list)
     remarks: list[str] = field(default_factory=list)
 
-    def nothing_of(self, region: str, part: str) -> bool:
+    def is_empty(self, region: str, part: str) -> bool:
         """Return whether the field named `part` has no sample from `region`."""
         if part == "paths":
             return all(sample.source != region for sample in self.paths)
         return all(item.region != region for item in (self.routes if part == "routes" else self.readiness))
 
 
-class Lookout(Protocol):
+class OutageMonitor(Protocol):
     """Observes the environment during an experiment."""
 
-    def start(self) -> Seen:
+    def start(self) -> MonitorSamples:
         """Start sampling into the returned object."""
 
     def stop(self) -> None:
@@ -72,19 +72,19 @@ class Lookout(Protocol):
         """Return the log tail, or the error, of each database pod and dependency, keyed by "REGION.POD"."""
 
 
-class ProbeLookout:
+class ProbeMonitor:
     """Monitors each region from one probe pod (TCP, DNS) and one host-network probe pod (routes).
 
     Sampling errors never abort an experiment.
     """
 
-    def __init__(self, mesh: Mesh, probe_set: ProbeSet, database: Database) -> None:
+    def __init__(self, mesh: Mesh, probe_set: ProbeSet, database: DatabaseAdapter) -> None:
         self._mesh = mesh
         self._database = database
         self.use(probe_set)
-        self._over = threading.Event()
+        self._stopped = threading.Event()
         self._threads: list[threading.Thread] = []
-        self._seen = Seen()
+        self._samples = MonitorSamples()
 
     def use(self, probe_set: ProbeSet) -> None:
         """Observe through these pods from the next `start` on."""
@@ -93,23 +93,26 @@ class ProbeLookout:
         hosts = () if self._mesh.fleet.plan.cni is Cni.NATIVE else probe_set.on_hosts()
         self._hosts = {pod.region: pod for pod in reversed(hosts)}
 
-    def start(self) -> Seen:
+    def start(self) -> MonitorSamples:
         """See `OutageMonitor.start`."""
-        self._over.clear()
-        self._seen = Seen()
+        self._stopped.clear()
+        self._samples = MonitorSamples()
         tasks: list[tuple[str, tuple[str, ...], Callable[[str], None]]] = [
             *((region, ("paths", "names"), self._watch) for region in self._pods),
-            *((region, ("routes",), self._repeat(self._look_at_routes, ROUTES_EVERY)) for region in self._hosts),
-            *((region, ("readiness",), self._repeat(self._look_at_pods, SIGHT_EVERY)) for region in self._pods),
+            *((region, ("routes",), self._repeat(self._sample_routes, ROUTES_INTERVAL)) for region in self._hosts),
+            *(
+                (region, ("readiness",), self._repeat(self._sample_readiness, READINESS_INTERVAL))
+                for region in self._pods
+            ),
         ]
-        self._threads = [threading.Thread(target=self._keep, args=task, daemon=True) for task in tasks]
+        self._threads = [threading.Thread(target=self._sample_until_stopped, args=task, daemon=True) for task in tasks]
         for thread in self._threads:
             thread.start()
-        return self._seen
+        return self._samples
 
     def stop(self) -> None:
         """See `OutageMonitor.stop`."""
-        self._over.set()
+        self._stopped.set()
         for thread in self._threads:
             thread.join()
 
@@ -164,34 +167,36 @@ class ProbeLookout:
             tails[f"{region}.{pod['metadata']['name']}"] = tail
         return tails
 
-    def _keep(self, region: str, parts: tuple[str, ...], sample: Callable[[str], None]) -> None:
+    def _sample_until_stopped(self, region: str, parts: tuple[str, ...], sample: Callable[[str], None]) -> None:
         """Sample until stopped. Report the first error as a gap if there are no samples, otherwise as a remark."""
         from kube.errors import ProbeError
         from probes.database.interface import DatabaseError
 
         errors: list[str] = []
-        while not self._over.is_set():
+        while not self._stopped.is_set():
             try:
                 sample(region)
             except (ProbeError, DatabaseError) as error:
                 errors.append(str(error))
-                self._over.wait(TRY_AGAIN.total_seconds())
-        if errors and self._seen.nothing_of(region, parts[0]):
-            self._seen.gaps.append(Gap(region, f"{listed(parts)} during the outage", errors[0], parts))
+                self._stopped.wait(RETRY_DELAY.total_seconds())
+        if errors and self._samples.is_empty(region, parts[0]):
+            self._samples.gaps.append(Gap(region, f"{format_list(parts)} during the outage", errors[0], parts))
         elif errors:
-            self._seen.remarks.append(f"{region}: {count(len(errors), 'poll')} of {listed(parts)} failed: {errors[0]}")
+            self._samples.remarks.append(
+                f"{region}: {pluralize(len(errors), 'poll')} of {format_list(parts)} failed: {errors[0]}"
+            )
 
     def _repeat(self, sample: Callable[[str], None], interval: timedelta) -> Callable[[str], None]:
         def sample_and_wait(region: str) -> None:
             sample(region)
-            self._over.wait(interval.total_seconds())
+            self._stopped.wait(interval.total_seconds())
 
         return sample_and_wait
 
-    def _look_at_pods(self, region: str) -> None:
-        self._seen.readiness.extend(self._database.sight(region))
+    def _sample_readiness(self, region: str) -> None:
+        self._samples.readiness.extend(self._database.sample_readiness(region))
 
-    def _look_at_routes(self, region: str) -> None:
+    def _sample_routes(self, region: str) -> None:
         from probes.observers.cilium.forwarding import tunnelled_prefixes
         from probes.observers.routing.kernel import routed_prefixes
 
@@ -203,7 +208,7 @@ class ProbeLookout:
         def count_routes(remote: RegionPlan) -> int:
             return sum(prefix.subnet_of(remote.pod_cidr) for prefix in prefixes)
 
-        self._seen.routes.extend(
+        self._samples.routes.extend(
             RouteSample(at, region, remote.name, count_routes(remote)) for remote in plan.others(region)
         )
 
@@ -218,16 +223,18 @@ class ProbeLookout:
         operation = {
             "op": "watch",
             "targets": [pod.control for pod in targets],
-            "interval": KNOCK_EVERY.total_seconds(),
-            "timeout": KNOCK_TIMEOUT.total_seconds(),
+            "interval": CONNECT_INTERVAL.total_seconds(),
+            "timeout": CONNECT_TIMEOUT.total_seconds(),
             "names": [(server, DNS_PORT, name) for name in names.values()],
-            "dns_every": NAMES_EACH,
+            "dns_every": ROUNDS_PER_DNS_QUERY,
         }
-        parser = Rounds(region, [pod.region for pod in targets], list(names), self._over, self._seen)
-        run_agent(self._mesh.cluster(region), pod.namespace, pod.name, [operation], within=LONGEST, hear=parser)
+        parser = WatchParser(region, [pod.region for pod in targets], list(names), self._stopped, self._samples)
+        run_agent(
+            self._mesh.cluster(region), pod.namespace, pod.name, [operation], within=WATCH_TIMEOUT, on_stdout=parser
+        )
 
 
-class Rounds:
+class WatchParser:
     """Parses the output of the agent's `watch` operation into samples on the runner's clock.
 
     Args:
@@ -239,44 +246,49 @@ class Rounds:
     """
 
     def __init__(
-        self, region: str, targets: Sequence[str], names: Sequence[str], stopped: threading.Event, samples: Seen
+        self,
+        region: str,
+        targets: Sequence[str],
+        names: Sequence[str],
+        stopped: threading.Event,
+        samples: MonitorSamples,
     ) -> None:
         self._region = region
         self._targets = targets
         self._names = names
-        self._over = stopped
-        self._seen = samples
-        self._rest = b""
-        self._ahead = float("inf")
+        self._stopped = stopped
+        self._samples = samples
+        self._buffer = b""
+        self._clock_offset = float("inf")
         self._round = 0
-        self._ended = False
+        self._stop_sent = False
 
     def __call__(self, chunk: bytes) -> bytes:
         """Consume a chunk of the agent's stdout and return the bytes to write to its stdin."""
         from probes.runtime.agent_client import ROUND_MARK
 
-        *lines, self._rest = (self._rest + chunk).split(b"\n")
+        *lines, self._buffer = (self._buffer + chunk).split(b"\n")
         for line in lines:
             _truncated, mark, payload = line.rpartition(ROUND_MARK)
             if mark:
                 self._add(*json.loads(payload))
-        if self._ended or not self._over.is_set():
+        if self._stop_sent or not self._stopped.is_set():
             return b""
-        self._ended = True
+        self._stop_sent = True
         return b"enough\n"
 
     def _add(self, number: int, started_at: float, sent_at: float, connected: list[bool], responses: list[str]) -> None:
         if number <= self._round:
-            self._ended = False  # a new agent replaced a broken stream and needs its own stop line
+            self._stop_sent = False  # a new agent replaced a broken stream and needs its own stop line
         self._round = number
         # The message with the lowest latency gives the tightest upper bound on the clock offset.
-        self._ahead = min(self._ahead, time.monotonic() - sent_at)
-        at = started_at + self._ahead
-        self._seen.paths.extend(
+        self._clock_offset = min(self._clock_offset, time.monotonic() - sent_at)
+        at = started_at + self._clock_offset
+        self._samples.paths.extend(
             PathSample(at, self._region, target, success)
             for target, success in zip(self._targets, connected, strict=True)
         )
         for remote, response in zip(self._names, responses, strict=False):  # not every round queries DNS
             code, _, records = response.partition(" ")
             addresses = sum(record[0].isdigit() for record in records.split())  # skips the agent's annotations
-            self._seen.names.append(NameSample(at, self._region, remote, code, addresses))
+            self._samples.names.append(DnsSample(at, self._region, remote, code, addresses))

@@ -12,18 +12,18 @@ from itertools import count, cycle, islice
 from types import MappingProxyType
 from typing import TYPE_CHECKING, TypeAlias
 
-from analysis.history.operation import BANK_ACCOUNTS, Act, Operation, Result
+from analysis.history.operation import BANK_ACCOUNTS, Operation, OperationResult, OperationType
 
 if TYPE_CHECKING:
-    from probes.database.interface import Session
-    from scenarios.survival.history import History
+    from probes.database.interface import DatabaseSession
+    from scenarios.survival.history import HistoryRecorder
 
-    Connect: TypeAlias = Callable[[str], Session]
+    Connect: TypeAlias = Callable[[str], DatabaseSession]
     """Opens a session from a region, or raises SessionError."""
 
 
 @dataclass(frozen=True)
-class Keys:
+class WorkloadKeys:
     """The keys of one experiment. They are exclusive to it, so its history contains every write to them."""
 
     ledger: str
@@ -32,7 +32,7 @@ class Keys:
     counters: tuple[str, ...]
 
     @classmethod
-    def of(cls, name: str) -> Keys:
+    def of(cls, name: str) -> WorkloadKeys:
         """Derive the keys from an experiment's name."""
         registers = (f"register-{number}-{name}" for number in range(1, 5))
         counters = (f"counter-{number}-{name}" for number in range(1, 3))
@@ -44,35 +44,43 @@ class Keys:
         return (self.ledger, self.bank, *self.registers, *self.counters)
 
     @property
-    def openings(self) -> tuple[tuple[Act, str], ...]:
+    def initial_reads(self) -> tuple[tuple[OperationType, str], ...]:
         """The (operation type, key) reads to run before the workload starts."""
-        return ((Act.READ_BANK, self.bank),)
+        return ((OperationType.READ_BANK, self.bank),)
 
     @property
-    def finals(self) -> tuple[tuple[Act, str], ...]:
+    def finals(self) -> tuple[tuple[OperationType, str], ...]:
         """The (operation type, key) reads to run after recovery, one per key."""
         return (
-            (Act.READ_LEDGER, self.ledger),
-            (Act.READ_BANK, self.bank),
-            *((Act.READ, register) for register in self.registers),
-            *((Act.READ_COUNTER, counter) for counter in self.counters),
+            (OperationType.READ_LEDGER, self.ledger),
+            (OperationType.READ_BANK, self.bank),
+            *((OperationType.READ, register) for register in self.registers),
+            *((OperationType.READ_COUNTER, counter) for counter in self.counters),
         )
 
 
-WRITES: Mapping[Act, int] = MappingProxyType(
-    {Act.APPEND: 40, Act.TRANSFER: 18, Act.WRITE: 16, Act.COMPARE_AND_SET: 13, Act.INCREMENT: 13}
+WRITE_WEIGHTS: Mapping[OperationType, int] = MappingProxyType(
+    {
+        OperationType.APPEND: 40,
+        OperationType.TRANSFER: 18,
+        OperationType.WRITE: 16,
+        OperationType.COMPARE_AND_SET: 13,
+        OperationType.INCREMENT: 13,
+    }
 )
-LOOKS: Mapping[Act, int] = MappingProxyType({Act.READ: 50, Act.READ_COUNTER: 25, Act.READ_BANK: 17, Act.READ_LEDGER: 8})
+READ_WEIGHTS: Mapping[OperationType, int] = MappingProxyType(
+    {OperationType.READ: 50, OperationType.READ_COUNTER: 25, OperationType.READ_BANK: 17, OperationType.READ_LEDGER: 8}
+)
 """Weights in percent. Ledger reads are rare because their results are large."""
 
-TURNS = (WRITES, LOOKS, WRITES, LOOKS, WRITES)
+SCHEDULE = (WRITE_WEIGHTS, READ_WEIGHTS, WRITE_WEIGHTS, READ_WEIGHTS, WRITE_WEIGHTS)
 """Mostly writes, to detect data loss, but at most two in a row, so that a read outage cannot go unobserved."""
 
-LARGEST_TRANSFER = 5
+MAX_TRANSFER = 5
 
 
 @dataclass(frozen=True)
-class Pace:
+class WorkloadRate:
     """The request rate. The defaults are low because the lab's database shares a small host.
 
     Attributes:
@@ -86,33 +94,35 @@ class Pace:
     retry: timedelta = timedelta(milliseconds=300)
 
 
-class Workload:
+class SqlWorkload:
     """Client threads that keep their connections across experiments. `timeout` applies to each operation."""
 
-    def __init__(self, connect: Connect, regions: Sequence[str], timeout: timedelta, rate: Pace) -> None:
+    def __init__(self, connect: Connect, regions: Sequence[str], timeout: timedelta, rate: WorkloadRate) -> None:
         self._connect = connect
-        self._places = [region for _ in range(rate.clients) for region in regions]
-        self._give_up = timeout
-        self._pace = rate
+        self._client_regions = [region for _ in range(rate.clients) for region in regions]
+        self._timeout = timeout
+        self._rate = rate
         self._changed = threading.Condition()
         self._task: _Task | None = None
-        self._over = False
+        self._stopped = False
         self._busy = 0
         self._numbers = count(1)
         self._threads: list[threading.Thread] = []
 
-    def work_on(self, keys: Keys, history: History) -> None:
+    def start(self, keys: WorkloadKeys, history: HistoryRecorder) -> None:
         """Start or resume all clients on `keys`, recording their operations in `history`."""
         with self._changed:
             self._task = _Task(keys, history)
             self._changed.notify_all()
         if not self._threads:
-            for seed, region in enumerate(self._places):
-                thread = threading.Thread(target=self._live, args=(region, seed), name=f"client-{region}", daemon=True)
+            for seed, region in enumerate(self._client_regions):
+                thread = threading.Thread(
+                    target=self._run_client, args=(region, seed), name=f"client-{region}", daemon=True
+                )
                 self._threads.append(thread)
                 thread.start()
 
-    def rest(self) -> None:
+    def pause(self) -> None:
         """Pause all clients and wait for in-flight operations."""
         with self._changed:
             self._task = None
@@ -122,50 +132,55 @@ class Workload:
     def stop(self) -> None:
         """Stop all clients and wait for their threads. Idempotent."""
         with self._changed:
-            self._task, self._over = None, True
+            self._task, self._stopped = None, True
             self._changed.notify_all()
         for thread in self._threads:
             thread.join()
 
     def read(
-        self, region: str, session: Session, history: History, queries: Iterable[tuple[Act, str]], within: timedelta
+        self,
+        region: str,
+        session: DatabaseSession,
+        history: HistoryRecorder,
+        queries: Iterable[tuple[OperationType, str]],
+        within: timedelta,
     ) -> list[Operation]:
         """Run (operation type, key) reads sequentially on `session` under a new client number."""
         client = next(self._numbers)
         reads = []
         for op_type, key in queries:
-            invocation = history.invoke(client, region, op_type, key, nothing)
+            invocation = history.invoke(client, region, op_type, key, no_arguments)
             reads.append(history.complete(invocation, session.run(op_type, key, (), within=within)))
         return reads
 
-    def _live(self, region: str, seed: int) -> None:
+    def _run_client(self, region: str, seed: int) -> None:
         client = _Client(region, self._connect, self._numbers)
         while task := self._next_task():
             try:
-                self._work(client, task, seed)
+                self._run_task(client, task, seed)
             finally:
                 with self._changed:
                     self._busy -= 1
                     self._changed.notify_all()
         client.close()
 
-    def _work(self, client: _Client, task: _Task, seed: int) -> None:
-        generator = Choices(task.keys, seed)
+    def _run_task(self, client: _Client, task: _Task, seed: int) -> None:
+        generator = OperationGenerator(task.keys, seed)
         next_at = time.monotonic()
-        while self._still(task, next_at):
-            next_at = time.monotonic() + self._pace.interval.total_seconds()
-            generator.learn(client.do(task.history, *generator(), within=self._give_up))
-            if client.refused:
-                next_at = time.monotonic() + self._pace.retry.total_seconds()
+        while self._wait_for_tick(task, next_at):
+            next_at = time.monotonic() + self._rate.interval.total_seconds()
+            generator.update(client.execute(task.history, *generator(), within=self._timeout))
+            if client.connect_failed:
+                next_at = time.monotonic() + self._rate.retry.total_seconds()
 
     def _next_task(self) -> _Task | None:
         """Block until a task is assigned; return None once the workload is stopped."""
         with self._changed:
-            self._changed.wait_for(lambda: self._task is not None or self._over)
+            self._changed.wait_for(lambda: self._task is not None or self._stopped)
             self._busy += self._task is not None
             return self._task
 
-    def _still(self, task: _Task, until: float) -> bool:
+    def _wait_for_tick(self, task: _Task, until: float) -> bool:
         """Wait until the monotonic time `until` or a change of task; return whether `task` is still current."""
         with self._changed:
             self._changed.wait_for(lambda: self._task is not task, max(0.0, until - time.monotonic()))
@@ -174,8 +189,8 @@ class Workload:
 
 @dataclass(frozen=True, eq=False)
 class _Task:
-    keys: Keys
-    history: History
+    keys: WorkloadKeys
+    history: HistoryRecorder
 
 
 class _Client:
@@ -190,26 +205,33 @@ class _Client:
         self._connect = connect
         self._numbers = numbers
         self._number = next(numbers)
-        self._session: Session | None = None
-        self.refused = False
+        self._session: DatabaseSession | None = None
+        self.connect_failed = False
 
-    def do(
-        self, history: History, op_type: Act, key: str, value: Callable[[int], tuple[int, ...]], within: timedelta
+    def execute(
+        self,
+        history: HistoryRecorder,
+        op_type: OperationType,
+        key: str,
+        value: Callable[[int], tuple[int, ...]],
+        within: timedelta,
     ) -> Operation:
         """Execute and record one operation."""
-        from probes.database.interface import Answer, SessionError
+        from probes.database.interface import OperationResponse, SessionError
 
         invocation = history.invoke(self._number, self._region, op_type, key, value)
-        self.refused = False
+        self.connect_failed = False
         try:
             self._session = self._session or self._connect(self._region)
         except SessionError as error:  # a definite failure: no statement was sent
-            self.refused = True
-            return history.complete(invocation, Answer(Result.FAILED, code=error.code, message=str(error)))
+            self.connect_failed = True
+            return history.complete(
+                invocation, OperationResponse(OperationResult.FAILED, code=error.code, message=str(error))
+            )
         response = self._session.run(op_type, key, invocation.value, within=within)
-        if response.broken or response.result is Result.UNKNOWN:
+        if response.broken or response.result is OperationResult.UNKNOWN:
             self.close()
-        if response.result is Result.UNKNOWN:
+        if response.result is OperationResult.UNKNOWN:
             self._number = next(self._numbers)
         return history.complete(invocation, response)
 
@@ -220,47 +242,55 @@ class _Client:
             self._session = None
 
 
-class Choices:
+class OperationGenerator:
     """A seeded generator of one client's operations."""
 
-    def __init__(self, keys: Keys, seed: int) -> None:
+    def __init__(self, keys: WorkloadKeys, seed: int) -> None:
         self._keys = keys
         self._random = random.Random(seed)  # noqa: S311 - not a secret
-        self._turns = islice(cycle(TURNS), seed % len(TURNS), None)
-        self._seen: dict[str, int] = {}
+        self._schedule = islice(cycle(SCHEDULE), seed % len(SCHEDULE), None)
+        self._last_values: dict[str, int] = {}
 
-    def __call__(self) -> tuple[Act, str, Callable[[int], tuple[int, ...]]]:
+    def __call__(self) -> tuple[OperationType, str, Callable[[int], tuple[int, ...]]]:
         """Return (operation type, key, a function that builds the arguments from the operation number)."""
-        weights = next(self._turns)
+        weights = next(self._schedule)
         op_type = self._random.choices(tuple(weights), tuple(weights.values()))[0]
-        if op_type in (Act.APPEND, Act.READ_LEDGER):
-            return op_type, self._keys.ledger, (lambda number: (number,)) if op_type is Act.APPEND else nothing
-        if op_type in (Act.TRANSFER, Act.READ_BANK):
+        if op_type in (OperationType.APPEND, OperationType.READ_LEDGER):
+            return (
+                op_type,
+                self._keys.ledger,
+                (lambda number: (number,)) if op_type is OperationType.APPEND else no_arguments,
+            )
+        if op_type in (OperationType.TRANSFER, OperationType.READ_BANK):
             source, target = self._random.sample(range(BANK_ACCOUNTS), 2)
-            amount = self._random.randint(1, LARGEST_TRANSFER)
+            amount = self._random.randint(1, MAX_TRANSFER)
             return (
                 op_type,
                 self._keys.bank,
-                (lambda _: (source, target, amount)) if op_type is Act.TRANSFER else nothing,
+                (lambda _: (source, target, amount)) if op_type is OperationType.TRANSFER else no_arguments,
             )
-        if op_type in (Act.INCREMENT, Act.READ_COUNTER):
-            return op_type, self._random.choice(self._keys.counters), nothing
+        if op_type in (OperationType.INCREMENT, OperationType.READ_COUNTER):
+            return op_type, self._random.choice(self._keys.counters), no_arguments
         register = self._random.choice(self._keys.registers)
-        if op_type is Act.READ:
-            return op_type, register, nothing
-        if op_type is Act.COMPARE_AND_SET and register in self._seen:
-            old = self._seen[register]
+        if op_type is OperationType.READ:
+            return op_type, register, no_arguments
+        if op_type is OperationType.COMPARE_AND_SET and register in self._last_values:
+            old = self._last_values[register]
             return op_type, register, lambda number: (old, number)
-        return Act.WRITE, register, lambda number: (number,)
+        return OperationType.WRITE, register, lambda number: (number,)
 
-    def learn(self, operation: Operation) -> None:
+    def update(self, operation: Operation) -> None:
         """Remember a register's last observed value for the next compare-and-set."""
-        if operation.result is Result.OK and operation.op_type in (Act.READ, Act.WRITE, Act.COMPARE_AND_SET):
-            values = operation.output if operation.op_type is Act.READ else operation.value
+        if operation.result is OperationResult.OK and operation.op_type in (
+            OperationType.READ,
+            OperationType.WRITE,
+            OperationType.COMPARE_AND_SET,
+        ):
+            values = operation.output if operation.op_type is OperationType.READ else operation.value
             if values:
-                self._seen[operation.key] = values[-1]
+                self._last_values[operation.key] = values[-1]
 
 
-def nothing(_number: int) -> tuple[int, ...]:
+def no_arguments(_number: int) -> tuple[int, ...]:
     """Return the empty arguments of a read or increment."""
     return ()

@@ -2,17 +2,17 @@
 
 import pytest
 
-from analysis.addressing.allocation import judge_block_sizes, judge_blocks_in_own_range, judge_blocks_owned_once
+from analysis.addressing.allocation import judge_block_ownership, judge_block_sizes, judge_blocks_in_pod_cidr
 
 
 @pytest.mark.requirement("NET-ADDR-009")
 def test_blocks_are_in_pod_cidr(plan, facts, require):
-    require(judge_blocks_in_own_range(plan, facts.addressing))
+    require(judge_blocks_in_pod_cidr(plan, facts.addressing))
 
 
 @pytest.mark.requirement("NET-ADDR-010")
 def test_blocks_have_one_owner(plan, facts, require):
-    require(judge_blocks_owned_once(plan, facts.addressing))
+    require(judge_block_ownership(plan, facts.addressing))
 
 
 @pytest.mark.requirement("NET-ADDR-011")

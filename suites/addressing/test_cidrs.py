@@ -2,19 +2,19 @@
 
 import pytest
 
-from analysis.addressing.allocation import judge_pod_ranges_disjoint, judge_ranges_apart, judge_service_ranges
+from analysis.addressing.allocation import judge_cidrs_disjoint, judge_pod_cidrs_disjoint, judge_service_cidrs
 
 
 @pytest.mark.requirement("NET-ADDR-003")
 def test_pod_cidrs_do_not_overlap(plan, facts, require):
-    require(judge_pod_ranges_disjoint(plan, facts.addressing))
+    require(judge_pod_cidrs_disjoint(plan, facts.addressing))
 
 
 @pytest.mark.requirement("NET-ADDR-004")
 def test_routed_service_cidrs_do_not_overlap(plan, facts, require):
-    require(judge_service_ranges(plan, facts.configuration))
+    require(judge_service_cidrs(plan, facts.configuration))
 
 
 @pytest.mark.requirement("NET-ADDR-005")
 def test_all_cidrs_are_disjoint(plan, facts, require):
-    require(judge_ranges_apart(plan, facts.addressing, facts.configuration))
+    require(judge_cidrs_disjoint(plan, facts.addressing, facts.configuration))

@@ -2,12 +2,12 @@
 
 import pytest
 
-from analysis.addressing.allocation import judge_networks_disjoint, judge_subnets_as_planned
+from analysis.addressing.allocation import judge_subnets_as_planned, judge_vpcs_disjoint
 
 
 @pytest.mark.requirement("NET-ADDR-001")
 def test_vpc_cidrs_do_not_overlap(plan, facts, require):
-    require(judge_networks_disjoint(plan, facts.networks))
+    require(judge_vpcs_disjoint(plan, facts.networks))
 
 
 @pytest.mark.requirement("NET-ADDR-002")

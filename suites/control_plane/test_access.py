@@ -3,11 +3,11 @@
 import pytest
 
 from analysis.control_plane.datastore import (
-    judge_common_authority,
+    judge_ca_trust,
+    judge_client_authentication,
     judge_credentials,
+    judge_datastore_certificates,
     judge_remote_access,
-    judge_store_certificates,
-    judge_stores_closed,
 )
 
 
@@ -18,17 +18,17 @@ def test_remote_access_is_read_only(plan, facts, require):
 
 @pytest.mark.requirement("MESH-CP-005")
 def test_datastores_reject_unauthorized_clients(plan, facts, require):
-    require(judge_stores_closed(plan, facts.federation))
+    require(judge_client_authentication(plan, facts.federation))
 
 
 @pytest.mark.requirement("MESH-CP-006")
 def test_certificates_verify(plan, facts, require):
-    require(judge_store_certificates(plan, facts.federation))
+    require(judge_datastore_certificates(plan, facts.federation))
 
 
 @pytest.mark.requirement("MESH-CP-007")
 def test_clusters_trust_remote_cas(plan, facts, require):
-    require(judge_common_authority(plan, facts.federation))
+    require(judge_ca_trust(plan, facts.federation))
 
 
 @pytest.mark.requirement("MESH-CP-009")

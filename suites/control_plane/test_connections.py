@@ -5,7 +5,7 @@ import pytest
 from analysis.control_plane.remote_clusters import (
     judge_clusters_connected,
     judge_endpoints_open,
-    judge_settings_complete,
+    judge_remotes_configured,
 )
 
 
@@ -16,7 +16,7 @@ def test_all_clusters_are_connected(plan, facts, require):
 
 @pytest.mark.requirement("MESH-CP-008")
 def test_remote_clusters_are_configured(plan, facts, require):
-    require(judge_settings_complete(plan, facts.federation))
+    require(judge_remotes_configured(plan, facts.federation))
 
 
 @pytest.mark.requirement("MESH-CP-012")

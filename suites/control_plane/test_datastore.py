@@ -2,19 +2,19 @@
 
 import pytest
 
-from analysis.control_plane.datastore import judge_store_members, judge_store_port_apart, judge_stores_own
+from analysis.control_plane.datastore import judge_datastore_contents, judge_etcd_port_conflicts, judge_etcd_quorum
 
 
 @pytest.mark.requirement("MESH-CP-003")
 def test_datastores_hold_local_state(plan, facts, require):
-    require(judge_stores_own(plan, facts.federation))
+    require(judge_datastore_contents(plan, facts.federation))
 
 
 @pytest.mark.requirement("MESH-CP-013")
 def test_no_etcd_port_conflict(plan, facts, require):
-    require(judge_store_port_apart(plan, facts.inventory, facts.federation))
+    require(judge_etcd_port_conflicts(plan, facts.inventory, facts.federation))
 
 
 @pytest.mark.requirement("MESH-CP-019")
 def test_etcd_tolerates_member_loss(plan, facts, require):
-    require(judge_store_members(plan, facts.inventory))
+    require(judge_etcd_quorum(plan, facts.inventory))

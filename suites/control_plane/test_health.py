@@ -3,13 +3,13 @@
 import pytest
 
 from analysis.control_plane.sync import judge_node_health
-from analysis.routing.bgp import judge_declared_peers, judge_sessions_complete
+from analysis.routing.bgp import judge_declared_peers, judge_sessions_established
 
 
 @pytest.mark.needs("bgp")
 @pytest.mark.requirement("MESH-CP-015")
 def test_all_sessions_are_established(plan, facts, require):
-    require(judge_sessions_complete(plan, facts.inventory, facts.routing))
+    require(judge_sessions_established(plan, facts.inventory, facts.routing))
 
 
 @pytest.mark.needs("tunnel-map")

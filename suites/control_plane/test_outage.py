@@ -6,13 +6,13 @@ from datetime import timedelta
 import pytest
 
 from analysis.core.plan import mesh_name
-from analysis.routing.convergence import judge_followed
-from scenarios.control_plane_outage import connected_to, knows_address
+from analysis.routing.convergence import judge_convergence
+from scenarios.control_plane_outage import connected_to, in_ipcache
 
-WATCHED = timedelta(seconds=3)
+WATCH_DURATION = timedelta(seconds=3)
 """Long enough for every agent to detect the outage."""
 
-NEWCOMERS = 3
+MAX_POD_ATTEMPTS = 3
 """The number of pods to create in search of an IP without a stale ipcache entry."""
 
 CAUSE = "the datapath depends on the control plane of another cluster"
@@ -23,18 +23,23 @@ CAUSE = "the datapath depends on the control plane of another cluster"
 def test_traffic_continues_during_outage(plan, churn, control_plane, evidence, require):
     failed = plan.regions[-1]
     watches = [
-        (f"pod {target.address} of {target.region}", churn.lookouts(outside=target.region), churn.answers(target))
-        for target in (churn.standing(on_host=False, inside=region.name)[-1] for region in plan.regions)
+        (
+            f"pod {target.address} of {target.region}",
+            churn.remote_observers(outside=target.region),
+            churn.reachable(target),
+        )
+        for target in (churn.probe_pods(on_host=False, inside=region.name)[-1] for region in plan.regions)
     ]
     if all(
-        churn.in_order(failed.name, observers, condition, what=subject) for subject, observers, condition in watches
+        churn.check_baseline(failed.name, observers, condition, what=subject)
+        for subject, observers, condition in watches
     ):
-        with control_plane.lost(failed.name):
-            churn.watch(watches, lasting=WATCHED, cause=CAUSE)
+        with control_plane.stopped(failed.name):
+            churn.watch(watches, duration=WATCH_DURATION, cause=CAUSE)
 
-    churn.keep(evidence)
+    churn.save_evidence(evidence)
     require(
-        judge_followed(
+        judge_convergence(
             f"pods of all clusters remain reachable while the control plane of {failed.name} is down",
             churn.history,
         )
@@ -49,20 +54,21 @@ def test_other_clusters_stay_connected(plan, churn, control_plane, evidence, req
     watches = [
         (
             f"connections of {region.name} to the remaining clusters",
-            churn.standing(on_host=False, inside=region.name),
+            churn.probe_pods(on_host=False, inside=region.name),
             connected_to([mesh_name(other) for other in plan.others(region.name) if other is not failed]),
         )
         for region in plan.others(failed.name)
     ]
     if all(
-        churn.in_order(failed.name, observers, condition, what=subject) for subject, observers, condition in watches
+        churn.check_baseline(failed.name, observers, condition, what=subject)
+        for subject, observers, condition in watches
     ):
-        with control_plane.lost(failed.name):
-            churn.watch(watches, lasting=WATCHED, cause="agents drop all remote clusters when one fails")
+        with control_plane.stopped(failed.name):
+            churn.watch(watches, duration=WATCH_DURATION, cause="agents drop all remote clusters when one fails")
 
-    churn.keep(evidence)
+    churn.save_evidence(evidence)
     require(
-        judge_followed(
+        judge_convergence(
             f"the other clusters stay connected to each other while the control plane of {failed.name} is down",
             churn.history,
         )
@@ -73,51 +79,59 @@ def test_other_clusters_stay_connected(plan, churn, control_plane, evidence, req
 @pytest.mark.needs("bgp")
 @pytest.mark.requirement("MESH-CP-011")
 def test_new_pod_is_reachable_after_recovery(plan, churn, control_plane, evidence, require):
-    make_a_pod_during_an_outage(plan, churn, control_plane, churn.answers, "is reachable from remote clusters")
+    create_pod_during_outage(plan, churn, control_plane, churn.reachable, "is reachable from remote clusters")
 
-    churn.keep(evidence)
-    require(judge_followed(promise(plan, "remote pods reach a pod created during the outage"), churn.history))
+    churn.save_evidence(evidence)
+    require(
+        judge_convergence(
+            describe_expectation(plan, "remote pods reach a pod created during the outage"), churn.history
+        )
+    )
 
 
 @pytest.mark.disruptive
 @pytest.mark.needs("tunnel-map")
 @pytest.mark.requirement("MESH-CP-011")
 def test_ipcache_converges_after_recovery(plan, churn, control_plane, evidence, require):
-    make_a_pod_during_an_outage(
+    create_pod_during_outage(
         plan,
         churn,
         control_plane,
-        lambda pod: knows_address(pod.address),
+        lambda pod: in_ipcache(pod.address),
         "is in the ipcache of remote agents",
-        unheard_of=True,
+        initially_false=True,
     )
 
-    churn.keep(evidence)
-    require(judge_followed(promise(plan, "remote ipcaches have a pod created during the outage"), churn.history))
+    churn.save_evidence(evidence)
+    require(
+        judge_convergence(
+            describe_expectation(plan, "remote ipcaches have a pod created during the outage"), churn.history
+        )
+    )
 
 
-def make_a_pod_during_an_outage(plan, churn, control_plane, condition, description, *, unheard_of=False):
+def create_pod_during_outage(plan, churn, control_plane, condition, description, *, initially_false=False):
     """Create a pod while its control plane is down, and wait for `condition(pod)` on remote nodes after recovery.
 
     With `initially_false`, the condition must not hold during the outage, because a stale entry would prove nothing.
     """
     region = plan.regions[-1]
-    control_pod = churn.standing(on_host=False, inside=region.name)[-1]
-    observers = churn.lookouts(outside=region.name)
-    if not churn.in_order(region.name, observers, condition(control_pod), what=f"the pod {control_pod.address}"):
+    control_pod = churn.probe_pods(on_host=False, inside=region.name)[-1]
+    observers = churn.remote_observers(outside=region.name)
+    if not churn.check_baseline(region.name, observers, condition(control_pod), what=f"the pod {control_pod.address}"):
         return
-    with control_plane.lost(region.name):
-        for _ in range(NEWCOMERS):
+    with control_plane.stopped(region.name):
+        for _ in range(MAX_POD_ATTEMPTS):
             pod = churn.start(region.name, control_pod.node)
-            stale = unheard_of and churn.noticed(observers, condition(pod))
+            stale = initially_false and churn.holds_anywhere(observers, condition(pod))
             if not stale:
                 break
     recovered_at = time.monotonic()
     if stale:
-        churn.miss(region.name, "a pod with an unused IP", f"remote agents have a stale entry for {pod.address}")
+        churn.record_gap(region.name, "a pod with an unused IP", f"remote agents have a stale entry for {pod.address}")
         return
     cause = "the control plane lost changes made during the outage, or remote clusters did not resynchronize"
-    churn.follow(
+    churn.await_convergence(
         f"pod {pod.address} {description}",
         observers,
         condition(pod),
@@ -128,5 +142,5 @@ def make_a_pod_during_an_outage(plan, churn, control_plane, condition, descripti
     )
 
 
-def promise(plan, outcome):
+def describe_expectation(plan, outcome):
     return f"within {plan.budgets.convergence.total_seconds():g} s of control plane recovery, {outcome}"

@@ -3,20 +3,20 @@
 import pytest
 
 from analysis.dns.config import (
-    judge_caches,
-    judge_lasting,
+    judge_cache_ttls,
+    judge_dns_redundancy,
+    judge_forward_persistence,
+    judge_forwarded_zones,
     judge_own_zone,
     judge_servers,
-    judge_spare_upstreams,
-    judge_spelling,
-    judge_targets,
-    judge_zones,
+    judge_upstreams,
+    judge_zone_names,
 )
 
 
 @pytest.mark.requirement("NET-DNS-001")
 def test_remote_zones_are_forwarded(plan, facts, require):
-    require(judge_zones(plan, facts.dns))
+    require(judge_forwarded_zones(plan, facts.dns))
 
 
 @pytest.mark.requirement("NET-DNS-002")
@@ -26,7 +26,7 @@ def test_no_cluster_forwards_its_own_zone(plan, facts, require):
 
 @pytest.mark.requirement("NET-DNS-003")
 def test_zones_match_namespaces(plan, facts, require):
-    require(judge_spelling(plan, facts.dns))
+    require(judge_zone_names(plan, facts.dns))
 
 
 @pytest.mark.requirement("NET-DNS-004")
@@ -36,19 +36,19 @@ def test_servers_accept_corefile(plan, facts, require):
 
 @pytest.mark.requirement("NET-DNS-005")
 def test_upstreams_respond(plan, facts, require):
-    require(judge_targets(plan, facts.dns))
+    require(judge_upstreams(plan, facts.dns))
 
 
 @pytest.mark.requirement("NET-DNS-011")
 def test_caches_expire_within_budget(plan, facts, require):
-    require(judge_caches(plan, facts.dns))
+    require(judge_cache_ttls(plan, facts.dns))
 
 
 @pytest.mark.requirement("NET-DNS-014")
 def test_servers_and_upstreams_are_redundant(plan, facts, require):
-    require(judge_spare_upstreams(plan, facts.dns))
+    require(judge_dns_redundancy(plan, facts.dns))
 
 
 @pytest.mark.requirement("NET-DNS-016")
 def test_forwarding_config_is_persistent(plan, facts, require):
-    require(judge_lasting(plan, facts.dns))
+    require(judge_forward_persistence(plan, facts.dns))

@@ -4,10 +4,10 @@ from datetime import timedelta
 
 import pytest
 
-from analysis.routing.convergence import judge_followed
-from scenarios.dns_outage import PATIENCE
+from analysis.routing.convergence import judge_convergence
+from scenarios.dns_outage import RESOLVER_TIMEOUT
 
-WATCHED = timedelta(seconds=1.5)
+MONITOR_DURATION = timedelta(seconds=1.5)
 """Long enough for more than one sample per observer."""
 
 LOCAL_NAME = "kubernetes.default.svc.cluster.local"
@@ -18,40 +18,40 @@ LOCAL_NAME = "kubernetes.default.svc.cluster.local"
 @pytest.mark.requirement("NET-DNS-011")
 def test_recreated_pod_resolves_to_new_ip(plan, churn, nameservers, evidence, require):
     region, budget = plan.regions[0].name, plan.budgets.dns_change
-    observers = churn.lookouts(outside=region)
+    observers = churn.remote_observers(outside=region)
     name, address = nameservers.member(region)
     # A forwarder may still consider an upstream unhealthy after a previous disruption.
-    control = nameservers.leads_to(name, [address] if address else [], patience=PATIENCE)
+    control = nameservers.resolves_to(name, [address] if address else [], timeout=RESOLVER_TIMEOUT)
     subject = f"{name} at {address}"
     if address is None:
-        churn.miss(region, name, "the pod is missing or has no IP")
-    elif churn.in_order(region, observers, control, what=subject):
+        churn.record_gap(region, name, "the pod is missing or has no IP")
+    elif churn.check_baseline(region, observers, control, what=subject):
         name, old, new = nameservers.recreate_member(region)
         if old == new:
             churn.remark(f"{name} was recreated with the same IP {old}, so no record changed")
         cause = "a stale record is cached for too long, or the pod's own cluster has not published the new IP"
-        check = nameservers.leads_to(name, [new])
-        churn.follow(f"{name} at {new}", observers, check, appears=True, budget=budget, cause=cause)
+        check = nameservers.resolves_to(name, [new])
+        churn.await_convergence(f"{name} at {new}", observers, check, appears=True, budget=budget, cause=cause)
 
-    churn.keep(evidence)
+    churn.save_evidence(evidence)
     expected = f"a recreated pod resolves to its address in the other clusters within {budget.total_seconds():g} s"
-    require(judge_followed(expected, churn.history))
+    require(judge_convergence(expected, churn.history))
 
 
 @pytest.mark.disruptive
 @pytest.mark.requirement("NET-DNS-014")
 def test_resolution_survives_server_loss(plan, churn, nameservers, evidence, require):
     region = plan.regions[-1].name
-    observers, check = churn.lookouts(outside=region), nameservers.forwards_to(region)
+    observers, check = churn.remote_observers(outside=region), nameservers.forwards_to(region)
     subject = f"resolution of the zone of {region}"
-    if churn.in_order(region, observers, check, what=subject):
+    if churn.check_baseline(region, observers, check, what=subject):
         nameservers.restart(region, only_one=True)
         cause = "queries are still sent to the deleted server"
-        churn.watch([(subject, observers, check)], lasting=WATCHED, cause=cause)
+        churn.watch([(subject, observers, check)], duration=MONITOR_DURATION, cause=cause)
 
-    churn.keep(evidence)
+    churn.save_evidence(evidence)
     expected = f"the other clusters resolve names of {region} while one of its DNS servers is down"
-    require(judge_followed(expected, churn.history))
+    require(judge_convergence(expected, churn.history))
 
 
 @pytest.mark.disruptive
@@ -59,28 +59,28 @@ def test_resolution_survives_server_loss(plan, churn, nameservers, evidence, req
 def test_local_names_survive_remote_dns_outage(plan, churn, nameservers, evidence, require):
     region = plan.regions[-1].name
     names = [LOCAL_NAME, *([plan.external_name] if plan.external_name else [])]
-    observers, check = churn.lookouts(outside=region), nameservers.resolves_as_fast(*names)
+    observers, check = churn.remote_observers(outside=region), nameservers.resolves_within_budget(*names)
     subject = "local and external names"
-    if churn.in_order(region, observers, check, what=subject):
-        with nameservers.lost(region):
+    if churn.check_baseline(region, observers, check, what=subject):
+        with nameservers.stopped(region):
             cause = f"these names are forwarded to {region}, or timeouts of its DNS delay other queries"
-            churn.watch([(subject, observers, check)], lasting=WATCHED, cause=cause)
+            churn.watch([(subject, observers, check)], duration=MONITOR_DURATION, cause=cause)
         nameservers.settle(observers, nameservers.forwards_to(region), within=plan.budgets.dns_change)
 
-    churn.keep(evidence)
+    churn.save_evidence(evidence)
     limit = plan.budgets.dns_answer.total_seconds()
     expected = f"local and external names resolve within {limit:g} s while the DNS of {region} is down"
-    require(judge_followed(expected, churn.history))
+    require(judge_convergence(expected, churn.history))
 
 
 @pytest.mark.disruptive
 @pytest.mark.requirement("NET-DNS-016")
 def test_forwarding_survives_server_restart(plan, churn, nameservers, evidence, require):
     region, budget = plan.regions[0].name, plan.budgets.dns_change
-    observers = churn.standing(on_host=False, inside=region)[-1:]
+    observers = churn.probe_pods(on_host=False, inside=region)[-1:]
     check = nameservers.forwards_to(*(other.name for other in plan.others(region)))
     subject = f"resolution of remote zones in {region}"
-    if churn.in_order(region, observers, check, what=subject):
+    if churn.check_baseline(region, observers, check, what=subject):
         servers_ready = nameservers.restart(region)
 
         def recovered(cluster, observer):
@@ -88,8 +88,10 @@ def test_forwarding_survives_server_restart(plan, churn, nameservers, evidence, 
             return check(cluster, observer) if ready else (ready, detail)
 
         cause = "the stored Corefile is invalid or differs from the one that the old servers had loaded"
-        churn.follow(f"{subject} after restart", observers, recovered, appears=True, budget=budget, cause=cause)
+        churn.await_convergence(
+            f"{subject} after restart", observers, recovered, appears=True, budget=budget, cause=cause
+        )
 
-    churn.keep(evidence)
+    churn.save_evidence(evidence)
     expected = f"forwarding recovers within {budget.total_seconds():g} s after the DNS servers of {region} restart"
-    require(judge_followed(expected, churn.history))
+    require(judge_convergence(expected, churn.history))

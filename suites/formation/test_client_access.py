@@ -2,12 +2,17 @@
 
 import pytest
 
-from analysis.formation.client_access import judge_crossings, judge_entrances, judge_health, judge_reads_and_writes
+from analysis.formation.client_access import (
+    judge_health,
+    judge_read_after_write,
+    judge_reads_and_writes,
+    judge_sql_endpoints,
+)
 
 
 @pytest.mark.requirement("DB-FORM-011")
 def test_read_after_write_across_regions(plan, facts, require):
-    require(judge_crossings(plan, facts.database))
+    require(judge_read_after_write(plan, facts.database))
 
 
 @pytest.mark.requirement("DB-FORM-012")
@@ -17,7 +22,7 @@ def test_every_region_reads_and_writes(plan, facts, require):
 
 @pytest.mark.requirement("DB-FORM-018")
 def test_sql_endpoints_are_reachable(plan, facts, require):
-    require(judge_entrances(plan, facts.database))
+    require(judge_sql_endpoints(plan, facts.database))
 
 
 @pytest.mark.requirement("DB-FORM-019")

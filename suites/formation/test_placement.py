@@ -2,17 +2,17 @@
 
 import pytest
 
-from analysis.formation.placement import judge_counts, judge_spread, judge_zone_goals
+from analysis.formation.placement import judge_range_health, judge_replica_placement, judge_zone_goals
 
 
 @pytest.mark.requirement("DB-FORM-013")
 def test_no_range_is_under_replicated(facts, require):
-    require(judge_counts(facts.database))
+    require(judge_range_health(facts.database))
 
 
 @pytest.mark.requirement("DB-FORM-014")
 def test_replicas_are_spread_over_the_regions(plan, facts, require):
-    require(judge_spread(plan, facts.database))
+    require(judge_replica_placement(plan, facts.database))
 
 
 @pytest.mark.requirement("DB-SURV-012")

@@ -4,10 +4,10 @@ import pytest
 
 from analysis.formation.namespaces import judge_bindings, judge_namespaces
 from analysis.formation.scheduling import (
+    judge_anti_affinity,
     judge_disruption_budget,
-    judge_pods_apart,
+    judge_node_capacity,
     judge_pods_ready,
-    judge_room,
     judge_volumes,
 )
 
@@ -19,7 +19,7 @@ def test_stateful_sets_have_all_pods_ready(plan, facts, require):
 
 @pytest.mark.requirement("DB-FORM-015")
 def test_pods_run_on_separate_nodes(plan, facts, require):
-    require(judge_pods_apart(plan, facts.workloads))
+    require(judge_anti_affinity(plan, facts.workloads))
 
 
 @pytest.mark.requirement("DB-FORM-016")
@@ -29,7 +29,7 @@ def test_volumes_are_bound_at_their_planned_size(plan, facts, require):
 
 @pytest.mark.requirement("DB-FORM-017")
 def test_nodes_have_capacity(plan, facts, require):
-    require(judge_room(plan, facts.workloads))
+    require(judge_node_capacity(plan, facts.workloads))
 
 
 @pytest.mark.requirement("DB-FORM-020")

@@ -2,7 +2,12 @@
 
 import pytest
 
-from analysis.mtu.encapsulation import judge_encapsulated, judge_no_bare_pods, judge_strangers_refused, pcap_files
+from analysis.mtu.encapsulation import (
+    judge_encapsulated,
+    judge_external_tunnel_packets,
+    judge_no_pod_address_leak,
+    pcap_files,
+)
 
 
 @pytest.mark.requirement("NET-MTU-004")
@@ -16,10 +21,10 @@ def test_packets_between_clusters_are_encapsulated(plan, facts, evidence, requir
 @pytest.mark.requirement("NET-MTU-005")
 @pytest.mark.needs("node-probes", "packet-capture")
 def test_no_pod_address_in_outer_headers(plan, facts, require):
-    require(judge_no_bare_pods(plan, facts.addressing, facts.encapsulation))
+    require(judge_no_pod_address_leak(plan, facts.addressing, facts.encapsulation))
 
 
 @pytest.mark.requirement("NET-MTU-009")
 @pytest.mark.needs("node-probes", "outside")
 def test_external_tunnel_packets_reach_no_pod(plan, facts, require):
-    require(judge_strangers_refused(plan, facts.encapsulation, facts.underlay))
+    require(judge_external_tunnel_packets(plan, facts.encapsulation, facts.underlay))

@@ -6,22 +6,22 @@ from analysis.formation.client_access import judge_large_rows
 from analysis.mtu.path_mtu import (
     judge_bulk_transfers,
     judge_equal_mtu,
-    judge_exact_size,
+    judge_mtu_headroom,
     judge_no_flannel,
     judge_no_ipip,
-    judge_room_for_header,
+    judge_pod_pmtu,
     judge_same_encapsulation,
 )
 
 
 @pytest.mark.requirement("NET-MTU-001")
 def test_pod_mtu_allows_for_overhead(plan, facts, require):
-    require(judge_room_for_header(plan, facts.mtu))
+    require(judge_mtu_headroom(plan, facts.mtu))
 
 
 @pytest.mark.requirement("NET-MTU-002")
 def test_path_mtu_equals_pod_mtu(plan, facts, require):
-    require(judge_exact_size(plan, facts.mtu))
+    require(judge_pod_pmtu(plan, facts.mtu))
 
 
 @pytest.mark.requirement("NET-MTU-003")

@@ -7,7 +7,7 @@ from analysis.policy.judges.allowed import (
     judge_console_port,
     judge_database_ports,
     judge_dns,
-    judge_inside_regions,
+    judge_intra_region,
 )
 from analysis.policy.judges.propagation import judge_baseline
 
@@ -31,7 +31,7 @@ def test_database_pods_reach_each_other_on_the_console_port(plan, facts, require
 
 @pytest.mark.requirement("NET-POL-008")
 def test_database_traffic_inside_a_region_is_allowed(plan, facts, require):
-    require(judge_inside_regions(plan, facts.policies, facts.enforcement))
+    require(judge_intra_region(plan, facts.policies, facts.enforcement))
 
 
 @pytest.mark.requirement("NET-POL-009")

@@ -2,8 +2,8 @@
 
 import pytest
 
-from analysis.policy.judges.access_table import openings_table
-from analysis.policy.judges.denied import judge_destinations, judge_other_ports, judge_strangers
+from analysis.policy.judges.access_table import render_access_table
+from analysis.policy.judges.denied import judge_undeclared_egress, judge_undeclared_ingress, judge_undeclared_ports
 from analysis.policy.judges.propagation import judge_new_connections
 
 pytestmark = pytest.mark.needs("policy")
@@ -11,18 +11,18 @@ pytestmark = pytest.mark.needs("policy")
 
 @pytest.mark.requirement("NET-POL-007")
 def test_undeclared_ports_are_denied(plan, facts, evidence, require):
-    evidence.text("access.md", openings_table(plan, facts.policies, facts.enforcement))
-    require(judge_other_ports(plan, facts.policies, facts.enforcement))
+    evidence.text("access.md", render_access_table(plan, facts.policies, facts.enforcement))
+    require(judge_undeclared_ports(plan, facts.policies, facts.enforcement))
 
 
 @pytest.mark.requirement("NET-POL-011")
 def test_undeclared_ingress_is_denied(plan, facts, require):
-    require(judge_strangers(plan, facts.policies, facts.enforcement))
+    require(judge_undeclared_ingress(plan, facts.policies, facts.enforcement))
 
 
 @pytest.mark.requirement("NET-POL-013")
 def test_undeclared_egress_is_denied(plan, facts, require):
-    require(judge_destinations(plan, facts.policies, facts.enforcement))
+    require(judge_undeclared_egress(plan, facts.policies, facts.enforcement))
 
 
 @pytest.mark.requirement("NET-POL-015")

@@ -3,11 +3,11 @@
 import pytest
 
 from analysis.policy.judges.admission import judge_admission
-from analysis.policy.judges.coverage import judge_present
+from analysis.policy.judges.coverage import judge_policy_coverage
 from analysis.policy.judges.labels import judge_labels
 from analysis.policy.judges.remote_endpoints import judge_remote_endpoints
 from analysis.policy.judges.rules import judge_matching, judge_satisfiable
-from analysis.policy.judges.scopes import judge_clusters_named, judge_namespaces_named
+from analysis.policy.judges.scopes import judge_cluster_scope, judge_namespace_scope
 from analysis.policy.judges.self_test import judge_sample
 
 
@@ -31,7 +31,7 @@ def test_every_selector_matches_something(plan, facts, require):
 @pytest.mark.requirement("NET-POL-014")
 @pytest.mark.needs("policy")
 def test_every_cluster_has_its_policy(plan, facts, require):
-    require(judge_present(plan, facts.policies))
+    require(judge_policy_coverage(plan, facts.policies))
 
 
 @pytest.mark.requirement("NET-POL-016")
@@ -48,13 +48,13 @@ def test_the_published_sample_is_recognised(require):
 @pytest.mark.requirement("NET-POL-019")
 @pytest.mark.needs("policy")
 def test_selectors_name_their_cluster(plan, facts, require):
-    require(judge_clusters_named(plan, facts.policies))
+    require(judge_cluster_scope(plan, facts.policies))
 
 
 @pytest.mark.requirement("NET-POL-020")
 @pytest.mark.needs("policy")
 def test_selectors_name_their_namespace(plan, facts, require):
-    require(judge_namespaces_named(plan, facts.policies))
+    require(judge_namespace_scope(plan, facts.policies))
 
 
 @pytest.mark.requirement("NET-POL-022")

@@ -8,7 +8,7 @@ from analysis.reachability.matrix import (
     judge_inside_clusters,
     judge_node_pairs,
     judge_source_preserved,
-    judge_straight_way,
+    judge_tunnel_hops,
 )
 from analysis.routing.native import judge_hop_count
 
@@ -45,7 +45,7 @@ def test_pods_reach_each_other_inside_clusters(plan, facts, require):
 
 @pytest.mark.requirement("NET-POD-007")
 def test_tunnel_has_no_extra_hops(plan, facts, require):
-    require(judge_straight_way(plan, facts.reachability))
+    require(judge_tunnel_hops(plan, facts.reachability))
 
 
 @pytest.mark.needs("native-routing", "node-probes")

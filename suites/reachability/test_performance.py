@@ -2,12 +2,12 @@
 
 import pytest
 
-from analysis.reachability.performance import judge_round_trips, judge_throughput
+from analysis.reachability.performance import judge_rtt_overhead, judge_throughput
 
 
 @pytest.mark.requirement("NET-POD-012")
 def test_latency_overhead_within_budget(plan, facts, require):
-    require(judge_round_trips(plan, facts.performance))
+    require(judge_rtt_overhead(plan, facts.performance))
 
 
 @pytest.mark.requirement("NET-POD-013")

@@ -2,9 +2,9 @@
 
 import pytest
 
-from analysis.routing.convergence import judge_followed
+from analysis.routing.convergence import judge_convergence
 
-NEWCOMERS = 3
+REUSE_ATTEMPTS = 3
 """Not every CNI honors a requested IP, and other workloads may be allocated it first."""
 
 
@@ -12,17 +12,19 @@ NEWCOMERS = 3
 def test_new_pods_are_reachable_within_budget(plan, churn, evidence, require):
     budget = plan.budgets.pod_ready
     for region in plan.regions:
-        control = churn.standing(on_host=False, inside=region.name)[-1]
-        observers = churn.lookouts(outside=region.name)
-        if not churn.in_order(region.name, observers, churn.answers(control), what=f"the pod {control.address}"):
+        control = churn.probe_pods(on_host=False, inside=region.name)[-1]
+        observers = churn.remote_observers(outside=region.name)
+        if not churn.check_baseline(
+            region.name, observers, churn.reachable(control), what=f"the pod {control.address}"
+        ):
             continue
         pod = churn.start(region.name, control.node)
         subject = f"new pod {pod.address} on {control.node}"
-        churn.follow(subject, observers, churn.answers(pod), appears=True, budget=budget)
+        churn.await_convergence(subject, observers, churn.reachable(pod), appears=True, budget=budget)
 
-    churn.keep(evidence)
+    churn.save_evidence(evidence)
     require(
-        judge_followed(
+        judge_convergence(
             f"a new pod is reachable from every other cluster within {budget.total_seconds():g} s of starting",
             churn.history,
         )
@@ -33,14 +35,14 @@ def test_new_pods_are_reachable_within_budget(plan, churn, evidence, require):
 @pytest.mark.requirement("NET-POD-011")
 def test_pod_ip_is_released_and_reused(plan, churn, evidence, require):
     region, budget = plan.regions[0], plan.budgets.pod_ready
-    control = churn.standing(on_host=False, inside=region.name)[-1]
-    observers = churn.lookouts(outside=region.name)
-    if churn.in_order(region.name, observers, churn.answers(control), what=f"the pod {control.address}"):
-        reuse_an_address(churn, region.name, control.node, observers, budget)
+    control = churn.probe_pods(on_host=False, inside=region.name)[-1]
+    observers = churn.remote_observers(outside=region.name)
+    if churn.check_baseline(region.name, observers, churn.reachable(control), what=f"the pod {control.address}"):
+        reuse_pod_ip(churn, region.name, control.node, observers, budget)
 
-    churn.keep(evidence)
+    churn.save_evidence(evidence)
     require(
-        judge_followed(
+        judge_convergence(
             "a deleted pod's IP stops responding and, if reused, reaches the new pod, each within "
             f"{budget.total_seconds():g} s",
             churn.history,
@@ -48,19 +50,21 @@ def test_pod_ip_is_released_and_reused(plan, churn, evidence, require):
     )
 
 
-def reuse_an_address(churn, region, node, observers, budget):
+def reuse_pod_ip(churn, region, node, observers, budget):
     """Create and delete a pod, then request its IP for a new pod, monitoring reachability at each step."""
     first = churn.start(region, node)
     subject = f"first pod at {first.address}"
-    churn.follow(subject, observers, churn.answers(first), appears=True, budget=budget)
+    churn.await_convergence(subject, observers, churn.reachable(first), appears=True, budget=budget)
     churn.stop(first)
     cause = "a stale interface or route remains, or the IP was reassigned"
-    churn.follow(subject, observers, churn.still_answers(first), appears=False, budget=budget, cause=cause)
-    for _ in range(NEWCOMERS):
+    churn.await_convergence(subject, observers, churn.still_reachable(first), appears=False, budget=budget, cause=cause)
+    for _ in range(REUSE_ATTEMPTS):
         second = churn.start(region, node, address=first.address)
         if second.address == first.address:
             cause = "the IP is still routed to the deleted pod's interface"
             subject = f"second pod at {second.address}"
-            churn.follow(subject, observers, churn.answers(second), appears=True, budget=budget, cause=cause)
+            churn.await_convergence(
+                subject, observers, churn.reachable(second), appears=True, budget=budget, cause=cause
+            )
             return
-    churn.remark(f"IP reuse was not tested: the CNI assigned {first.address} to none of the next {NEWCOMERS} pods")
+    churn.remark(f"IP reuse was not tested: the CNI assigned {first.address} to none of the next {REUSE_ATTEMPTS} pods")

@@ -3,23 +3,23 @@
 import pytest
 
 from analysis.control_plane.remote_clusters import (
-    judge_agents_at_home,
     judge_agents_connected,
-    judge_store_addresses,
-    judge_store_redundancy,
+    judge_agents_healthy,
+    judge_kvstore_endpoints,
+    judge_kvstore_redundancy,
 )
 
 
 @pytest.mark.needs("tunnel-map")
 @pytest.mark.requirement("NET-ROUTE-004")
 def test_clustermesh_apiserver_is_redundant(plan, facts, require):
-    require(judge_store_redundancy(plan, facts.components))
+    require(judge_kvstore_redundancy(plan, facts.components))
 
 
 @pytest.mark.needs("tunnel-map")
 @pytest.mark.requirement("NET-ROUTE-005")
 def test_agents_are_healthy(plan, facts, require):
-    require(judge_agents_at_home(plan, facts.inventory, facts.components))
+    require(judge_agents_healthy(plan, facts.inventory, facts.components))
 
 
 @pytest.mark.needs("tunnel-map")
@@ -31,4 +31,4 @@ def test_agents_are_connected_to_remote_clusters(plan, facts, require):
 @pytest.mark.needs("tunnel-map")
 @pytest.mark.requirement("NET-ROUTE-007")
 def test_remote_endpoints_are_current(plan, facts, require):
-    require(judge_store_addresses(plan, facts.inventory, facts.federation))
+    require(judge_kvstore_endpoints(plan, facts.inventory, facts.federation))

@@ -3,24 +3,24 @@
 import pytest
 
 from analysis.routing.bgp import (
-    judge_external_sessions,
-    judge_full_mesh_off,
-    judge_internal_sessions,
+    judge_ebgp_sessions,
+    judge_full_mesh_disabled,
+    judge_ibgp_sessions,
     judge_peer_addresses,
     judge_reflector_redundancy,
     judge_reflectors,
 )
-from analysis.routing.cluster_id import judge_identities
+from analysis.routing.cluster_id import judge_cluster_identities
 
 
 @pytest.mark.requirement("NET-ROUTE-001")
 def test_cluster_identifiers_are_unique(plan, facts, require):
-    require(judge_identities(plan, facts.configuration))
+    require(judge_cluster_identities(plan, facts.configuration))
 
 
 @pytest.mark.requirement("NET-ROUTE-002")
 def test_full_mesh_is_disabled(plan, facts, require):
-    require(judge_full_mesh_off(plan, facts.configuration, facts.routing))
+    require(judge_full_mesh_disabled(plan, facts.configuration, facts.routing))
 
 
 @pytest.mark.requirement("NET-ROUTE-003")
@@ -37,13 +37,13 @@ def test_reflectors_are_redundant(plan, facts, require):
 @pytest.mark.needs("bgp")
 @pytest.mark.requirement("NET-ROUTE-005")
 def test_ibgp_sessions_are_established(plan, facts, require):
-    require(judge_internal_sessions(plan, facts.inventory, facts.configuration, facts.routing))
+    require(judge_ibgp_sessions(plan, facts.inventory, facts.configuration, facts.routing))
 
 
 @pytest.mark.needs("bgp")
 @pytest.mark.requirement("NET-ROUTE-006")
 def test_ebgp_sessions_are_established(plan, facts, require):
-    require(judge_external_sessions(plan, facts.inventory, facts.configuration, facts.routing))
+    require(judge_ebgp_sessions(plan, facts.inventory, facts.configuration, facts.routing))
 
 
 @pytest.mark.needs("bgp")

@@ -6,14 +6,14 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from analysis.addressing.allocation import borrowable_address, spare_block
+from analysis.addressing.allocation import find_borrowable_address, find_free_block
 from analysis.core.layer import Layer
 from analysis.core.verdict import not_applicable
-from analysis.routing.convergence import judge_followed
+from analysis.routing.convergence import judge_convergence
 from analysis.routing.expected import remote_blocks
-from scenarios.control_plane_outage import knows_address
+from scenarios.control_plane_outage import in_ipcache
 
-BOOKKEEPING = timedelta(seconds=5)
+IPAM_TIMEOUT = timedelta(seconds=5)
 """The time allowed for Calico IPAM to record or release a block affinity."""
 
 
@@ -22,20 +22,20 @@ BOOKKEEPING = timedelta(seconds=5)
 @pytest.mark.requirement("NET-ROUTE-017")
 def test_routes_converge_within_budget(plan, facts, churn, evidence, require):
     region, budget = plan.regions[0], plan.budgets.convergence
-    observers = churn.standing(on_host=True, outside=region.name)
+    observers = churn.probe_pods(on_host=True, outside=region.name)
     addressing = churn.addressing()
     cidrs = [block.cidr for block in addressing.blocks if block.region == region.name and block.node]
-    if churn.in_order(region.name, observers, churn.holds_routes(cidrs), what=f"the routes to {region.name}"):
-        if borrowed := borrowable_address(region, facts.inventory, addressing):
+    if churn.check_baseline(region.name, observers, churn.has_routes(cidrs), what=f"the routes to {region.name}"):
+        if borrowed := find_borrowable_address(region, facts.inventory, addressing):
             borrow_and_return(churn, *borrowed, observers, budget)
-        elif spare := spare_block(region, addressing):
-            claim_and_release(churn, churn.standing(on_host=True, inside=region.name)[-1], spare, observers, budget)
+        elif spare := find_free_block(region, addressing):
+            claim_and_release(churn, churn.probe_pods(on_host=True, inside=region.name)[-1], spare, observers, budget)
         else:
-            churn.miss(region.name, "a new block", f"every block of {region.pod_cidr} is allocated")
+            churn.record_gap(region.name, "a new block", f"every block of {region.pod_cidr} is allocated")
 
-    churn.keep(evidence)
+    churn.save_evidence(evidence)
     require(
-        judge_followed(
+        judge_convergence(
             f"a route advertisement and its withdrawal each reach all remote nodes within {budget.total_seconds():g} s",
             churn.history,
         )
@@ -46,34 +46,36 @@ def borrow_and_return(churn, node, address, observers, budget):
     """Run a pod with an address from another node's block: its /32 is advertised, and withdrawn when the pod ends."""
     pod = churn.start(node.region, node.name, address=address)
     if pod.address != address:
-        churn.miss(node.region, f"a pod at {address}", f"the CNI assigned {pod.address} instead")
+        churn.record_gap(node.region, f"a pod at {address}", f"the CNI assigned {pod.address} instead")
         return
     route = IPv4Network(address)
     cause = f"{node.name} does not advertise it, or a BGP filter drops it"
-    churn.follow(str(route), observers, churn.holds_routes([route]), appears=True, budget=budget, cause=cause)
+    churn.await_convergence(str(route), observers, churn.has_routes([route]), appears=True, budget=budget, cause=cause)
     churn.stop(pod)
     cause = f"{node.name} still advertises it, or its withdrawal was lost"
-    churn.follow(str(route), observers, churn.holds_routes([route]), appears=False, budget=budget, cause=cause)
+    churn.await_convergence(str(route), observers, churn.has_routes([route]), appears=False, budget=budget, cause=cause)
 
 
 def claim_and_release(churn, host, block, observers, budget):
     """Run a pod in an unallocated block, and time the block's advertisement and withdrawal."""
     since = time.monotonic()
     pod = churn.start(host.region, host.node, address=block[1])
-    if churn.block_is(block, owned=True, within=BOOKKEEPING):
+    if churn.wait_for_block(block, owned=True, within=IPAM_TIMEOUT):
         cause = f"{host.node} does not advertise it, or a BGP filter drops it"
-        churn.follow(
-            str(block), observers, churn.holds_routes([block]), appears=True, budget=budget, cause=cause, since=since
+        churn.await_convergence(
+            str(block), observers, churn.has_routes([block]), appears=True, budget=budget, cause=cause, since=since
         )
     else:
-        churn.miss(host.region, f"block {block}", "no node claimed the block of the requested pod IP")
+        churn.record_gap(host.region, f"block {block}", "no node claimed the block of the requested pod IP")
     churn.stop(pod)
-    if churn.block_is(block, owned=False, within=BOOKKEEPING):
+    if churn.wait_for_block(block, owned=False, within=IPAM_TIMEOUT):
         cause = f"{host.node} still advertises it, or its withdrawal was lost"
-        churn.follow(str(block), observers, churn.holds_routes([block]), appears=False, budget=budget, cause=cause)
+        churn.await_convergence(
+            str(block), observers, churn.has_routes([block]), appears=False, budget=budget, cause=cause
+        )
     else:
         reason = f"{host.node} keeps the empty block until Calico's leakGracePeriod expires (15 minutes by default)"
-        churn.miss(host.region, f"the withdrawal of {block}", reason)
+        churn.record_gap(host.region, f"the withdrawal of {block}", reason)
 
 
 @pytest.mark.disruptive
@@ -81,21 +83,21 @@ def claim_and_release(churn, host, block, observers, budget):
 @pytest.mark.requirement("NET-ROUTE-017")
 def test_ipcache_converges_within_budget(plan, churn, evidence, require):
     region, budget = plan.regions[0], plan.budgets.convergence
-    existing = churn.standing(on_host=False, inside=region.name)[-1]
-    observers = churn.standing(on_host=False, outside=region.name)
+    existing = churn.probe_pods(on_host=False, inside=region.name)[-1]
+    observers = churn.probe_pods(on_host=False, outside=region.name)
     control = f"the pod {existing.address}"
-    if churn.in_order(region.name, observers, knows_address(existing.address), what=control):
+    if churn.check_baseline(region.name, observers, in_ipcache(existing.address), what=control):
         pod = churn.start(region.name, existing.node)
-        subject, condition = f"the address {pod.address} of a pod on {pod.node}", knows_address(pod.address)
+        subject, condition = f"the address {pod.address} of a pod on {pod.node}", in_ipcache(pod.address)
         cause = f"the IP was not written to the kvstore of {region.name}, or the agent does not watch that kvstore"
-        churn.follow(subject, observers, condition, appears=True, budget=budget, cause=cause)
+        churn.await_convergence(subject, observers, condition, appears=True, budget=budget, cause=cause)
         churn.stop(pod)
         cause = f"the IP remains in the kvstore of {region.name}, or the agent missed the deletion"
-        churn.follow(subject, observers, condition, appears=False, budget=budget, cause=cause)
+        churn.await_convergence(subject, observers, condition, appears=False, budget=budget, cause=cause)
 
-    churn.keep(evidence)
+    churn.save_evidence(evidence)
     require(
-        judge_followed(
+        judge_convergence(
             f"remote agents learn a new pod IP, and its removal, within {budget.total_seconds():g} s each",
             churn.history,
         )
@@ -114,43 +116,47 @@ def test_drained_node_stays_reachable(plan, churn, drain, evidence, require):
     if region is None:
         require(not_applicable(expected, "every cluster has a single node"))
         return
-    remaining = churn.standing(on_host=False, inside=region.name)[-1]
-    observers = churn.lookouts(outside=region.name)
+    remaining = churn.probe_pods(on_host=False, inside=region.name)[-1]
+    observers = churn.remote_observers(outside=region.name)
     control = f"pod {remaining.address}, which stays on {remaining.node}"
-    if drain.is_allowed(remaining) and churn.in_order(region.name, observers, churn.answers(remaining), what=control):
+    if drain.is_allowed(remaining) and churn.check_baseline(
+        region.name, observers, churn.reachable(remaining), what=control
+    ):
         cause = f"{remaining.node} was removed from the mesh when it was cordoned"
-        with churn.watching([(control, observers, churn.answers(remaining))], cause=cause):
-            drain_and_give_back(churn, drain, region.name, remaining.node, observers, budget)
+        with churn.watching([(control, observers, churn.reachable(remaining))], cause=cause):
+            drain_and_uncordon(churn, drain, region.name, remaining.node, observers, budget)
 
-    churn.keep(evidence)
-    require(judge_followed(expected, churn.history))
+    churn.save_evidence(evidence)
+    require(judge_convergence(expected, churn.history))
 
 
-def drain_and_give_back(churn, drain, region, node, observers, budget):
+def drain_and_uncordon(churn, drain, region, node, observers, budget):
     """Cordon a node, evict a pod and schedule a replacement; then uncordon the node and schedule a pod on it."""
     evicted = churn.start(region, node)
     subject = f"pod {evicted.address} on {node}"
-    churn.follow(subject, observers, churn.answers(evicted), appears=True, budget=budget)
+    churn.await_convergence(subject, observers, churn.reachable(evicted), appears=True, budget=budget)
     with drain.cordoned(region, node):
         churn.stop(evicted, evicted=True)
         cause = "the pod's interface or route was not deleted"
-        churn.follow(subject, observers, churn.still_answers(evicted), appears=False, budget=budget, cause=cause)
-        replacement = drain.place(region)
+        churn.await_convergence(
+            subject, observers, churn.still_reachable(evicted), appears=False, budget=budget, cause=cause
+        )
+        replacement = drain.schedule(region)
         if replacement.node == node:
-            churn.miss(region, f"{node}, drained", "the scheduler placed a pod on the cordoned node")
+            churn.record_gap(region, f"{node}, drained", "the scheduler placed a pod on the cordoned node")
         subject = f"replacement pod {replacement.address} on {replacement.node}"
-        churn.follow(subject, observers, churn.answers(replacement), appears=True, budget=budget)
-    new_pod = drain.place(region, node)
+        churn.await_convergence(subject, observers, churn.reachable(replacement), appears=True, budget=budget)
+    new_pod = drain.schedule(region, node)
     subject = f"pod {new_pod.address} on {node} after uncordon"
-    churn.follow(subject, observers, churn.answers(new_pod), appears=True, budget=budget)
+    churn.await_convergence(subject, observers, churn.reachable(new_pod), appears=True, budget=budget)
 
 
 @pytest.mark.disruptive
 @pytest.mark.requirement("NET-ROUTE-021")
 def test_routes_recover_after_agent_restart(plan, facts, churn, evidence, require):
     region, budget = plan.regions[0], plan.budgets.convergence
-    host = churn.standing(on_host=True, inside=region.name)[-1]
-    observers = churn.standing(on_host=True, outside=region.name)
+    host = churn.probe_pods(on_host=True, inside=region.name)[-1]
+    observers = churn.probe_pods(on_host=True, outside=region.name)
     outbound = [block.cidr for block in remote_blocks(plan, facts.inventory, facts.addressing)[region.name]]
     inbound = [
         block.cidr for block in facts.addressing.blocks if (block.region, block.node) == (region.name, host.node)
@@ -159,21 +165,23 @@ def test_routes_recover_after_agent_restart(plan, facts, churn, evidence, requir
     refused = "the peers do not accept the restarted agent's connections"
     changed = "the agent loaded a different configuration on restart"
     expected = (
-        (f"sessions of the routing agent of {host.node}", [host], churn.is_in_session(), refused, None),
-        (f"routes of {host.node} to the other clusters", [host], churn.holds_routes(outbound), changed, Layer.RIB),
-        (f"routes of the other clusters to {host.node}", observers, churn.holds_routes(inbound), changed, Layer.RIB),
+        (f"sessions of the routing agent of {host.node}", [host], churn.peers_synchronized(), refused, None),
+        (f"routes of {host.node} to the other clusters", [host], churn.has_routes(outbound), changed, Layer.RIB),
+        (f"routes of the other clusters to {host.node}", observers, churn.has_routes(inbound), changed, Layer.RIB),
     )
-    if all(churn.in_order(region.name, pods, condition, what=subject) for subject, pods, condition, *_ in expected):
+    if all(
+        churn.check_baseline(region.name, pods, condition, what=subject) for subject, pods, condition, *_ in expected
+    ):
         churn.restart_routing_agent(region.name, host.node, within=budget)
         restarted = time.monotonic()
         for subject, pods, condition, cause, layer in expected:
-            churn.follow(
+            churn.await_convergence(
                 subject, pods, condition, appears=True, budget=budget, cause=cause, layer=layer, since=restarted
             )
 
-    churn.keep(evidence)
+    churn.save_evidence(evidence)
     require(
-        judge_followed(
+        judge_convergence(
             f"within {budget.total_seconds():g} s after the routing agent of {host.node} restarted, "
             "its sessions and the routes from and to the node are restored",
             churn.history,

@@ -4,7 +4,7 @@ import pytest
 
 from analysis.routing.routes import (
     judge_next_hops,
-    judge_own_services_kept_out,
+    judge_no_local_service_routes,
     judge_remote_routes,
     judge_service_routes,
     judge_tunnel_devices,
@@ -34,7 +34,7 @@ def test_nodes_have_routes_to_remote_services(plan, facts, require):
 
 @pytest.mark.requirement("NET-ROUTE-012")
 def test_local_service_cidr_has_no_bgp_route(plan, facts, require):
-    require(judge_own_services_kept_out(plan, facts.inventory, facts.forwarding))
+    require(judge_no_local_service_routes(plan, facts.inventory, facts.forwarding))
 
 
 @pytest.mark.needs("native-routing", "cloud-network")

@@ -2,8 +2,8 @@
 
 import pytest
 
-from analysis.survival.failover import judge_isolation, judge_pods_lost, judge_primary_lost, judge_served_elsewhere
-from analysis.survival.quorum import judge_no_split_brain, judge_pod_each, judge_two_regions
+from analysis.survival.failover import judge_client_failover, judge_isolation, judge_pods_lost, judge_primary_lost
+from analysis.survival.quorum import judge_no_split_brain, judge_pod_loss_per_region, judge_two_regions
 
 pytestmark = pytest.mark.disruptive
 
@@ -15,7 +15,7 @@ def test_failover_after_pod_loss(plan, outages, require):
 
 @pytest.mark.requirement("DB-SURV-014")
 def test_clients_fail_over_to_remote_region(plan, outages, require):
-    require(judge_served_elsewhere(plan, outages))
+    require(judge_client_failover(plan, outages))
 
 
 @pytest.mark.requirement("DB-SURV-002")
@@ -40,4 +40,4 @@ def test_quorum_loss_stops_writes_without_data_loss(plan, facts, outages, requir
 
 @pytest.mark.requirement("DB-SURV-007")
 def test_recovery_from_pod_loss_in_every_region(plan, facts, outages, require):
-    require(judge_pod_each(plan, outages, facts.database))
+    require(judge_pod_loss_per_region(plan, outages, facts.database))

@@ -3,7 +3,7 @@
 import pytest
 
 from analysis.survival.control_plane import judge_no_restarts
-from analysis.survival.recovery import judge_nothing_lost, judge_rejoin, judge_shutdown
+from analysis.survival.recovery import judge_durability, judge_rejoin, judge_shutdown
 
 pytestmark = pytest.mark.disruptive
 
@@ -15,7 +15,7 @@ def test_regions_rejoin_automatically(plan, outages, require):
 
 @pytest.mark.requirement("DB-SURV-005")
 def test_no_acknowledged_write_is_lost(plan, outages, require):
-    require(judge_nothing_lost(plan, outages))
+    require(judge_durability(plan, outages))
 
 
 @pytest.mark.requirement("DB-SURV-010")

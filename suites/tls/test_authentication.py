@@ -5,7 +5,7 @@ import pytest
 from analysis.tls.authentication import (
     judge_console,
     judge_credentials,
-    judge_demonstration_users,
+    judge_demo_users,
     judge_foreign_node,
     judge_names_served,
     judge_plaintext,
@@ -34,7 +34,7 @@ def test_login_requires_credentials(plan, facts, require):
 
 @pytest.mark.requirement("SEC-TLS-014")
 def test_published_passwords_are_rejected(plan, facts, require):
-    require(judge_demonstration_users(plan, facts.tls))
+    require(judge_demo_users(plan, facts.tls))
 
 
 @pytest.mark.requirement("SEC-TLS-015")

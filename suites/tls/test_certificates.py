@@ -3,11 +3,11 @@
 import pytest
 
 from analysis.tls.certificates import (
-    judge_authority_key,
+    judge_ca_bundles,
+    judge_ca_key,
     judge_key_modes,
-    judge_one_authority,
-    judge_own_certificates,
-    judge_planned_names,
+    judge_node_sans,
+    judge_regional_certificates,
     judge_root_key,
     judge_secrets,
     judge_subjects,
@@ -17,17 +17,17 @@ from analysis.tls.certificates import (
 
 @pytest.mark.requirement("SEC-TLS-003")
 def test_all_regions_trust_planned_ca(plan, facts, require):
-    require(judge_one_authority(plan, facts.tls))
+    require(judge_ca_bundles(plan, facts.tls))
 
 
 @pytest.mark.requirement("SEC-TLS-004")
 def test_node_certificates_have_planned_sans(plan, facts, require):
-    require(judge_planned_names(plan, facts.tls))
+    require(judge_node_sans(plan, facts.tls))
 
 
 @pytest.mark.requirement("SEC-TLS-006")
 def test_node_certificates_are_regional(plan, facts, require):
-    require(judge_own_certificates(plan, facts.tls))
+    require(judge_regional_certificates(plan, facts.tls))
 
 
 @pytest.mark.requirement("SEC-TLS-007")
@@ -37,7 +37,7 @@ def test_common_names_and_key_usages(plan, facts, require):
 
 @pytest.mark.requirement("SEC-TLS-008")
 def test_ca_key_is_not_exposed(plan, facts, require):
-    require(judge_authority_key(plan, facts.tls))
+    require(judge_ca_key(plan, facts.tls))
 
 
 @pytest.mark.requirement("SEC-TLS-009")

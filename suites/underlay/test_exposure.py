@@ -3,19 +3,19 @@
 import pytest
 
 from analysis.mtu.encapsulation import judge_tunnels_closed
-from analysis.underlay.nodes import judge_administration, judge_closed_to_the_internet
+from analysis.underlay.nodes import judge_admin_access, judge_port_exposure
 
 
 @pytest.mark.may_need("node-shell")
 @pytest.mark.requirement("NET-UNDR-012")
 def test_administrator_reaches_ssh_and_api(plan, facts, require):
-    require(judge_administration(plan, facts.underlay))
+    require(judge_admin_access(plan, facts.underlay))
 
 
 @pytest.mark.requirement("NET-UNDR-014")
 @pytest.mark.needs("outside")
 def test_internal_ports_are_closed_to_internet(facts, require):
-    require(judge_closed_to_the_internet(facts.underlay, facts.networks))
+    require(judge_port_exposure(facts.underlay, facts.networks))
 
 
 @pytest.mark.requirement("NET-UNDR-014")

@@ -3,12 +3,12 @@
 import pytest
 
 from analysis.underlay.nodes import (
+    judge_allocatable_resources,
     judge_clocks,
     judge_cluster_ports,
     judge_kernel_settings,
     judge_mesh_ports,
-    judge_node_sizes,
-    judge_nodes_answer,
+    judge_node_pings,
     judge_private_paths,
     judge_reflector_ports,
 )
@@ -16,7 +16,7 @@ from analysis.underlay.nodes import (
 
 @pytest.mark.requirement("NET-UNDR-006")
 def test_nodes_ping_across_regions(plan, facts, require):
-    require(judge_nodes_answer(plan, facts.inventory, facts.reachability))
+    require(judge_node_pings(plan, facts.inventory, facts.reachability))
 
 
 @pytest.mark.requirement("NET-UNDR-007")
@@ -48,7 +48,7 @@ def test_intra_cluster_ports_are_unfiltered(plan, facts, require):
 
 @pytest.mark.requirement("NET-UNDR-019")
 def test_nodes_have_capacity_for_database(plan, facts, require):
-    require(judge_node_sizes(plan, facts.inventory))
+    require(judge_allocatable_resources(plan, facts.inventory))
 
 
 @pytest.mark.requirement("NET-UNDR-020")

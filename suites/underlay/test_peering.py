@@ -9,12 +9,12 @@ from analysis.underlay.nodes import judge_peering_lost
 @pytest.mark.disruptive
 @pytest.mark.requirement("NET-UNDR-008")
 def test_peering_loss_disconnects_only_its_pair(plan, peerings, evidence, require):
-    if not peerings.can_be_lost:
+    if not peerings.is_supported:
         reason = "needs a lab: this provider cannot remove a peering"
         require(not_tested("removing a peering disconnects only its own pair of regions", reason, opt_in=True))
         return
     a, b = (region.name for region in plan.regions[:2])
-    loss = peerings.lose(a, b)
+    loss = peerings.measure_loss(a, b)
 
     evidence.json("pings.json", loss)
     require(judge_peering_lost(plan, loss))

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from analysis.core.verdict import worst
+from analysis.core.verdict import worst_outcome
 from provision.environment.file import load_environment
 
 ROOT = Path(__file__).parents[2]
@@ -44,7 +44,7 @@ def judge(requirement, plan, facts, *, without=()):
             parameters = inspect.signature(check).parameters
             if parameters.keys() <= fixtures.keys():
                 check(**{name: fixtures[name] for name in parameters})
-    return worst(each.outcome for each in verdicts).value, "; ".join(each.observed for each in verdicts)
+    return worst_outcome(each.outcome for each in verdicts).value, "; ".join(each.observed for each in verdicts)
 
 
 @cache

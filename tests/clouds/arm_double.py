@@ -12,7 +12,7 @@ from itertools import combinations, count
 
 from werkzeug import Response
 
-from tests.clouds.double import PERMISSIONS, ApiError, CloudDouble
+from tests.clouds.double import PERMISSIONS, CloudApiError, CloudDouble
 
 SUBSCRIPTION, TENANT = (f"00000000-0000-0000-0000-00000000000{n}" for n in (1, 2))
 SCOPE = f"/subscriptions/{SUBSCRIPTION}"
@@ -114,11 +114,11 @@ class ArmDouble(CloudDouble):
         action = f"{kind.replace('/resourceGroups', '/subscriptions/resourceGroups')}/{verb}".lower()
         self.used.add(action)
         if action not in self.granted:
-            raise ApiError(403, "AuthorizationFailed", f"no authorization to perform action '{action}'")
+            raise CloudApiError(403, "AuthorizationFailed", f"no authorization to perform action '{action}'")
 
     def _get(self, path):
         if path.lower() not in self.store:
-            raise ApiError(404, "ResourceGroupNotFound" if type_of(path) == GROUP else "ResourceNotFound", path)
+            raise CloudApiError(404, "ResourceGroupNotFound" if type_of(path) == GROUP else "ResourceNotFound", path)
         return self.store[path.lower()]
 
     def _read(self, path, query):
@@ -174,7 +174,7 @@ class ArmDouble(CloudDouble):
     def _deploy(self, path, template):
         if self.unfinished:
             self._continue_deployment()
-            raise ApiError(409, "DeploymentActive", "the previous deployment is still active")
+            raise CloudApiError(409, "DeploymentActive", "the previous deployment is still active")
         group, earlier = self._get(parent_of(path))["id"], {}
         for resource in template["resources"]:
             namespace, *types = resource["type"].split("/")
@@ -186,7 +186,7 @@ class ArmDouble(CloudDouble):
         body = self.store[path.lower()] = {"id": path, "type": DEPLOYMENT, "properties": SUCCEEDED}
         try:
             self._continue_deployment()
-        except ApiError as error:
+        except CloudApiError as error:
             self.unfinished, details = [], [{"code": error.code, "message": error.message}]
             failure = {"code": "DeploymentFailed", "message": "An operation failed.", "details": details}
             return self._operation(
@@ -241,7 +241,7 @@ class ArmDouble(CloudDouble):
         elif kind == PEERING:
             other = self._other_end(resource)
             if "Disconnected" in (other.get("peeringState"), properties.get("peeringState")):
-                raise ApiError(400, "RemotePeeringIsDisconnected", path)
+                raise CloudApiError(400, "RemotePeeringIsDisconnected", path)
             properties["peeringState"] = other["peeringState"] = "Connected" if other else "Initiated"
             properties["remoteAddressSpace"] = self._get(references(resource)[0])["properties"]["addressSpace"]
 

@@ -20,7 +20,7 @@ from provision.infrastructure.aws import resources
 from provision.pipeline import Pipeline
 from provision.progress import NoProgress
 from tests.clouds.arm_double import TENANT, ArmDouble
-from tests.clouds.double import AZ_HOME, NO_WAY_OUT, ROOT
+from tests.clouds.double import AZ_HOME, BLACKHOLE_PROXY, ROOT
 from tests.clouds.ec2_double import Ec2Double
 
 
@@ -106,13 +106,15 @@ def azure_double(tmp_path_factory):
         }
         endpoints = ("resource-manager", "active-directory", "active-directory-resource-id", "management")
         urls = " ".join(f"--endpoint-{name} {double.url}" for name in endpoints)
-        with warm_az(folder, double.environ | NO_WAY_OUT):
+        with warm_az(folder, double.environ | BLACKHOLE_PROXY):
             for command in (
                 f"az cloud register --name double --skip-endpoint-discovery {urls}",
                 "az cloud set --name double",
                 f"az login --service-principal --username test --password test --tenant {TENANT} --output none",
             ):
-                subprocess.run([*command.split(), "--only-show-errors"], env=double.environ | NO_WAY_OUT, check=True)
+                subprocess.run(
+                    [*command.split(), "--only-show-errors"], env=double.environ | BLACKHOLE_PROXY, check=True
+                )
             yield double
 
 
@@ -151,10 +153,10 @@ def site(cloud, request, monkeypatch, tmp_path, capsys):
     double.reset()
     for name in [name for name in os.environ if name.startswith(("AWS_", "AZURE_"))]:
         monkeypatch.delenv(name)
-    for name, value in (double.environ | NO_WAY_OUT | {"MESHPROOF_HOME": str(tmp_path / "home")}).items():
+    for name, value in (double.environ | BLACKHOLE_PROXY | {"MESHPROOF_HOME": str(tmp_path / "home")}).items():
         monkeypatch.setenv(name, value)
     monkeypatch.setenv("PATH", str(ROOT / ".venv" / "bin"), prepend=os.pathsep)  # kubectl
     monkeypatch.setattr(ec2, "BACKOFF", 0.01)
-    monkeypatch.setattr(resources, "VISIBLE_WITHIN", 2)
+    monkeypatch.setattr(resources, "VISIBILITY_TIMEOUT", 2)
     yield Site(double, tmp_path, capsys)
     assert not double.bugs, double.bugs[0]

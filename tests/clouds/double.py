@@ -18,7 +18,7 @@ AZ_HOME = ROOT / ".tools" / "az"
 LOST = "lost"
 """In place of an error code: carry out the request, then close the connection without a response."""
 
-NO_WAY_OUT = {
+BLACKHOLE_PROXY = {
     name: value
     for key, value in (("http", "http://127.0.0.1:9"), ("https", "http://127.0.0.1:9"), ("no", "127.0.0.1"))
     for name in (f"{key}_proxy", f"{key.upper()}_PROXY")
@@ -26,13 +26,13 @@ NO_WAY_OUT = {
 """A second barrier, for tests that are run without the network namespace of `make test-clouds`."""
 
 
-class ApiError(Exception):
+class CloudApiError(Exception):
     def __init__(self, status, code, message="injected by the test"):
         self.status, self.code, self.message = status, code, message
 
 
 @dataclass
-class Fault:
+class ApiFault:
     """Fail up to `times` requests whose description matches `pattern`."""
 
     pattern: str
@@ -59,7 +59,7 @@ class CloudDouble:
             if fault.times and re.search(fault.pattern, description):
                 fault.times -= 1
                 if fault.code != LOST:
-                    raise ApiError(fault.status, fault.code)
+                    raise CloudApiError(fault.status, fault.code)
                 self._lose_response = True
 
     def changed(self, description):
@@ -77,7 +77,7 @@ class CloudDouble:
             self._lose_response = False
             try:
                 response = self.handle(request)
-            except ApiError as error:
+            except CloudApiError as error:
                 response = self.error(error)
             except Exception:
                 self.bugs.append(traceback.format_exc())

@@ -16,7 +16,7 @@ from moto.ec2.models.amis import Ami
 from moto.server import create_backend_app
 from werkzeug import Response
 
-from tests.clouds.double import PERMISSIONS, ApiError, CloudDouble
+from tests.clouds.double import PERMISSIONS, CloudApiError, CloudDouble
 
 ACCOUNT = "123456789012"
 REGIONS = ("us-east-1", "us-east-2", "us-west-1")
@@ -151,7 +151,7 @@ class Ec2Double(CloudDouble):
         for instance in self.instances(region):
             used = {instance.subnet_id, instance.vpc_id, *(group.id for group in instance.security_groups)}
             if action in ("DeleteSubnet", "DeleteSecurityGroup", "DetachInternetGateway") and used & {*form.values()}:
-                raise ApiError(400, "DependencyViolation", f"in use by {instance.id}")
+                raise CloudApiError(400, "DependencyViolation", f"in use by {instance.id}")
 
     def _authorize(self, region, action, form):
         """As IAM does: each resource that a call names or creates must be allowed by some statement."""
@@ -175,7 +175,7 @@ class Ec2Double(CloudDouble):
         for name, arn, context in checks or [(action, "*", {})]:
             self.used.add(permission := f"{self._service}:{name}")
             if not any(_allows(statement, permission, arn, context) for statement in self.statements):
-                raise ApiError(403, "UnauthorizedOperation", f"not authorized to perform {permission} on {arn}")
+                raise CloudApiError(403, "UnauthorizedOperation", f"not authorized to perform {permission} on {arn}")
 
 
 def tags(backend, resource_id):

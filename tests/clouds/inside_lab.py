@@ -28,15 +28,15 @@ FOLDER = LabFolder(Path(os.environ["LAB_FOLDER"]))
 LAB = topology_from_spec(json.loads(FOLDER.spec.read_text()))
 NODES = {node.name: node for node in LAB.nodes}
 
-STOP_A_REGION_AND_DIE = """
+STOP_REGION_AND_CRASH = """
 import os, pathlib, sys
 from analysis.core.fleet import OutageMode
-from provision.outages import OutageOrder
+from provision.outages import OutageRequest
 from provision.provider import *
 environment = resolve_environment(sys.argv[1])
 provider = provider_for(environment)
 fleet = allow_disruption(provider.up(environment, folder=pathlib.Path(), progress=NoProgress()), environment.name)
-provider.outages(fleet).begin(OutageOrder(OutageMode.POWER, ("us-east-2",)))
+provider.outages(fleet).begin(OutageRequest(OutageMode.POWER, ("us-east-2",)))
 os.kill(os.getpid(), 9)
 """
 
@@ -108,7 +108,7 @@ def test_aws_isolation(design, tmp_path):
     login, file = database_access(FOLDER.pki), tmp_path / "aws.yaml"
     design["database"]["access"] = {
         "user": login.user,
-        "ca_file": login.authority,
+        "ca_file": login.ca_file,
         "certificate": login.certificate,
         "key": login.key,
     }
@@ -124,7 +124,7 @@ def test_aws_isolation(design, tmp_path):
 def test_aws_power(design, tmp_path):
     file = tmp_path / "aws.yaml"
     with on_aws(design | {"database": None, "policy": None}, file) as ec2:
-        assert python("-c", STOP_A_REGION_AND_DIE, file) == -signal.SIGKILL
+        assert python("-c", STOP_REGION_AND_CRASH, file) == -signal.SIGKILL
         assert not succeeds("us-east-2-node-1", "true")
         assert "NET-POD-003" in verify(file, "--requirement=NET-POD-003")  # heals first
         assert not ec2.stopped()

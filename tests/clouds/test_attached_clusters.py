@@ -23,8 +23,8 @@ from lab.runtime.stages import Stage
 from lab.topology import kubeadm
 from meshproof.cli import main
 from provision.environment.file import load_environment
-from provision.outages import OutageError, OutageOrder
-from provision.outages.replicas import deployment_away
+from provision.outages import OutageError, OutageRequest
+from provision.outages.replicas import deployment_scaled_to_zero
 from provision.progress import NoProgress
 from provision.provider import allow_disruption, provider_for
 from tests.unit.provision.addon_recorder import KINDS, ROOT, Recorder, sample
@@ -38,7 +38,7 @@ from datetime import timedelta
 from pathlib import Path
 from analysis.core.fleet import OutageMode
 from provision.environment.file import load_environment
-from provision.outages import OutageOrder
+from provision.outages import OutageRequest
 from provision.provider import allow_disruption, provider_for
 from provision.progress import NoProgress
 
@@ -46,7 +46,7 @@ file, mode, region = Path(sys.argv[1]), OutageMode(sys.argv[2]), sys.argv[3]
 environment = load_environment(file)
 provider = provider_for(environment)
 fleet = allow_disruption(provider.up(environment, folder=file.parent, progress=NoProgress()), environment.name)
-provider.outages(fleet).begin(OutageOrder(mode, (region,), within=timedelta(seconds=20)))
+provider.outages(fleet).begin(OutageRequest(mode, (region,), ttl=timedelta(seconds=20)))
 os.kill(os.getpid(), signal.SIGKILL)
 """
 SERVER = """
@@ -151,7 +151,7 @@ def echoes(file):
         yield echo
 
 
-def begin_and_die(file, mode, region, home):
+def inject_and_crash(file, mode, region, home):
     """Inject an outage from a runner that is then killed. Its journal in `home` is never replayed."""
     command = [sys.executable, "-c", RUNNER, str(file), mode, region]
     result = subprocess.run(command, cwd=ROOT, env=os.environ | {"MESHPROOF_HOME": str(home)}, capture_output=True)
@@ -159,7 +159,7 @@ def begin_and_die(file, mode, region, home):
 
 
 def test_partition_expires_after_runner_is_killed(file, echoes, tmp_path):
-    begin_and_die(file, "isolation", EAST, tmp_path)
+    inject_and_crash(file, "isolation", EAST, tmp_path)
     assert not echoes()
     assert nft_tables(EAST).count("meshproof-partition") == 2
     eventually(echoes)
@@ -168,7 +168,7 @@ def test_partition_expires_after_runner_is_killed(file, echoes, tmp_path):
 
 
 def test_heal_removes_partition(outages, echoes):
-    outages.begin(OutageOrder(OutageMode.ONE_WAY, (EAST,), within=timedelta(hours=1)))
+    outages.begin(OutageRequest(OutageMode.ONE_WAY, (EAST,), ttl=timedelta(hours=1)))
     assert not echoes()
     outages.heal()
     assert "meshproof-partition" not in nft_tables(EAST)
@@ -178,14 +178,14 @@ def test_heal_removes_partition(outages, echoes):
 
 def test_timer_restores_statefulset_after_runner_is_killed(file, tmp_path):
     before = replicas(EAST)
-    begin_and_die(file, "pods", EAST, tmp_path)
+    inject_and_crash(file, "pods", EAST, tmp_path)
     assert replicas(EAST) == "0"
     eventually(lambda: replicas(EAST) == before)
     eventually(lambda: not leftovers(EAST))
 
 
 def test_unused_timer_is_deleted(fleet):
-    with deployment_away(fleet, EAST, "kube-system", "coredns"):
+    with deployment_scaled_to_zero(fleet, EAST, "kube-system", "coredns"):
         assert "job.batch/meshproof-timer" in leftovers(EAST)
     eventually(lambda: not leftovers(EAST))
 
@@ -195,7 +195,7 @@ def test_no_scale_down_if_timer_lacks_permission(outages):
     generation = ("get", "statefulset/cockroachdb", "-n", WEST, "-o=jsonpath={.metadata.generation}")
     before = kubectl(WEST, *generation)
     with pytest.raises(OutageError, match="403: Forbidden"):
-        outages.begin(OutageOrder(OutageMode.PODS, (WEST,)))
+        outages.begin(OutageRequest(OutageMode.PODS, (WEST,)))
     assert kubectl(WEST, *generation) == before
     eventually(lambda: not leftovers(WEST))
 

@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from lab.state import find_lab
-from provision.outages.journaled import unwound_by_signals
+from provision.outages.journaled import interrupt_on_termination
 from tests.clouds.double import ROOT
 
 LAB_COMMAND = (sys.executable, "-m", "meshproof", "lab")
@@ -26,7 +26,7 @@ def test_end_to_end(name, option, tmp_path, monkeypatch):
         inside = [*LAB_COMMAND, "exec", "bare", "internet", "--", "env", f"--chdir={ROOT}"]
         scenario = [sys.executable, "-m", "pytest", "-qs", f"tests/clouds/inside_lab.py::test_{name}"]
         lab = f"LAB_FOLDER={find_lab('bare').folder.path}"
-        with unwound_by_signals():
+        with interrupt_on_termination():
             subprocess.run([*inside, lab, *scenario, "--timeout=0", f"--basetemp={tmp_path / 'inside'}"], check=True)
     finally:
         subprocess.run([*LAB_COMMAND, "down", "bare"], check=True)

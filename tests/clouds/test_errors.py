@@ -5,7 +5,7 @@ import pytest
 from provision.errors import ProvisionError
 from provision.progress import NoProgress
 from provision.provider import provider_for
-from tests.clouds.double import LOST, Fault
+from tests.clouds.double import LOST, ApiFault
 
 CREATES = (
     "CreateVpc$ CreateSubnet CreateVpcPeering AcceptVpc Attach Authorize CreateRoute$ RunInstances AllocateAddress"
@@ -23,7 +23,7 @@ TRANSIENT = {
 
 
 def test_retries_transient_errors(site, cloud):
-    site.double.faults = [Fault(*each) for each in TRANSIENT[cloud]]
+    site.double.faults = [ApiFault(*each) for each in TRANSIENT[cloud]]
     site.provision("up")
     site.assert_complete()
     site.provision("down")
@@ -34,18 +34,28 @@ def test_retries_transient_errors(site, cloud):
 @pytest.mark.parametrize(
     ("cloud", "fault", "step", "message"),
     [
-        ("aws", Fault("east-2 CreateSubnet", "RequestLimitExceeded", 503), "create VPC (us-east-2)", "is throttling"),
-        ("aws", Fault("east-2 CreateVpc$", "Unavailable", 503), "create VPC (us-east-2)", "no response from AWS"),
-        ("aws", Fault("west-1 Run", "InsufficientInstanceCapacity", 500), "launch instances (us-west", "no capacity"),
-        ("aws", Fault("Accept", "RequestExpired"), "peer VPCs", "invalid or expired"),
-        ("aws", Fault("GetCallerIdentity", "ExpiredToken", 403), "verify account", "invalid or expired"),
-        ("aws", Fault("Allocate", "UnauthorizedOperation", 403), "launch instances", "permission denied"),
-        ("azure", Fault("PUT .*/deployments/", "TooManyRequests", 429), "deploy", "is throttling"),
-        ("azure", Fault("PUT .*/deployments/", LOST), "deploy", "no response from Azure"),
-        ("azure", Fault("/validate", "SkuNotAvailable"), "deploy", "no capacity"),
-        ("azure", Fault("deploy .*Machines/westus-node-1", "AllocationFailed"), "deploy", "no capacity"),
-        ("azure", Fault("runCommand", "ExpiredAuthenticationToken", 401), "read host keys", "invalid or expired"),
-        ("azure", Fault("PUT", "AuthorizationFailed", 403), "deploy", "permission denied"),
+        (
+            "aws",
+            ApiFault("east-2 CreateSubnet", "RequestLimitExceeded", 503),
+            "create VPC (us-east-2)",
+            "is throttling",
+        ),
+        ("aws", ApiFault("east-2 CreateVpc$", "Unavailable", 503), "create VPC (us-east-2)", "no response from AWS"),
+        (
+            "aws",
+            ApiFault("west-1 Run", "InsufficientInstanceCapacity", 500),
+            "launch instances (us-west",
+            "no capacity",
+        ),
+        ("aws", ApiFault("Accept", "RequestExpired"), "peer VPCs", "invalid or expired"),
+        ("aws", ApiFault("GetCallerIdentity", "ExpiredToken", 403), "verify account", "invalid or expired"),
+        ("aws", ApiFault("Allocate", "UnauthorizedOperation", 403), "launch instances", "permission denied"),
+        ("azure", ApiFault("PUT .*/deployments/", "TooManyRequests", 429), "deploy", "is throttling"),
+        ("azure", ApiFault("PUT .*/deployments/", LOST), "deploy", "no response from Azure"),
+        ("azure", ApiFault("/validate", "SkuNotAvailable"), "deploy", "no capacity"),
+        ("azure", ApiFault("deploy .*Machines/westus-node-1", "AllocationFailed"), "deploy", "no capacity"),
+        ("azure", ApiFault("runCommand", "ExpiredAuthenticationToken", 401), "read host keys", "invalid or expired"),
+        ("azure", ApiFault("PUT", "AuthorizationFailed", 403), "deploy", "permission denied"),
     ],
     ids=lambda value: getattr(value, "code", None),
 )
@@ -109,7 +119,7 @@ def test_missing_tools_fail_before_any_call(site, monkeypatch, tmp_path):
 @pytest.mark.parametrize("cloud", ["aws"])
 def test_down_continues_past_failed_region(site):
     site.provision("up")
-    site.double.faults = [Fault("west-1 DeleteVpc$", "DependencyViolation")]
+    site.double.faults = [ApiFault("west-1 DeleteVpc$", "DependencyViolation")]
     assert "resources are left" in site.provision("down", status=4)
     assert site.double.inventory() == {"vpc": 1}
 

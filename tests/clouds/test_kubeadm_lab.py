@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from lab import state
-from lab.entry import Entry, environment
+from lab.access import LabAccess, environment
 from lab.faults.control import wait_for
 from lab.kubeadm import images, power
 from lab.outages import run_script
@@ -28,8 +28,8 @@ from provision.progress import NoProgress
 folder, lab = paths.LabFolder(pathlib.Path(sys.argv[1])), topology.kubeadm("bare", regions=2)
 """
 LAUNCH = """
-from lab.launcher import Stage, Until, await_stage, launch
-await_stage(launch(lab, folder, progress=NoProgress(), until=Until.NODES), Stage.READY, progress=NoProgress())
+from lab.launcher import Stage, InstallStage, await_stage, launch
+await_stage(launch(lab, folder, progress=NoProgress(), until=InstallStage.NODES), Stage.READY, progress=NoProgress())
 input("ready\\n")
 """
 BOOTSTRAP = """
@@ -49,7 +49,7 @@ class BareLab:
 
     def run(self, location, *argv, check=True):
         result = subprocess.run(
-            Entry(self.lab).command(location, argv), env=environment(), capture_output=True, text=True
+            LabAccess(self.lab).command(location, argv), env=environment(), capture_output=True, text=True
         )
         assert not (check and result.returncode), result.stderr
         return result
@@ -68,7 +68,7 @@ def bare(tmp_path, monkeypatch):
         started = BareLab(owner, tmp_path)
         yield started
         owner.kill()
-        state.end(started.lab)
+        state.stop(started.lab)
 
 
 def host_settings():
@@ -106,7 +106,7 @@ def test_rejects_node_of_another_cluster(bare):
 
 
 def test_disk_survives_power_cycle(bare):
-    worker = Entry(bare.lab).topology.regions[0].nodes[1:]
+    worker = LabAccess(bare.lab).topology.regions[0].nodes[1:]
     bare.run(WORKER, "touch", "/kept", "/run/lost")
 
     run_script(bare.lab, "", power.power_off(worker))

@@ -9,7 +9,7 @@ import pytest
 
 from analysis.core.verdict import Outcome
 from lab.topology import TOPOLOGIES
-from provision.cloud.clients import ask_cloud
+from provision.cloud.clients import query_cloud
 from tests.clouds.double import AZ_HOME
 from tests.unit.analysis.underlay.cloud_world import verdicts, world_of
 
@@ -53,7 +53,7 @@ def test_provisioned_vpcs_conform_despite_unrelated_vpc_with_same_cidr(site, clo
     site.double.add_foreign_network({})
     site.provision("up")
     plan = site.pipeline.plan
-    networks = ask_cloud(cloud, plan.regions, provisioned=plan.name)
+    networks = query_cloud(cloud, plan.regions, provisioned=plan.name)
     judged = verdicts(replace(world_of(TOPOLOGIES[plan.profile]("demo")), plan=plan, networks=networks))
     assert {name: verdict for name, verdict in judged.items() if verdict.outcome is not Outcome.MET} == {}
 
@@ -138,5 +138,5 @@ def _repair_drift(site):
     site.provision("up")
     site.assert_complete()
     assert not site.double.stopped()
-    groups = str(ask_cloud("aws", site.pipeline.plan.regions).security_groups)
+    groups = str(query_cloud("aws", site.pipeline.plan.regions).security_groups)
     assert ("198.51.100.20" in groups, "198.51.100.21" in groups) == (False, True)

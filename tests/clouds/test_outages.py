@@ -6,10 +6,10 @@ from functools import partial
 import pytest
 
 from analysis.core.fleet import ClusterHandle, Fleet, OutageMode
-from provision.outages import OutageError, OutageOrder
+from provision.outages import OutageError, OutageRequest
 from provision.provider import allow_disruption
 from provision.providers.attach import AttachProvider, cloud_account
-from tests.clouds.double import Fault
+from tests.clouds.double import ApiFault
 
 POWER, ISOLATION = OutageMode.POWER, OutageMode.ISOLATION
 
@@ -36,16 +36,16 @@ def names(fleet):
 
 def test_restores_regions_individually_using_every_permission(site, fleet):
     outages, (a, b, c) = outages_of(fleet), names(fleet)
-    outages.begin(OutageOrder(POWER, (a, b)))
+    outages.begin(OutageRequest(POWER, (a, b)))
     assert site.double.stopped() == {a: 2, b: 1}
-    outages.give_back(a)
+    outages.restore_region(a)
     assert site.double.stopped() == {b: 1}
     outages.heal()
     assert not site.double.stopped()
 
-    outages.begin(OutageOrder(ISOLATION, (a, b)))
+    outages.begin(OutageRequest(ISOLATION, (a, b)))
     assert len(site.double.cut_pairs()) == 3
-    outages.give_back(a)
+    outages.restore_region(a)
     assert site.double.cut_pairs() == {frozenset((b, a)), frozenset((b, c))}
     outages.heal()
     assert not site.double.cut_pairs()
@@ -55,7 +55,7 @@ def test_restores_regions_individually_using_every_permission(site, fleet):
 
 @pytest.mark.parametrize("mode", [POWER, ISOLATION])
 def test_heal_resumes_after_kills(site, fleet, mode):
-    assert site.killed(partial(outages_of(fleet).begin, OutageOrder(mode, names(fleet)[:1])), after=1)
+    assert site.killed(partial(outages_of(fleet).begin, OutageRequest(mode, names(fleet)[:1])), after=1)
     assert site.double.stopped() or site.double.cut_pairs()
     assert site.killed(partial(site.provision, "heal"), after=1)
     site.provision("heal")
@@ -65,8 +65,8 @@ def test_heal_resumes_after_kills(site, fleet, mode):
 
 def test_failed_start_stays_in_journal(site, fleet):
     outages = outages_of(fleet)
-    outages.begin(OutageOrder(POWER, names(fleet)[:1]))
-    site.double.faults = [Fault("StartInstances|node-2/start", "OperationNotAllowed")]
+    outages.begin(OutageRequest(POWER, names(fleet)[:1]))
+    site.double.faults = [ApiFault("StartInstances|node-2/start", "OperationNotAllowed")]
     with pytest.raises(OutageError, match="OperationNotAllowed"):
         outages.heal()
     site.double.faults = []
@@ -80,7 +80,7 @@ def test_requires_section_flag_and_tag(site, fleet):
     untagged = outages_of(replace(fleet, plan=replace(fleet.plan, name="other")))
     for mode in (POWER, ISOLATION):
         with pytest.raises(OutageError, match="meshproof-outages=other"):
-            untagged.begin(OutageOrder(mode, names(fleet)[:1]))
+            untagged.begin(OutageRequest(mode, names(fleet)[:1]))
     assert site.double.changes == []
 
 
@@ -96,5 +96,5 @@ def test_rejects_outages_with_side_effects(site, fleet):
         (ISOLATION, "us-east-1", "subnets without nodes"),
     ):
         with pytest.raises(OutageError, match=reason):
-            outages_of(fleet).begin(OutageOrder(mode, (region,)))
+            outages_of(fleet).begin(OutageRequest(mode, (region,)))
     assert site.double.changes == []

@@ -20,7 +20,7 @@ from analysis.facts import COCKROACHDB
 from lab import state
 from lab.kube.real.assets import API_SERVER, find_assets
 from lab.launcher import await_stage, launch
-from lab.runtime.host import LabUnavailableError, isolation, search_path
+from lab.runtime.host import LabUnavailableError, search_path, unshare_options
 from lab.runtime.stages import Stage
 from lab.topology import aws_calico, azure_cilium
 from provision.lab_options import KUBE_ASSETS_OPTION
@@ -45,7 +45,7 @@ def pytest_generate_tests(metafunc):
 def contained(pytestconfig):
     """Run a Python script in fresh namespaces and return its stdout."""
     try:
-        options = isolation()
+        options = unshare_options()
     except LabUnavailableError as reason:
         pytest.skip(str(reason))
 
@@ -84,7 +84,7 @@ def meshproof():
 def home(tmp_path_factory):
     """A private $MESHPROOF_HOME. Skips the test if this host cannot run labs."""
     try:
-        isolation()
+        unshare_options()
     except LabUnavailableError as reason:
         pytest.skip(str(reason))
     with pytest.MonkeyPatch.context() as patch:

@@ -10,7 +10,7 @@ import pytest
 from kubernetes import client, config
 
 from lab.calico.federated_services import SELECTOR
-from tests.lab.waiting import eventually
+from tests.lab.polling import eventually
 
 GROUP = "crd.projectcalico.org"
 EAST, SECOND = "us-east-1", "us-east-2"
@@ -239,7 +239,7 @@ def test_cluster_ip_is_reachable_from_every_region(at, region):
 # --- federation ---------------------------------------------------------------------------------------------------
 
 
-def last_words(core):
+def last_typha_log_line(core):
     """Return the last line of Typha's log."""
     (pod,) = core.list_namespaced_pod("calico-system", label_selector="k8s-app=calico-typha").items
     # With preloading, the client returns the repr of a bytes object.
@@ -249,17 +249,17 @@ def last_words(core):
 
 def test_typha_resyncs_after_remote_api_outage(at, east):
     in_sync = f"in-sync update for RemoteClusterConfiguration(calico-cluster-{SECOND})"
-    assert in_sync in last_words(east.core)
+    assert in_sync in last_typha_log_line(east.core)
     # Drop both directions: the server's retransmissions would keep the client's connection alive.
     drops = "tcp sport 6443 drop; tcp dport 6443 drop;"
     rules = f"table ip cut {{ chain forward {{ type filter hook forward priority -10; {drops} }}; }}"
     cut = at(f"{SECOND}/vpc", "nft", rules)
     assert cut.returncode == 0, cut.stderr
     try:
-        assert eventually(lambda: in_sync not in last_words(east.core))
+        assert eventually(lambda: in_sync not in last_typha_log_line(east.core))
     finally:
         at(f"{SECOND}/vpc", "nft", "delete table ip cut")
-    assert eventually(lambda: in_sync in last_words(east.core))
+    assert eventually(lambda: in_sync in last_typha_log_line(east.core))
 
 
 def test_wrong_bgp_password_breaks_session(sessions, east):
@@ -298,7 +298,7 @@ def test_federated_service_tracks_remote_endpoints(east, second):
         second.discovery.create_namespaced_endpoint_slice("default", endpoint_slice)
         assert eventually(backends) == {"192.0.2.1"}
         second.discovery.delete_namespaced_endpoint_slice("front-1", "default")
-        assert not eventually(backends, wanted=lambda found: not found)
+        assert not eventually(backends, predicate=lambda found: not found)
     finally:
         east.core.delete_namespaced_service("everywhere", "default")
         second.core.delete_namespaced_service("front", "default")

@@ -10,7 +10,7 @@ import pytest
 from kubernetes import client, config
 from kubernetes.client.exceptions import ApiException
 
-from tests.lab.waiting import DEADLINE_S, eventually
+from tests.lab.polling import TIMEOUT_S, eventually
 
 EAST, SECOND = "us-east-1", "us-east-2"
 GROUP, VERSION, POLICIES = "crd.projectcalico.org", "v1", "globalnetworkpolicies"
@@ -130,7 +130,7 @@ def test_policy_applies_from_first_packet(custom, east, at, ping_new_pod):
 def test_rules_persist_while_felix_is_down(custom, east, expect_ping, daemon_set_stopped):
     with policy(custom, ingress=[FROM_DEMO]):
         expect_ping(local_pod=True, local_node=False)
-        with daemon_set_stopped(east, "calico-system", "calico-node", "k8s-app=calico-node", DEADLINE_S):
+        with daemon_set_stopped(east, "calico-system", "calico-node", "k8s-app=calico-node", TIMEOUT_S):
             allow_all = {"spec": {"ingress": [{"action": "Allow"}]}}
             custom.patch_cluster_custom_object(GROUP, VERSION, POLICIES, "under-test", allow_all)
             for _ in range(2):  # local sources only: remote routes also depend on calico-node

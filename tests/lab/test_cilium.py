@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from kubernetes import client, config
 
-from tests.lab.waiting import eventually
+from tests.lab.polling import eventually
 
 EAST, WEST = "eastus", "westus"
 GROUP = "cilium.io"

@@ -10,7 +10,7 @@ import pytest
 from kubernetes import client, config
 from kubernetes.client.exceptions import ApiException
 
-from tests.lab.waiting import DEADLINE_S, eventually
+from tests.lab.polling import TIMEOUT_S, eventually
 
 EAST, WEST = "eastus", "westus"
 GROUP, VERSION, PLURAL = "cilium.io", "v2", "ciliumnetworkpolicies"
@@ -148,7 +148,7 @@ def test_rules_persist_while_agent_is_down(east, expect_ports, daemon_set_stoppe
     source = f"{WEST}/demo-1-1"
     with policy(east, ingress=[{}]) as change:
         expect_ports(source, {7001: DENIED})
-        with daemon_set_stopped(east, "kube-system", "cilium", "k8s-app=cilium", DEADLINE_S):
+        with daemon_set_stopped(east, "kube-system", "cilium", "k8s-app=cilium", TIMEOUT_S):
             change({"ingress": [{"fromEntities": ["all"]}]})
             for _ in range(2):
                 expect_ports(source, {7001: DENIED})

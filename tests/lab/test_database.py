@@ -16,12 +16,12 @@ from kubernetes import client, config
 from tenacity import retry, retry_if_exception_type, stop_after_delay, wait_fixed
 
 from lab import state
-from lab.database.certificates import STORE, database_access
+from lab.access import LabAccess, environment
+from lab.database.certificates import DCS_NAME, database_access
 from lab.database.standin import CONFIGURATION
-from lab.entry import Entry, environment
 from lab.kube.kubelet.process import identity_is_mapped
 from lab.launcher import await_stage, launch
-from lab.runtime.host import postgresql_programs
+from lab.runtime.host import postgresql_bin_dir
 from lab.runtime.stages import Stage
 from lab.topology import aws_calico
 from provision.errors import ProvisionError
@@ -35,7 +35,7 @@ TIMEOUT = timedelta(seconds=120)
 PROGRAMS = {
     "PostgreSQL": "/bin/postgres",
     "Patroni": str(CONFIGURATION),
-    "etcd": f"--data-dir=/var/lib/{STORE}",
+    "etcd": f"--data-dir=/var/lib/{DCS_NAME}",
 }
 """A substring that identifies each program's command line."""
 
@@ -63,7 +63,7 @@ class Members:
 
     def __init__(self, lab: state.Lab) -> None:
         self.lab = lab
-        self.entry = Entry(lab)
+        self.entry = LabAccess(lab)
         self.regions = [region.name for region in self.entry.topology.regions]
         self.access = database_access(lab.folder.pki)
 
@@ -79,13 +79,13 @@ class Members:
             "user": self.access.user,
             "dbname": "postgres",
             "sslmode": "verify-full",
-            "sslrootcert": self.access.authority,
+            "sslrootcert": self.access.ca_file,
             "sslcert": str(self.access.certificate),
             "sslkey": str(self.access.key),
             "connect_timeout": "5",
         } | options
         connection = " ".join(f"{name}={value}" for name, value in parameters.items())
-        argv = [str(postgresql_programs() / "psql"), "-XAtc", statement, connection]
+        argv = [str(postgresql_bin_dir() / "psql"), "-XAtc", statement, connection]
         return self._run(region, argv)
 
     def _run(self, region: str, argv: list[str]) -> subprocess.CompletedProcess[str]:
@@ -115,7 +115,7 @@ class Members:
         """Return all members' roles from the region's Patroni API. Raises LookupError if the request fails."""
         member = next((pod for pod in self.entry.pods(region) if pod.name == MEMBER), None)
         host = f"{MEMBER}.cockroachdb.{region}.svc.cluster.local"
-        argv = [sys.executable, "-c", GET_PATRONI_CLUSTER, host, str(member and member.address), self.access.authority]
+        argv = [sys.executable, "-c", GET_PATRONI_CLUSTER, host, str(member and member.address), self.access.ca_file]
         result = self._run(region, argv)
         if result.returncode != 0:
             raise LookupError(result.stderr)
@@ -220,7 +220,7 @@ def test_rejects_plaintext(members):
 
 def test_rejects_certificate_from_other_ca(members):
     region = members.wait_healthy()
-    dcs_pki = members.lab.folder.pki / STORE
+    dcs_pki = members.lab.folder.pki / DCS_NAME
     certificate = next(path for path in dcs_pki.rglob("*.pem") if path.with_name(f"{path.stem}-key.pem").exists())
     key = certificate.with_name(f"{certificate.stem}-key.pem")
     result = members.psql(region, "SELECT 1", sslcert=str(certificate), sslkey=str(key))

@@ -11,11 +11,11 @@ import pytest
 from kubernetes import client, config
 from kubernetes.stream import stream
 
-from lab.entry import Entry, environment
+from lab.access import LabAccess, environment
 from lab.faults import CATALOGUES
 from lab.faults.control import LabControl
-from lab.faults.model import Planted
-from tests.lab.waiting import eventually
+from lab.faults.model import PlantedFault
+from tests.lab.polling import eventually
 
 EAST, SECOND = "us-east-1", "us-east-2"
 EAST_DNS, SECOND_DNS = "172.20.0.10", "172.21.0.10"
@@ -92,7 +92,7 @@ def resolve(lab):
     """Query from a node in the first region and return (RCODE, records)."""
 
     def lookup(name, kind="A", *, transport="udp", server=EAST_DNS):
-        command = Entry(lab).command(f"{EAST}/node-2", [sys.executable, "-c", QUERY, transport, server, name, kind])
+        command = LabAccess(lab).command(f"{EAST}/node-2", [sys.executable, "-c", QUERY, transport, server, name, kind])
         result = subprocess.run(command, env=environment(), capture_output=True, text=True)
         code, *records = result.stdout.split("\n")[:-1] or [result.stderr.strip().rpartition("\n")[2]]
         return code, records
@@ -130,7 +130,7 @@ def test_external_resolution_recovers_with_gateway(lab, resolve):
 
     control = LabControl(lab.state.name)
     detached = next(fault for fault in CATALOGUES["aws-calico"]() if fault.name == "internet-gateway-detached")
-    planted = Planted(detached, control)
+    planted = PlantedFault(detached, control)
     try:
         planted.apply()
         assert eventually(lambda: codes() == {"SERVFAIL"})

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from lab.runtime.host import USER_NAMESPACE_OPTION, LabUnavailableError, isolation
+from lab.runtime.host import USER_NAMESPACE_OPTION, LabUnavailableError, unshare_options
 
 WITHOUT_USER_NAMESPACES = "echo 0 > /proc/sys/user/max_user_namespaces && "
 WITHOUT_CAPABILITIES = "exec setpriv --bounding-set=-all --inh-caps=-all "
@@ -15,7 +15,7 @@ WITHOUT_CAPABILITIES = "exec setpriv --bounding-set=-all --inh-caps=-all "
 @pytest.fixture
 def restricted_host(home, pytestconfig):
     """Run `meshproof lab` as root of a user namespace, after a shell prefix that restricts it."""
-    if USER_NAMESPACE_OPTION not in isolation():
+    if USER_NAMESPACE_OPTION not in unshare_options():
         pytest.skip("needs user namespaces")
 
     def run(preparation, *arguments):
@@ -59,5 +59,5 @@ def test_missing_tools_are_named_with_their_packages(monkeypatch, tmp_path):
     monkeypatch.setattr("lab.runtime.host.search_path", lambda: os.fspath(tmp_path))
 
     with pytest.raises(LabUnavailableError, match="not installed: bird, ping") as caught:
-        isolation.__wrapped__()
+        unshare_options.__wrapped__()
     assert "apt-get install bird2 iputils-ping" in str(caught.value)

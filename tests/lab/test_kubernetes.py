@@ -195,7 +195,7 @@ def test_pod_namespaces_are_isolated(kubectl, plain):
     output = kubectl("exec", plain, "-c", "main", "--", "sh", "-c", script)
     assert output.startswith("plain\n")
     assert "search workloads.svc.cluster.local" in output
-    assert "provision" not in output
+    assert "lab.boot" not in output
     assert set(output.splitlines()[-2:]) == {"eth0", "lo"}
 
 

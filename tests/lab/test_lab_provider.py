@@ -8,7 +8,7 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from analysis.core.fleet import Capability, Stand
+from analysis.core.fleet import Capability, VantageKind
 from lab import state
 from lab.network.cloud import security_group
 from lab.runtime.paths import LabFolder
@@ -130,15 +130,15 @@ def test_disabled_source_check_is_ip_forwarding(networks, at):
 
 
 def test_vantage_points_have_their_addresses(attached):
-    for point in attached.outposts:
+    for point in attached.vantage_points:
         result = subprocess.run([*point.command, "ip", "-br", "-4", "address"], capture_output=True, text=True)
         assert str(point.address or "169.254.") in result.stdout
 
-    assert Counter(point.stand for point in attached.outposts) == {
-        Stand.OPERATOR: 1,
-        Stand.INTERNET: 1,
-        Stand.ROUTER: 2,
-        Stand.NODE: 4,
+    assert Counter(point.kind for point in attached.vantage_points) == {
+        VantageKind.ADMIN: 1,
+        VantageKind.INTERNET: 1,
+        VantageKind.ROUTER: 2,
+        VantageKind.NODE: 4,
     }
 
 

@@ -15,10 +15,10 @@ from tenacity import retry, retry_if_result, stop_after_delay, wait_fixed
 
 from analysis.core.fleet import OutageMode
 from lab import outages as lab_outages
-from lab.entry import Entry, environment
+from lab.access import LabAccess, environment
 from lab.faults.control import LabControl
 from provision.environment.file import load_environment
-from provision.outages import OutageError, OutageOrder
+from provision.outages import OutageError, OutageRequest
 from provision.outages import journal as journal_module
 from provision.outages.journal import journal_of
 from provision.progress import NoProgress
@@ -67,7 +67,7 @@ def outages(lab, fleet):
 
 
 def leftovers(lab):
-    argv = Entry(lab).into_container(["sh", "-c", LIST_LEFTOVERS])
+    argv = LabAccess(lab).management_command(["sh", "-c", LIST_LEFTOVERS])
     return subprocess.run(argv, capture_output=True, text=True, env=environment(), check=True).stdout
 
 
@@ -91,7 +91,7 @@ def test_all_modes_are_supported(outages, fleet):
 
 
 def test_isolation_keeps_intra_region_traffic(outages, at, control):
-    outages.begin(OutageOrder(OutageMode.ISOLATION, (LOST,)))
+    outages.begin(OutageRequest(OutageMode.ISOLATION, (LOST,)))
     assert not pings(at, f"{LOST}/node-1", address(control, OTHER))
     assert not pings(at, f"{OTHER}/node-1", address(control, LOST))
     assert pings(at, f"{LOST}/node-1", address(control, LOST, 2))
@@ -103,8 +103,8 @@ def test_restores_one_of_two_regions(outages, at, control):
     def healthy(region):
         return pings(at, f"{region}/node-1", address(control, region, 2))
 
-    outages.begin(OutageOrder(OutageMode.POWER, (LOST, OTHER)))
-    outages.give_back(LOST)
+    outages.begin(OutageRequest(OutageMode.POWER, (LOST, OTHER)))
+    outages.restore_region(LOST)
     wait_until(lambda: healthy(LOST))
     assert not healthy(OTHER)
     outages.heal()
@@ -119,7 +119,7 @@ def test_one_way_drops_only_outbound(outages, at, control):
         names, values = [line for line in icmp if line[0] == "Icmp:"]
         return int(values[names.index("InEchos")])
 
-    outages.begin(OutageOrder(OutageMode.ONE_WAY, (LOST,)))
+    outages.begin(OutageRequest(OutageMode.ONE_WAY, (LOST,)))
     before = echoes()
     assert not pings(at, f"{OTHER}/node-1", address(control, LOST))
     assert echoes() > before
@@ -135,7 +135,7 @@ def test_power_takes_down_links_and_processes(outages, at, control):
 
     wait_until(lambda: control.get(LOST, path)["status"]["phase"] == "Running")
     before = restarts()
-    outages.begin(OutageOrder(OutageMode.POWER, (LOST,)))
+    outages.begin(OutageRequest(OutageMode.POWER, (LOST,)))
     assert not pings(at, f"{LOST}/node-1", address(control, LOST, 2))
     assert not pings(at, f"{LOST}/node-1", address(control, OTHER))
     wait_until(lambda: restarts() > before)  # the API stays reachable from the host
@@ -150,7 +150,7 @@ def test_hang_stops_and_resumes_processes(outages, at):
         return {line.split()[1] for line in lines}
 
     wait_until(states)
-    outages.begin(OutageOrder(OutageMode.HANG, (LOST,)))
+    outages.begin(OutageRequest(OutageMode.HANG, (LOST,)))
     assert states() == {"T"}
     outages.heal()
     wait_until(lambda: "T" not in states())
@@ -163,7 +163,7 @@ def test_control_plane_outage_spares_verifier(outages, at, control):
         return at(f"{LOST}/node-2", "timeout", "2", "bash", "-c", f": < /dev/tcp/{server}/6443").returncode == 0
 
     assert api_reachable()
-    outages.begin(OutageOrder(OutageMode.CONTROL_PLANE, (LOST,)))
+    outages.begin(OutageRequest(OutageMode.CONTROL_PLANE, (LOST,)))
     assert not api_reachable()
     assert control.get(LOST, "/api/v1/nodes")["items"]
     assert pings(at, f"{LOST}/node-2", address(control, OTHER))
@@ -178,7 +178,7 @@ def test_routing_outage_restarts_reflector(outages, control):
         return {pod["metadata"]["uid"] for pod in pods if pod["metadata"]["labels"].get("k8s-app") == "calico-node"}
 
     before = agents()
-    outages.begin(OutageOrder(OutageMode.ROUTING, (LOST,)))
+    outages.begin(OutageRequest(OutageMode.ROUTING, (LOST,)))
     assert len(before - agents()) == 1
     outages.heal()
     control.wait_healthy(timedelta(seconds=60))
@@ -189,7 +189,7 @@ def test_pods_outage_scales_down_and_up(outages, control):
     pod = f"/api/v1/namespaces/{LOST}/pods/cockroachdb-0"
     wait_until(lambda: (control.get(LOST, pod) or {}).get("status", {}).get("phase") == "Running")
     replicas = control.get(LOST, path)["spec"]["replicas"]
-    outages.begin(OutageOrder(OutageMode.PODS, (LOST,)))
+    outages.begin(OutageRequest(OutageMode.PODS, (LOST,)))
     assert control.get(LOST, pod) is None
     outages.heal()
     assert control.get(LOST, path)["spec"]["replicas"] == replicas
@@ -202,11 +202,11 @@ def test_pod_each_and_shutdown(outages, control):
         return pod.get("status", {}).get("phase") == "Running" and pod["metadata"]["uid"]
 
     before = {region: wait_until(lambda region=region: running(region)) for region in (LOST, OTHER)}
-    assert outages.begin(OutageOrder(OutageMode.POD_EACH, (LOST, OTHER))) == ()
+    assert outages.begin(OutageRequest(OutageMode.POD_EACH, (LOST, OTHER))) == ()
     after = {region: wait_until(lambda region=region: running(region)) for region in (LOST, OTHER)}
     assert not set(before.values()) & set(after.values())
 
-    (end,) = outages.begin(OutageOrder(OutageMode.SHUTDOWN, (LOST,)))
+    (end,) = outages.begin(OutageRequest(OutageMode.SHUTDOWN, (LOST,)))
     assert end.exit_code is not None
     assert end.seconds is not None
     wait_until(lambda: running(LOST))
@@ -227,7 +227,7 @@ def test_attached_modes_require_disruption_opt_in(lab, control, tmp_path):
     assert outages.modes == {OutageMode.PODS, OutageMode.POD_EACH, OutageMode.SHUTDOWN, OutageMode.ROUTING}
     path = f"/apis/apps/v1/namespaces/{LOST}/statefulsets/cockroachdb"
     replicas = control.get(LOST, path)["spec"]["replicas"]
-    outages.begin(OutageOrder(OutageMode.PODS, (LOST,)))
+    outages.begin(OutageRequest(OutageMode.PODS, (LOST,)))
     assert control.get(LOST, path)["spec"]["replicas"] == 0
     outages.heal()
     assert control.get(LOST, path)["spec"]["replicas"] == replicas
@@ -249,7 +249,7 @@ def test_routing_outage_restarts_clustermesh_apiserver(cilium_lab):
 
     before = apiserver_uids()
     outages = provider.outages(fleet)
-    outages.begin(OutageOrder(OutageMode.ROUTING, (region,)))
+    outages.begin(OutageRequest(OutageMode.ROUTING, (region,)))
     outages.heal()
     assert before
     assert not before & apiserver_uids()
@@ -280,7 +280,7 @@ def crash_at(outages, outage, point):
 
         with suppress(BaseException):
             lab_outages.run_script = with_crash_points(lab_outages.run_script)
-            journal_module._sync_folder = with_crash_points(journal_module._sync_folder)
+            journal_module._fsync_directory = with_crash_points(journal_module._fsync_directory)
             outages.begin(outage)
             outages.heal()
         os._exit(0)
@@ -291,7 +291,7 @@ def crash_at(outages, outage, point):
 @pytest.mark.parametrize("mode", [OutageMode.POWER, OutageMode.HANG])
 def test_journal_heals_after_crash_at_any_point(lab, fleet, outages, mode):
     point = 0
-    while crash_at(outages, OutageOrder(mode, (LOST,)), point):
+    while crash_at(outages, OutageRequest(mode, (LOST,)), point):
         journal_of(fleet).heal()
         assert leftovers(lab) == "", f"killed at point {point}"
         assert not journal_of(fleet).path.exists()
@@ -300,7 +300,7 @@ def test_journal_heals_after_crash_at_any_point(lab, fleet, outages, mode):
 
 
 def test_cli_reports_and_heals_outage(lab, outages, meshproof):
-    assert crash_at(outages, OutageOrder(OutageMode.ISOLATION, (LOST,)), 8)
+    assert crash_at(outages, OutageRequest(OutageMode.ISOLATION, (LOST,)), 8)
     name = lab.state.name
     assert "isolation of us-east-1" in meshproof("lab", "list").stdout
     assert f"meshproof heal {name}" in meshproof("lab", "list").stdout
@@ -314,13 +314,13 @@ def test_cli_reports_and_heals_outage(lab, outages, meshproof):
 
 @pytest.mark.parametrize("mode", [OutageMode.POWER, OutageMode.HANG])
 def test_dead_man_timer_heals(lab, outages, mode):
-    outage = OutageOrder(mode, (LOST,), within=timedelta(seconds=1))
+    outage = OutageRequest(mode, (LOST,), ttl=timedelta(seconds=1))
     assert crash_at(outages, outage, 6)
     wait_until(lambda: leftovers(lab) == "")
 
 
 def test_heal_refuses_outage_with_live_owner(outages, control, meshproof, lab):
-    outages.begin(OutageOrder(OutageMode.ISOLATION, (LOST,)))
+    outages.begin(OutageRequest(OutageMode.ISOLATION, (LOST,)))
     result = meshproof("heal", lab.state.name)
     assert result.returncode == OutageError.exit_code
     assert f"process {os.getpid()}" in result.stderr
@@ -332,7 +332,7 @@ import signal, sys
 from pathlib import Path
 from analysis.core.fleet import OutageMode
 from provision.environment.file import load_environment
-from provision.outages import OutageOrder
+from provision.outages import OutageRequest
 from provision.provider import provider_for
 from provision.progress import NoProgress
 for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -341,7 +341,7 @@ env_file = load_environment(Path(sys.argv[1]))
 provider = provider_for(env_file)
 outages = provider.outages(provider.up(env_file, folder=Path(sys.argv[2]), progress=NoProgress()))
 try:
-    outages.begin(OutageOrder(OutageMode.ISOLATION, (sys.argv[3],)))
+    outages.begin(OutageRequest(OutageMode.ISOLATION, (sys.argv[3],)))
     print("begun", flush=True)
     signal.pause()
 finally:

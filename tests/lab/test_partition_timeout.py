@@ -6,10 +6,10 @@ def test_rules_expire_without_deletion(contained):
         from datetime import timedelta
         from analysis.core.fleet import OutageMode
         from lab.topology import aws_calico
-        from provision.outages import OutageOrder
+        from provision.outages import OutageRequest
         from provision.outages.partition import ruleset
 
-        request = OutageOrder(OutageMode.ISOLATION, ("us-east-1",), timedelta(seconds=3))
+        request = OutageRequest(OutageMode.ISOLATION, ("us-east-1",), timedelta(seconds=3))
         subprocess.run("ip link set lo up && ip address add 10.1.1.10 dev lo", shell=True, check=True)
         listener = socket.create_server(("10.1.1.10", 80))
         client = socket.create_connection(listener.getsockname())

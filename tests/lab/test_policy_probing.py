@@ -2,10 +2,10 @@
 
 import pytest
 
-from analysis.diagnosis.partition import Cuts
-from analysis.facts import Party, ProbeOutcome
+from analysis.diagnosis.partition import Partitions
+from analysis.facts import PeerKind, ProbeOutcome
 from probes.observers import observe
-from probes.observers.policy.nodeport_bypass import SHUT
+from probes.observers.policy.nodeport_bypass import CLOSED_NODE_PORTS
 from probes.observers.policy.removal import observe_removal
 from probes.runtime import deploy, preflight
 from probes.runtime.mesh import Mesh
@@ -33,7 +33,7 @@ def enforcement(deployed):
 
 
 def test_allowed_flows_pass_and_denied_flows_drop(enforcement):
-    assert {gap.parts for gap in enforcement.gaps} <= {("sctp",), (SHUT,)}
+    assert {gap.parts for gap in enforcement.gaps} <= {("sctp",), (CLOSED_NODE_PORTS,)}
     denied = [trial for trial in enforcement.trials if trial.control is not None]
     assert {trial.outcome for trial in denied} == {ProbeOutcome.DROPPED}
     assert {trial.control for trial in denied} == {True}
@@ -43,7 +43,7 @@ def test_allowed_flows_pass_and_denied_flows_drop(enforcement):
 
 
 def test_pods_are_healthy_and_listening(enforcement):
-    pods = [item for item in enforcement.participants if item.party in (Party.ROLE, Party.STRANGER)]
+    pods = [item for item in enforcement.participants if item.kind in (PeerKind.ROLE, PeerKind.NO_ROLE)]
     assert all(item.healthy and item.listening for item in pods)
 
 
@@ -64,7 +64,7 @@ def test_policies_are_read_and_pass_dry_run(deployed):
 def test_temporary_policy_denies_until_deleted(deployed):
     mesh, probe_set = deployed
     objects = observe("policies", mesh, probe_set).objects  # with their UIDs and resource versions
-    removal = observe_removal(mesh, probe_set, Cuts())
+    removal = observe_removal(mesh, probe_set, Partitions())
     assert {trial.outcome for trial in (*removal.before, *removal.after)} == {ProbeOutcome.OPEN}
     assert {(trial.control, trial.outcome) for trial in removal.during} == {(True, ProbeOutcome.DROPPED)}
     assert observe("policies", mesh, probe_set).objects == objects

@@ -4,7 +4,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from lab.policy.rules import Action, Chain, Match, PolicedPod, Rule
+from lab.policy.rules import FilterAction, FilterChain, FilterRule, PacketMatch, PodRules
 from lab.policy.table import policy_table
 
 SETUP = """
@@ -57,18 +57,18 @@ def packet_count(comment):
     return int(line.split("packets ")[1].split()[0])
 """
 
-DENY_ALL = Chain(())
+DENY_ALL = FilterChain(())
 REMOTE = frozenset({IPv4Network("10.0.2.0/24")})
 LOCAL = frozenset({IPv4Network("10.0.1.2/32")})
 
 
 def _pod(name="target", *, ingress=None, egress=None):
     addresses = {"target": "10.0.1.1", "local": "10.0.1.2"}
-    return PolicedPod(f"to-{name}", IPv4Address(addresses[name]), ingress, egress)
+    return PodRules(f"to-{name}", IPv4Address(addresses[name]), ingress, egress)
 
 
 def _allowing(**match):
-    return Chain((Rule(Action.ACCEPT, Match(**match), "gnp/some-policy"),))
+    return FilterChain((FilterRule(FilterAction.ACCEPT, PacketMatch(**match), "gnp/some-policy"),))
 
 
 @pytest.fixture
@@ -139,7 +139,7 @@ with listen("node", 80):
     assert tcp_connects("local", "10.0.10.1", 80)
 """,
         _pod(),
-        to_own_node=Action.DROP,
+        to_own_node=FilterAction.DROP,
     )
 
 
@@ -160,9 +160,9 @@ with listen("target", 80) as server, closing(connect("remote", PODS["target"], 8
 
 
 def test_pass_continues_in_next_chain(run_on_node):
-    last = Chain((Rule(Action.ACCEPT, Match(peers=LOCAL)),))
-    middle = Chain((Rule(Action.DROP, Match(ports=((81, 81),))),), Action.PASS, last)
-    first = Chain((Rule(Action.PASS, Match(ports=((80, 81),))),), then=middle)
+    last = FilterChain((FilterRule(FilterAction.ACCEPT, PacketMatch(peers=LOCAL)),))
+    middle = FilterChain((FilterRule(FilterAction.DROP, PacketMatch(ports=((81, 81),))),), FilterAction.PASS, last)
+    first = FilterChain((FilterRule(FilterAction.PASS, PacketMatch(ports=((80, 81),))),), next_chain=middle)
     run_on_node(
         """
 with listen("target", 80), listen("target", 81), listen("target", 82):
@@ -176,7 +176,7 @@ with listen("target", 80), listen("target", 81), listen("target", 82):
 
 
 def test_nft_accepts_all_match_fields(run_on_node):
-    match = Match(
+    match = PacketMatch(
         peers=frozenset({IPv4Network("10.0.0.0/8"), IPv4Network("10.1.0.0/16"), IPv4Network("10.0.1.2/32")}),
         not_peers=REMOTE,
         not_protocol="udp",
@@ -184,10 +184,12 @@ def test_nft_accepts_all_match_fields(run_on_node):
         not_ports=((81, 81),),
         source_ports=((1024, 65535),),
     )
-    ping = Match(protocol="icmp", icmp_type=8, icmp_code=0)
-    by_number = Match(protocol="132", ports=((80, 80),))
-    no_peers = Match(peers=frozenset())
-    rules = tuple(Rule(Action.ACCEPT, each, 'a "quoted" name ' * 20) for each in (match, ping, by_number, no_peers))
+    ping = PacketMatch(protocol="icmp", icmp_type=8, icmp_code=0)
+    by_number = PacketMatch(protocol="132", ports=((80, 80),))
+    no_peers = PacketMatch(peers=frozenset())
+    rules = tuple(
+        FilterRule(FilterAction.ACCEPT, each, 'a "quoted" name ' * 20) for each in (match, ping, by_number, no_peers)
+    )
     run_on_node(
         """
 with listen("target", 80), listen("target", 81), listen("target", 100):
@@ -196,7 +198,7 @@ with listen("target", 80), listen("target", 81), listen("target", 100):
     assert not tcp_connects("remote", PODS["target"], 80)
     assert not udp_arrives("local", PODS["target"], 80)
 """,
-        _pod(ingress=Chain(rules)),
+        _pod(ingress=FilterChain(rules)),
     )
 
 

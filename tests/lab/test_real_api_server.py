@@ -8,8 +8,8 @@ import pytest
 from kubernetes import client, config
 
 from lab import state
+from lab.access import LabAccess, environment
 from lab.cluster.profiles import profile_of
-from lab.entry import Entry, environment
 from lab.kube.real.assets import find_assets
 from lab.launcher import await_stage, launch
 from lab.runtime.stages import Stage, milestones
@@ -68,6 +68,6 @@ def test_verifier_cannot_list_secrets(real):
 def test_lab_fails_when_api_server_exits(real):
     """Must run last: it stops the module's lab."""
     kill = ["sh", "-c", "kill $(pidof -s kube-apiserver)"]
-    subprocess.run(Entry(real).into_container(kill), check=True, env=environment())
+    subprocess.run(LabAccess(real).management_command(kill), check=True, env=environment())
     await_stage(real, Stage.FAILED, progress=NoProgress())
     assert "kube-apiserver-us-" in milestones(real.folder.stages)[-1].error

@@ -8,8 +8,8 @@ import asyncssh
 import pytest
 from tenacity import retry, retry_if_exception_type, stop_after_delay, wait_fixed
 
-from lab.entry import Entry, environment
-from lab.topology import OPERATOR
+from lab.access import LabAccess, environment
+from lab.topology import ADMIN_ADDRESS
 
 CLIENT = """
 import asyncio, json, sys
@@ -46,7 +46,7 @@ def keys(lab):
         stop=stop_after_delay(30), wait=wait_fixed(0.05), retry=retry_if_exception_type(AssertionError), reraise=True
     )
     def listening():
-        argv = Entry(lab).command("us-east-1/node-1", ["ss", "-Htln", "sport = :22"])
+        argv = LabAccess(lab).command("us-east-1/node-1", ["ss", "-Htln", "sport = :22"])
         assert subprocess.run(argv, env=environment(), capture_output=True, text=True).stdout
 
     listening()
@@ -58,7 +58,7 @@ def ssh(at, keys):
     """Run a command over SSH from the administrator's address to the node's public address."""
 
     def run(command, *, key=keys / "id_ed25519", known_hosts=keys / "known_hosts", terminal=None):
-        arguments = [HOST, str(OPERATOR), str(known_hosts), [str(key)], command, terminal]
+        arguments = [HOST, str(ADMIN_ADDRESS), str(known_hosts), [str(key)], command, terminal]
         result = at("internet", sys.executable, "-c", CLIENT, json.dumps(arguments))
         assert result.returncode == 0, result.stderr
         return json.loads(result.stdout)

@@ -18,7 +18,7 @@ from lab.runtime.stages import Stage
 from lab.topology import aws_calico
 from provision.lab_options import Timers
 from provision.progress import NoProgress
-from tests.lab.waiting import eventually
+from tests.lab.polling import eventually
 
 PROJECT = Path(__file__).parents[2]
 SYSTEM, REFLECTOR = "calico-system", "us-east-1-node-1"

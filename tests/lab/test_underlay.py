@@ -2,7 +2,7 @@
 
 import pytest
 
-from lab.topology import EGRESS, OPERATOR, STRANGER
+from lab.topology import ADMIN_ADDRESS, EGRESS, UNAUTHORIZED_ADDRESS
 
 GET_PUBLIC_ADDRESS = (
     f"import socket; print(socket.create_connection(('{EGRESS.address}', {EGRESS.port}), 3).recv(64).decode())"
@@ -49,7 +49,12 @@ def test_internet_has_no_route_to_private_addresses(at, address):
 
 @pytest.mark.parametrize(
     ("source", "port", "outcome"),
-    [(OPERATOR, 6443, "open"), (OPERATOR, 179, "dropped"), (STRANGER, 6443, "dropped"), (STRANGER, 22, "dropped")],
+    [
+        (ADMIN_ADDRESS, 6443, "open"),
+        (ADMIN_ADDRESS, 179, "dropped"),
+        (UNAUTHORIZED_ADDRESS, 6443, "dropped"),
+        (UNAUTHORIZED_ADDRESS, 22, "dropped"),
+    ],
 )
 def test_security_group_allows_only_administrator(at, source, port, outcome):
     assert at("internet", "python3", "-c", CONNECT, str(source), "198.18.1.10", str(port)).stdout.strip() == outcome

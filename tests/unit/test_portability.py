@@ -10,9 +10,9 @@ from pathlib import Path
 
 import psutil
 
-from analysis.core.fleet import Outpost, Stand
-from analysis.facts import Door, Instance, ProbeOutcome
-from probes.observers.underlay.nodes import _knock_from
+from analysis.core.fleet import VantageKind, VantagePoint
+from analysis.facts import Instance, PortRole, ProbeOutcome
+from probes.observers.underlay.nodes import _probe_from_vantage
 from provision.process import Process
 
 ROOT = Path(__file__).parents[2]
@@ -73,8 +73,8 @@ def test_the_runner_probes_ports_without_starting_the_agent(monkeypatch):
     node = Instance("east", "node-1", loopback, loopback)
     with socket.create_server((str(loopback), 0)) as listening, socket.socket() as closed:
         closed.bind((str(loopback), 0))
-        targets = [(node, Door.SSH, each.getsockname()[1]) for each in (listening, closed)]
-        probes = _knock_from(Outpost(Stand.OPERATOR, "this machine", ()), targets)
+        targets = [(node, PortRole.SSH, each.getsockname()[1]) for each in (listening, closed)]
+        probes = _probe_from_vantage(VantagePoint(VantageKind.ADMIN, "this machine", ()), targets)
     assert [probe.outcome for probe in probes] == [ProbeOutcome.OPEN, ProbeOutcome.REFUSED]
 
 

@@ -25,8 +25,8 @@ import yaml
 from analysis.core.verdict import Outcome
 from lab.faults import CATALOGUES
 from lab.faults.control import wait_for
-from lab.faults.model import Fault, FaultError, Planted
-from tools.prove import CONFIRM_WITHIN, REPORTS, TrialLab
+from lab.faults.model import Fault, FaultError, PlantedFault
+from tools.prove import CONFIRM_TIMEOUT, REPORTS, TrialLab
 from tools.sweep.recording import FILE, Recording
 from tools.sweep.replay import sweep
 
@@ -47,7 +47,7 @@ def record(profile: str, folders: dict[str, Path], options: argparse.Namespace) 
         for state, folder in folders.items():
             for fault in faults if state == "broken" else ():
                 _plant(fault, lab)
-            run = lab.suites("-p", "tools.sweep.recording", f"--responses={folder}", *selection)
+            run = lab.run_suites("-p", "tools.sweep.recording", f"--responses={folder}", *selection)
             outcomes = (Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE)
             counts = ", ".join(f"{len(run.checks(outcome))} {outcome.value}" for outcome in outcomes)
             print(f"{folder.name}: recorded; checks: {counts}", flush=True)
@@ -58,8 +58,8 @@ def record(profile: str, folders: dict[str, Path], options: argparse.Namespace) 
 def _plant(fault: Fault, lab: TrialLab) -> None:
     """Plant a fault. Only warn if another fault masks it, which narrows the sweep but does not invalidate it."""
     try:
-        Planted(fault, lab.control).apply()
-        wait_for(partial(fault.confirm, lab.control), CONFIRM_WITHIN, "its effect")
+        PlantedFault(fault, lab.control).apply()
+        wait_for(partial(fault.confirm, lab.control), CONFIRM_TIMEOUT, "its effect")
     except FaultError as error:
         print(f"warning: {lab.profile}: {fault.name} is not confirmed: {error}", file=sys.stderr, flush=True)
 

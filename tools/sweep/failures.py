@@ -10,11 +10,11 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from kube.errors import ApiError, DeadlineExceeded, ExecFailed
-from kube.exec import Completed
-from probes.runtime.agent_client import MARK, read_result
+from kube.exec import ExecResult
+from probes.runtime.agent_client import RESULT_MARK, read_result
 
 Failure: TypeAlias = Callable[[Any], Any]
-"""A response is an HTTP body, a list of watch events, a `Completed`, an open stream, or an exception to raise."""
+"""A response is an HTTP body, a list of watch events, a `ExecResult`, an open stream, or an exception to raise."""
 
 INJECTED = "injected failure"
 SIGKILLED = 137
@@ -22,11 +22,11 @@ REPEAT = "error-on-repeat"
 """The failure mode that affects only repetitions of a request."""
 
 
-def _cut(keep: Callable[[Any], Any], exit_code: int | None = None) -> Failure:
+def _truncate(keep: Callable[[Any], Any], exit_code: int | None = None) -> Failure:
     """Deliver part of the body or of standard output; the status stays unless `exit_code` is given."""
 
     def truncate(response: Any) -> Any:
-        if isinstance(response, Completed):
+        if isinstance(response, ExecResult):
             return replace(response, stdout=keep(response.stdout), exit_code=exit_code or response.exit_code)
         return response if isinstance(response, Exception) else keep(response)
 
@@ -43,7 +43,7 @@ def _operations_fail(response: Any) -> Any:
         return response
     result = read_result("", response)
     body = json.dumps(result | {"operations": [{"error": INJECTED} for _ in result["operations"]]}).encode()
-    return replace(response, stdout=MARK + b"%d " % len(body) + body)
+    return replace(response, stdout=RESULT_MARK + b"%d " % len(body) + body)
 
 
 def _command_fails(name: str, response: Any) -> Any:
@@ -71,20 +71,20 @@ _HTTP: dict[str, Failure] = dict.fromkeys(
     ("error", REPEAT), lambda _: ApiError("the cluster", "request", 500, INJECTED)
 )
 _EXEC: dict[str, Failure] = dict.fromkeys(("error", REPEAT), lambda _: ExecFailed(INJECTED))
-_CUT = {"empty": _cut(lambda data: data[:0]), "truncated": _cut(_half)}
+_TRUNCATED = {"empty": _truncate(lambda data: data[:0]), "truncated": _truncate(_half)}
 _LINES = {
-    "half-of-the-lines": _cut(lambda data: b"".join(_half(data.splitlines(keepends=True)))),
-    "last-line-lost": _cut(lambda data: b"".join(data.splitlines(keepends=True)[:-1])),
+    "half-of-the-lines": _truncate(lambda data: b"".join(_half(data.splitlines(keepends=True)))),
+    "last-line-lost": _truncate(lambda data: b"".join(data.splitlines(keepends=True)[:-1])),
 }
-_API = _HTTP | _CUT | {"timeout": lambda _: ApiError("the cluster", "request", 0, INJECTED)}
+_API = _HTTP | _TRUNCATED | {"timeout": lambda _: ApiError("the cluster", "request", 0, INJECTED)}
 _API["forbidden"] = lambda _: ApiError("the cluster", "request", 403, INJECTED)
-_COMMAND = _EXEC | {"timeout": lambda _: DeadlineExceeded(INJECTED)} | _CUT
+_COMMAND = _EXEC | {"timeout": lambda _: DeadlineExceeded(INJECTED)} | _TRUNCATED
 
 _BY_KIND: Mapping[str, Mapping[str, Failure]] = {
     "api": _API,
     "log": _API | _LINES,
-    "watch": _HTTP | _CUT,
-    "exec": _COMMAND | _LINES | {"killed": _cut(_half, SIGKILLED)},
+    "watch": _HTTP | _TRUNCATED,
+    "exec": _COMMAND | _LINES | {"killed": _truncate(_half, SIGKILLED)},
     "agent": _COMMAND | {"operations-fail": _operations_fail},
     "stream": {"error": _EXEC["error"], "truncated": _stream_breaks},
 }

@@ -23,7 +23,7 @@ from probes.observers import observe
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
 from storage.serialization import from_json, to_json
-from tools.sweep.transport import Point, Responses, Transport
+from tools.sweep.transport import InjectionPoint, Responses, Transport
 
 FILE = "recording.pickle"
 FIXTURES = frozenset({"plan", "facts", "evidence", "require"})
@@ -50,7 +50,7 @@ class Recording:
     checks: list[tuple[str, str, str]] = field(default_factory=list)
     facts: dict[str, Any] = field(default_factory=dict)
     responses: dict[str, Responses] = field(default_factory=dict)
-    live: dict[str, dict[Point, Any]] = field(default_factory=dict)
+    live: dict[str, dict[InjectionPoint, Any]] = field(default_factory=dict)
 
     def observe(self, family: str, mesh: Mesh, transport: Transport) -> Any:
         """Run the real observer; returns the facts, or the exception that makes their checks inconclusive."""
@@ -66,16 +66,16 @@ class Recording:
         facts = self.observe(family, mesh, first)
         if isinstance(facts, Exception):
             raise facts
-        if any(request.kind == "stream" for request in first.seen):
-            points = (Point(request, name) for request in first.seen for name in request.failures)
+        if any(request.kind == "stream" for request in first.counts):
+            points = (InjectionPoint(request, name) for request in first.counts for name in request.failures)
             self.live[family] = {
                 point: self.observe(family, mesh, Transport({}, self.run_id, "all", point)) for point in points
             }
             return facts
         self.responses[family] = first.responses
-        torn_down = any(TEARDOWN.search(request.content) for request in first.seen)
-        for request in () if torn_down else first.seen:
-            self.observe(family, mesh, Transport(first.responses, self.run_id, "new", Point(request, "error")))
+        torn_down = any(TEARDOWN.search(request.content) for request in first.counts)
+        for request in () if torn_down else first.counts:
+            self.observe(family, mesh, Transport(first.responses, self.run_id, "new", InjectionPoint(request, "error")))
         return facts
 
 

@@ -12,17 +12,17 @@ from random import Random
 from typing import Any, NamedTuple
 from unittest.mock import Mock
 
-from analysis.core.cache import once
+from analysis.core.cache import cached_on_facts
 from analysis.core.errors import RequirementInconclusive
 from analysis.core.plan import Plan
 from analysis.core.verdict import Outcome, Verdict
 from probes.runtime.mesh import Mesh
 from tools.sweep.failures import REPEAT
 from tools.sweep.recording import Recording
-from tools.sweep.transport import Point, Request, Transport
+from tools.sweep.transport import InjectionPoint, Request, Transport
 
 
-class Judged(NamedTuple):
+class ReplayedVerdict(NamedTuple):
     """A check's outcome, reason, number of examined objects, and the fact families that it read."""
 
     outcome: Outcome
@@ -32,7 +32,7 @@ class Judged(NamedTuple):
 
 
 @dataclass
-class Result:
+class SweepResult:
     """The sweep of one family in one recording.
 
     Attributes:
@@ -63,7 +63,7 @@ class _Facts:
         return facts
 
 
-def judge(check: tuple[str, str, str], plan: Plan, families: Mapping[str, Any]) -> Judged:
+def judge(check: tuple[str, str, str], plan: Plan, families: Mapping[str, Any]) -> ReplayedVerdict:
     """Call a check without pytest. As in a run, the first verdict other than met is the result."""
     function = getattr(import_module(check[1]), check[2])
     facts = _Facts(families)
@@ -75,10 +75,10 @@ def judge(check: tuple[str, str, str], plan: Plan, families: Mapping[str, Any]) 
         outcome = Outcome.VIOLATED if isinstance(error, AssertionError) else Outcome.INCONCLUSIVE
         verdicts.append(Verdict(outcome, "", repr(error)))
     verdict = next((each for each in verdicts if each.outcome is not Outcome.MET), verdicts[-1])
-    return Judged(verdict.outcome, verdict.observed, verdict.examined, facts.used)
+    return ReplayedVerdict(verdict.outcome, verdict.observed, verdict.examined, facts.used)
 
 
-def is_flip(before: Judged, after: Judged, failure: str) -> bool:
+def is_flip(before: ReplayedVerdict, after: ReplayedVerdict, failure: str) -> bool:
     """A failed request may only make a verdict inconclusive; a missing permission may also make it not tested.
 
     Staying met over fewer objects counts as a flip: a violation among the others would have been hidden.
@@ -88,24 +88,26 @@ def is_flip(before: Judged, after: Judged, failure: str) -> bool:
     return after.outcome is not Outcome.INCONCLUSIVE and (failure, after.outcome) != ("forbidden", Outcome.NOT_TESTED)
 
 
-def points_of(counts: Counter[Request], sample: int | None) -> list[Point]:
+def select_points(counts: Counter[Request], sample: int | None) -> list[InjectionPoint]:
     """Return all (request, failure) pairs, or a sample that covers as many requests as possible."""
     random, ranked = Random(0), []
     for request, count in counts.items():
         names = [name for name in request.failures if name != REPEAT or count > 1]
         ranks = random.sample(range(len(names)), len(names))
-        ranked += [(rank + random.random(), Point(request, name)) for rank, name in zip(ranks, names, strict=True)]
+        ranked += [
+            (rank + random.random(), InjectionPoint(request, name)) for rank, name in zip(ranks, names, strict=True)
+        ]
     return sorted(point for _, point in sorted(ranked)[:sample])  # by request, so that equal facts are adjacent
 
 
-@once
-def _baseline(recording: Recording) -> dict[tuple[str, str, str], Judged]:
+@cached_on_facts
+def _baseline(recording: Recording) -> dict[tuple[str, str, str], ReplayedVerdict]:
     return {check: judge(check, recording.fleet.plan, recording.facts) for check in recording.checks}
 
 
-def sweep(recording: Recording, family: str, sample: int | None = None) -> Result:
+def sweep(recording: Recording, family: str, sample: int | None = None) -> SweepResult:
     """Fail each request of a family in turn, and judge again the checks that read it."""
-    plan, result = recording.fleet.plan, Result()
+    plan, result = recording.fleet.plan, SweepResult()
     baseline = {check: each for check, each in _baseline(recording).items() if family in each.families}
     recent = deque([(recording.facts[family], baseline)], maxlen=4)
     for point, facts in _observations(recording, family, result, sample):
@@ -123,8 +125,8 @@ def sweep(recording: Recording, family: str, sample: int | None = None) -> Resul
 
 
 def _observations(
-    recording: Recording, family: str, result: Result, sample: int | None
-) -> Iterator[tuple[Point | None, Any]]:
+    recording: Recording, family: str, result: SweepResult, sample: int | None
+) -> Iterator[tuple[InjectionPoint | None, Any]]:
     """Yield the facts of a replay without a failure, then those of each point. Update the counts in `result`."""
     if live := recording.live.get(family):
         result.requests, result.points = len({point.request for point in live}), len(live)
@@ -133,10 +135,10 @@ def _observations(
     with closing(Mesh(recording.fleet, recording.run_id, lambda: recording.facts["networks"])) as mesh:
         control = Transport(recording.responses[family], recording.run_id)
         yield None, recording.observe(family, mesh, control)
-        result.requests = len(control.seen)
+        result.requests = len(control.counts)
         result.flips += (f"not repeatable | {request}" for request in control.unrecorded)
-        for point in () if result.flips else points_of(control.seen, sample):
+        for point in () if result.flips else select_points(control.counts, sample):
             transport = Transport(control.responses, recording.run_id, point=point)
             yield point, recording.observe(family, mesh, transport)
-            result.points += point.request in transport.seen
+            result.points += point.request in transport.counts
             result.compound += bool(transport.unrecorded)

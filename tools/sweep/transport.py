@@ -57,7 +57,7 @@ class Request(NamedTuple):
         return f"{self.kind} {self.target}: {' '.join(self.content.split())[:200]}"
 
 
-class Point(NamedTuple):
+class InjectionPoint(NamedTuple):
     """An injection point: a request and the name of a failure mode."""
 
     request: Request
@@ -76,15 +76,15 @@ class Transport:
         seed: the seed of random tokens.
         send: which requests go to the environment: "all", "new" (those not recorded) or "none".
         point: the request that fails, retries included.
-        seen: how often each request was made.
+        counts: how often each request was made.
         unrecorded: requests that had no response, and failed for that reason.
     """
 
     responses: Responses
     seed: str
     send: str = "none"
-    point: Point | None = None
-    seen: Counter[Request] = field(default_factory=Counter)
+    point: InjectionPoint | None = None
+    counts: Counter[Request] = field(default_factory=Counter)
     unrecorded: set[Request] = field(default_factory=set)
 
     @contextmanager
@@ -98,7 +98,7 @@ class Transport:
                 (Cluster, "_exec", self._exec),
                 (Cluster, "exec_persistent", self._exec),
                 (Cluster, "start", self._stream),
-                (vantage_point, "_run", self._outpost),
+                (vantage_point, "_run", self._vantage_point),
                 (ThreadPoolExecutor, "submit", self._submit),
             ):
                 patch.setattr(owner, name, _around(getattr(owner, name), wrapper))
@@ -112,9 +112,9 @@ class Transport:
     def respond(self, request: Request, send: Callable[[], Any]) -> Any:
         """Return the recorded, live or failed response to a request, or raise it if it is an exception."""
         request = request._replace(content=_VOLATILE.sub("", request.content))
-        self.seen[request] += 1
+        self.counts[request] += 1
         response = self._response(request, send)
-        if self.point and self.point.request == request and (self.point.failure != REPEAT or self.seen[request] > 1):
+        if self.point and self.point.request == request and (self.point.failure != REPEAT or self.counts[request] > 1):
             response = request.failures[self.point.failure](response)
         if isinstance(response, Exception):
             raise copy(response)
@@ -153,7 +153,7 @@ class Transport:
     def _exec(self, real: Any, cluster: Cluster, _namespace: str, pod: str, command: list[str], **options: Any) -> Any:
         return self.respond(_command(f"{cluster.region}/{pod}", command, **options), real)
 
-    def _outpost(self, real: Any, host: Any, command: list[str], **options: Any) -> Any:
+    def _vantage_point(self, real: Any, host: Any, command: list[str], **options: Any) -> Any:
         return self.respond(_command(f"{host.region}/{host.name}", command, **options), real)
 
     def _stream(self, real: Any, cluster: Cluster, *_: Any, **__: Any) -> Any:

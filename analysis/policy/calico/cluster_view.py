@@ -16,7 +16,14 @@ from math import inf
 from typing import TypeAlias
 
 from analysis.policy.calico.conversion import TIERS, convert_cluster_policy, convert_network_policy
-from analysis.policy.calico.rules import DEFAULT_TIER, CalicoPolicy, Rule, Side, protocol_bit, read_policy
+from analysis.policy.calico.rules import (
+    DEFAULT_TIER,
+    CalicoPolicy,
+    CalicoRule,
+    EntityRule,
+    parse_calico_policy,
+    protocol_bit,
+)
 from analysis.policy.model import (
     Direction,
     Endpoint,
@@ -30,17 +37,17 @@ from analysis.policy.model import (
     World,
 )
 from analysis.policy.selectors.endpoint_labels import is_selectable, network_set_labels, pod_labels
-from analysis.policy.selectors.label_index import LabelIndex, bits, numbers_of
-from analysis.policy.sets.cidrs import addresses
+from analysis.policy.selectors.label_index import LabelIndex, bit_positions, to_bitset
+from analysis.policy.sets.cidrs import ipv4_set
 
-Known: TypeAlias = Endpoint | HostEndpoint | NetworkSet
+Selectable: TypeAlias = Endpoint | HostEndpoint | NetworkSet
 
-_OWN_KINDS = {PolicyKind.GLOBAL_NETWORK_POLICY, PolicyKind.NETWORK_POLICY, PolicyKind.STAGED_GLOBAL_NETWORK_POLICY}
-DEFAULT_PLACE = 1_000_000.0
+_CALICO_KINDS = {PolicyKind.GLOBAL_NETWORK_POLICY, PolicyKind.NETWORK_POLICY, PolicyKind.STAGED_GLOBAL_NETWORK_POLICY}
+DEFAULT_TIER_ORDER = 1_000_000.0
 
 _BUILT_IN_TIERS = {
     TIERS["Admin"]: (1_000.0, False),
-    DEFAULT_TIER: (DEFAULT_PLACE, True),
+    DEFAULT_TIER: (DEFAULT_TIER_ORDER, True),
     TIERS["Baseline"]: (10_000_000.0, False),
 }
 """(order, default action is Deny) by tier name."""
@@ -48,7 +55,7 @@ _BUILT_IN_TIERS = {
 _IPV4 = 4
 
 
-class Stage(Enum):
+class EnforcementStage(Enum):
     """A point in the packet path where policy is enforced. All but NORMAL apply to host endpoints only."""
 
     NORMAL = "normal"
@@ -62,11 +69,11 @@ class TierPolicies:
     """A tier and its policies in evaluation order.
 
     Attributes:
-        drops: the tier's default action is Deny.
+        default_deny: the tier's default action is Deny.
     """
 
     name: str
-    drops: bool
+    default_deny: bool
     policies: tuple[CalicoPolicy, ...]
 
 
@@ -88,11 +95,11 @@ class ClusterView:
         self._world = world
         federated = world.options.federation
         pods = [each for each in world.endpoints if is_selectable(each) and (federated or each.cluster == cluster)]
-        self.abroad = tuple(each for each in world.endpoints if is_selectable(each) and each.cluster != cluster)
+        self.remote_pods = tuple(each for each in world.endpoints if is_selectable(each) and each.cluster != cluster)
         hosts = [each for each in world.host_endpoints if federated or each.cluster == cluster]
         sets = [each for each in world.network_sets if each.cluster == cluster]
-        self.known: tuple[Known, ...] = (*pods, *hosts, *sets)
-        self.is_inhabited = bool(pods)
+        self.resources: tuple[Selectable, ...] = (*pods, *hosts, *sets)
+        self.has_pods = bool(pods)
         self.index = LabelIndex(
             [
                 *(pod_labels(each, world) for each in pods),
@@ -100,142 +107,150 @@ class ClusterView:
                 *(network_set_labels(each, world) for each in sets),
             ]
         )
-        self._numbers = {_key(each): position for position, each in enumerate(self.known)}
+        self._positions = {_key(each): position for position, each in enumerate(self.resources)}
         first_set = len(pods) + len(hosts)
-        self._local = bits(position for position, each in enumerate(self.known[:first_set]) if each.cluster == cluster)
+        self._local = to_bitset(
+            position for position, each in enumerate(self.resources[:first_set]) if each.cluster == cluster
+        )
         self._by_address: defaultdict[IPv4Address, list[int]] = defaultdict(list)
-        for position, each in enumerate(self.known[:first_set]):
+        for position, each in enumerate(self.resources[:first_set]):
             if isinstance(each, Endpoint):
                 self._by_address[each.address].append(position)
             elif isinstance(each, HostEndpoint):
                 for address in each.addresses:
                     self._by_address[address].append(position)
-        self._sets = [(addresses(each.nets), position) for position, each in enumerate(sets, first_set)]
-        self._at: dict[IPv4Address, int] = {}
+        self._sets = [(ipv4_set(each.nets), position) for position, each in enumerate(sets, first_set)]
+        self._address_cache: dict[IPv4Address, int] = {}
         self._services: Mapping[tuple[str, str], Service] = {
             (each.namespace, each.name): each for each in world.services if each.cluster == cluster
         }
-        self.refused: list[tuple[Policy, str]] = []
-        self.tiers = _tiers(world, cluster, list(self._read(world.policies)))
-        self._standing: dict[tuple[int, Direction, Stage], list[tuple[TierPolicies, list[CalicoPolicy]]]] = {}
+        self.invalid_policies: list[tuple[Policy, str]] = []
+        self.tiers = _sort_tiers(world, cluster, list(self._parse(world.policies)))
+        self._policy_cache: dict[
+            tuple[int, Direction, EnforcementStage], list[tuple[TierPolicies, list[CalicoPolicy]]]
+        ] = {}
 
-    def _read(self, policies: Iterable[Policy]) -> Iterator[CalicoPolicy]:
+    def _parse(self, policies: Iterable[Policy]) -> Iterator[CalicoPolicy]:
         for policy in policies:
             if policy.cluster == self.cluster:
                 try:
-                    if policy.kind in _OWN_KINDS:
-                        yield read_policy(policy)
+                    if policy.kind in _CALICO_KINDS:
+                        yield parse_calico_policy(policy)
                     elif policy.kind is PolicyKind.KUBERNETES_NETWORK_POLICY:
                         yield convert_network_policy(policy)
                     elif policy.kind is PolicyKind.CLUSTER_NETWORK_POLICY:
                         yield convert_cluster_policy(policy)
                 except (ValueError, KeyError, TypeError, AttributeError) as error:  # the document is not validated
                     reason = f"required field {error} is missing" if isinstance(error, KeyError) else str(error)
-                    self.refused.append((policy, reason))
+                    self.invalid_policies.append((policy, reason))
 
     @cached_property
-    def abroad_index(self) -> LabelIndex:
+    def remote_index(self) -> LabelIndex:
         """The label index of `remote_pods`."""
-        return LabelIndex([pod_labels(each, self._world) for each in self.abroad])
+        return LabelIndex([pod_labels(each, self._world) for each in self.remote_pods])
 
-    def number(self, endpoint: Known) -> int | None:
+    def position_of(self, endpoint: Selectable) -> int | None:
         """Return the position of an endpoint in `resources`, or None if it is not selectable."""
-        return self._numbers.get(_key(endpoint))
+        return self._positions.get(_key(endpoint))
 
     def selected(self, policy: CalicoPolicy) -> int:
         """Return the bitset of endpoints that a policy selects."""
         return self.index.select(policy.selector) & self._local
 
-    def at(self, address: IPv4Address) -> int:
+    def resources_at(self, address: IPv4Address) -> int:
         """Return the bitset of endpoints and network sets that contain an IP."""
-        if address not in self._at:
+        if address not in self._address_cache:
             sets = (position for nets, position in self._sets if int(address) in nets)
-            self._at[address] = bits((*self._by_address.get(address, ()), *sets))
-        return self._at[address]
+            self._address_cache[address] = to_bitset((*self._by_address.get(address, ()), *sets))
+        return self._address_cache[address]
 
-    def with_port(self, name: str, members: int) -> Iterator[tuple[Protocol, int]]:
+    def resolve_named_port(self, name: str, members: int) -> Iterator[tuple[Protocol, int]]:
         """Yield the (protocol, port) of a named port on each member that defines it."""
-        for position in numbers_of(members & self._with_port.get(name, 0)):
-            each = self.known[position]
+        for position in bit_positions(members & self._by_port_name.get(name, 0)):
+            each = self.resources[position]
             if not isinstance(each, NetworkSet):
                 yield from ((protocol, port) for port_name, protocol, port in each.ports if port_name == name)
 
     @cached_property
-    def _with_port(self) -> Mapping[str, int]:
+    def _by_port_name(self) -> Mapping[str, int]:
         positions: defaultdict[str, list[int]] = defaultdict(list)
-        for position, each in enumerate(self.known):
+        for position, each in enumerate(self.resources):
             if not isinstance(each, NetworkSet):
                 for name in dict.fromkeys(name for name, _, _ in each.ports):
                     positions[name].append(position)
-        return {name: bits(each) for name, each in positions.items()}
+        return {name: to_bitset(each) for name, each in positions.items()}
 
     def service(self, name: tuple[str, str]) -> Service | None:
         """Look up a Service by (namespace, name)."""
         return self._services.get(name)
 
-    def standing(
-        self, member: int, direction: Direction, stage: Stage
+    def applicable_policies(
+        self, member: int, direction: Direction, stage: EnforcementStage
     ) -> list[tuple[TierPolicies, list[CalicoPolicy]]]:
         """Return the policies that apply to an endpoint, grouped by tier, in evaluation order."""
         key = member, direction, stage
-        if key not in self._standing:
-            policies = [each for each in self._policies_of.get(member, ()) if direction in each.types]
-            enforced = [each for each in policies if _acts(each, stage)]
-            self._standing[key] = [
+        if key not in self._policy_cache:
+            policies = [each for each in self._policies_by_endpoint.get(member, ()) if direction in each.types]
+            enforced = [each for each in policies if _applies_at(each, stage)]
+            self._policy_cache[key] = [
                 (tier, in_tier)
                 for tier in self.tiers
                 if (in_tier := [each for each in enforced if each.tier == tier.name])
             ]
-        return self._standing[key]
+        return self._policy_cache[key]
 
     @cached_property
-    def _policies_of(self) -> Mapping[int, list[CalicoPolicy]]:
+    def _policies_by_endpoint(self) -> Mapping[int, list[CalicoPolicy]]:
         """The ordered policies of each endpoint, without staged policies, which are not enforced."""
         policies: defaultdict[int, list[CalicoPolicy]] = defaultdict(list)
         for tier in self.tiers:
             for policy in tier.policies:
                 if not policy.is_staged:
-                    for position in numbers_of(self.selected(policy)):
+                    for position in bit_positions(self.selected(policy)):
                         policies[position].append(policy)
         return policies
 
-    def matches(self, rule: Rule, flow: Flow) -> bool:
+    def matches(self, rule: CalicoRule, flow: Flow) -> bool:
         """Return whether a rule matches the first packet of a connection."""
         if not rule.protocols & protocol_bit(flow.protocol) or _IPV4 not in rule.families or rule.ignored:
             return False
         if rule.icmp is not None and flow.icmp_type * 256 + flow.icmp_code not in rule.icmp:
             return False
-        return self._side_matches(
+        return self._entity_matches(
             rule.source, flow.source.address, flow.source_port, flow, by_port=False
-        ) and self._side_matches(rule.destination, flow.target.address, flow.port, flow, by_port=True)
+        ) and self._entity_matches(rule.destination, flow.target.address, flow.port, flow, by_port=True)
 
-    def _side_matches(self, entity: Side, address: IPv4Address, port: int, flow: Flow, *, by_port: bool) -> bool:
-        peer = entity.peer
-        members = self.at(address)
+    def _entity_matches(
+        self, entity: EntityRule, address: IPv4Address, port: int, flow: Flow, *, by_port: bool
+    ) -> bool:
+        peer = entity.selector
+        members = self.resources_at(address)
         if int(address) not in entity.nets or entity.domains:
             return False
-        if peer.known is not None:
-            members &= self.index.select(peer.known)
+        if peer.included is not None:
+            members &= self.index.select(peer.included)
             if not members:
                 return False
         if peer.excluded is not None and members & self.index.select(peer.excluded):
             return False
-        if entity.service is not None and not self._serves(entity.service, address, flow, by_port=by_port):
+        if entity.service is not None and not self._matches_service(entity.service, address, flow, by_port=by_port):
             return False
         if entity.ports is None and not entity.not_ports:
             return True
         if flow.protocol is Protocol.ICMP:
             return False
-        if port in entity.not_ports.numbers or self._is_named(entity.not_ports.names, members, flow.protocol, port):
+        if port in entity.not_ports.numbers or self._matches_named_port(
+            entity.not_ports.names, members, flow.protocol, port
+        ):
             return False
         if entity.ports is None or port in entity.ports.numbers:
             return True
-        return self._is_named(entity.ports.names, members, flow.protocol, port)
+        return self._matches_named_port(entity.ports.names, members, flow.protocol, port)
 
-    def _is_named(self, names: Iterable[str], members: int, protocol: Protocol, port: int) -> bool:
-        return any((protocol, port) in self.with_port(name, members) for name in names)
+    def _matches_named_port(self, names: Iterable[str], members: int, protocol: Protocol, port: int) -> bool:
+        return any((protocol, port) in self.resolve_named_port(name, members) for name in names)
 
-    def _serves(self, name: tuple[str, str], address: IPv4Address, flow: Flow, *, by_port: bool) -> bool:
+    def _matches_service(self, name: tuple[str, str], address: IPv4Address, flow: Flow, *, by_port: bool) -> bool:
         service = self.service(name)
         return service is not None and any(
             backend == address and (not by_port or (protocol, port) == (flow.protocol, flow.port))
@@ -243,28 +258,33 @@ class ClusterView:
         )
 
 
-def _key(known: Known) -> tuple[type[Known], str, str, str]:
-    return type(known), known.cluster, "" if isinstance(known, HostEndpoint) else known.namespace, known.name
+def _key(resource: Selectable) -> tuple[type[Selectable], str, str, str]:
+    return (
+        type(resource),
+        resource.cluster,
+        "" if isinstance(resource, HostEndpoint) else resource.namespace,
+        resource.name,
+    )
 
 
-def _acts(policy: CalicoPolicy, stage: Stage) -> bool:
+def _applies_at(policy: CalicoPolicy, stage: EnforcementStage) -> bool:
     match stage:
-        case Stage.NORMAL:
+        case EnforcementStage.NORMAL:
             return policy.is_normal
-        case Stage.FORWARDED:
-            return policy.is_normal and policy.on_forward
-        case Stage.UNTRACKED:
+        case EnforcementStage.FORWARDED:
+            return policy.is_normal and policy.apply_on_forward
+        case EnforcementStage.UNTRACKED:
             return policy.untracked
-        case Stage.PRE_DNAT:
+        case EnforcementStage.PRE_DNAT:
             return policy.pre_dnat
 
 
-def tier_place(world: World, cluster: str, tier: str) -> tuple[float, bool]:
+def get_tier_settings(world: World, cluster: str, tier: str) -> tuple[float, bool]:
     """Return (order, default action is Deny). An undefined tier is assumed to precede `default`."""
-    return _places(world, cluster).get(tier, (0.0, True))
+    return _tier_settings(world, cluster).get(tier, (0.0, True))
 
 
-def _places(world: World, cluster: str) -> dict[str, tuple[float, bool]]:
+def _tier_settings(world: World, cluster: str) -> dict[str, tuple[float, bool]]:
     return _BUILT_IN_TIERS | {
         each.name: (inf if each.order is None else each.order, each.default_action != "Pass")
         for each in world.tiers
@@ -272,9 +292,9 @@ def _places(world: World, cluster: str) -> dict[str, tuple[float, bool]]:
     }
 
 
-def _tiers(world: World, cluster: str, policies: list[CalicoPolicy]) -> tuple[TierPolicies, ...]:
+def _sort_tiers(world: World, cluster: str, policies: list[CalicoPolicy]) -> tuple[TierPolicies, ...]:
     """Sort tiers by order and name. An undefined tier comes last and denies by default."""
-    settings = _places(world, cluster)
+    settings = _tier_settings(world, cluster)
     by_tier: defaultdict[str, list[CalicoPolicy]] = defaultdict(list)
     for policy in policies:
         by_tier[policy.tier].append(policy)

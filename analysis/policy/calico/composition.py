@@ -12,19 +12,19 @@ from typing import Any
 
 from analysis.policy.selectors.endpoint_labels import ACCOUNT_PREFIX, NAMESPACE, NAMESPACE_PREFIX, SERVICE_ACCOUNT
 from analysis.policy.selectors.parser import parse_selector
-from analysis.policy.selectors.terms import All, Comparison, Equal, Global, Has, In, Membership, Not, Selector, both
+from analysis.policy.selectors.terms import All, Comparison, Equal, Global, Has, In, Membership, Not, Selector, conjoin
 
 
 @dataclass(frozen=True)
-class Peer:
+class EntitySelector:
     """The combined selectors of a rule's source or destination.
 
     Attributes:
-        known: must match an endpoint or network set with the packet's IP; None matches any IP.
+        included: must match an endpoint or network set with the packet's IP; None matches any IP.
         excluded: must match no endpoint or network set with that IP.
     """
 
-    known: Selector | None = None
+    included: Selector | None = None
     excluded: Selector | None = None
 
 
@@ -37,19 +37,19 @@ def policy_selector(spec: Mapping[str, Any], namespace: str) -> Selector:
     Raises:
         SelectorError: a selector is invalid.
     """
-    base = _field(spec, "selector") or All()
+    base = _parse_field(spec, "selector") or All()
     terms = [base]
     if namespace:
         terms.append(Equal(NAMESPACE, namespace))
-    elif selector := _field(spec, "namespaceSelector"):
-        terms = [_in_place_of_all(each, Has(NAMESPACE)) for each in (base, _prefixed(selector, NAMESPACE_PREFIX))]
-    if selector := _field(spec, "serviceAccountSelector"):
-        account = _in_place_of_all(_prefixed(selector, ACCOUNT_PREFIX), Has(SERVICE_ACCOUNT))
-        terms = [*(_in_place_of_all(each, Has(SERVICE_ACCOUNT)) for each in terms), account]
-    return both(*terms)
+    elif selector := _parse_field(spec, "namespaceSelector"):
+        terms = [_replace_all(each, Has(NAMESPACE)) for each in (base, _prefix_keys(selector, NAMESPACE_PREFIX))]
+    if selector := _parse_field(spec, "serviceAccountSelector"):
+        account = _replace_all(_prefix_keys(selector, ACCOUNT_PREFIX), Has(SERVICE_ACCOUNT))
+        terms = [*(_replace_all(each, Has(SERVICE_ACCOUNT)) for each in terms), account]
+    return conjoin(*terms)
 
 
-def rule_peer(entity: Mapping[str, Any], namespace: str) -> Peer:
+def entity_selector(entity: Mapping[str, Any], namespace: str) -> EntitySelector:
     """Return the effective selectors of a rule's `source` or `destination`; `namespace` is "" for a global policy.
 
     In a namespaced policy, selectors are scoped to that namespace unless the rule has a namespaceSelector.
@@ -61,39 +61,39 @@ def rule_peer(entity: Mapping[str, Any], namespace: str) -> Peer:
     terms: list[Selector] = []
     if names := accounts.get("names"):
         terms.append(In(SERVICE_ACCOUNT, frozenset(names)))
-    if selector := _field(accounts, "selector"):
-        terms.append(_prefixed(selector, ACCOUNT_PREFIX))
-    if selector := _field(entity, "selector"):
+    if selector := _parse_field(accounts, "selector"):
+        terms.append(_prefix_keys(selector, ACCOUNT_PREFIX))
+    if selector := _parse_field(entity, "selector"):
         terms.append(selector)
-    excluded = _field(entity, "notSelector")
-    if selector := _field(entity, "namespaceSelector"):
-        terms.append(_of_namespaces(selector))
+    excluded = _parse_field(entity, "notSelector")
+    if selector := _parse_field(entity, "namespaceSelector"):
+        terms.append(_namespace_selector(selector))
     elif namespace and (terms or excluded):
         terms.append(Equal(NAMESPACE, namespace))
     if not terms:
-        return Peer(excluded=excluded)
-    return Peer(both(*terms, Not(excluded)) if excluded else both(*terms))
+        return EntitySelector(excluded=excluded)
+    return EntitySelector(conjoin(*terms, Not(excluded)) if excluded else conjoin(*terms))
 
 
-def _field(fields: Mapping[str, Any], name: str) -> Selector | None:
+def _parse_field(fields: Mapping[str, Any], name: str) -> Selector | None:
     text = fields.get(name)
     return parse_selector(text) if text else None
 
 
-def _of_namespaces(selector: Selector) -> Selector:
+def _namespace_selector(selector: Selector) -> Selector:
     """Translate a rule's namespaceSelector: `all()` matches namespaced resources, `global()` all others."""
 
     def rewrite(leaf: Selector) -> Selector:
         return Not(Has(NAMESPACE)) if isinstance(leaf, Global) else leaf
 
-    return _in_place_of_all(_prefixed(selector, NAMESPACE_PREFIX), Has(NAMESPACE)).rewritten(rewrite)
+    return _replace_all(_prefix_keys(selector, NAMESPACE_PREFIX), Has(NAMESPACE)).map_leaves(rewrite)
 
 
-def _in_place_of_all(selector: Selector, replacement: Selector) -> Selector:
-    return selector.rewritten(lambda leaf: replacement if isinstance(leaf, All) else leaf)
+def _replace_all(selector: Selector, replacement: Selector) -> Selector:
+    return selector.map_leaves(lambda leaf: replacement if isinstance(leaf, All) else leaf)
 
 
-def _prefixed(selector: Selector, prefix: str) -> Selector:
+def _prefix_keys(selector: Selector, prefix: str) -> Selector:
     def rewrite(leaf: Selector) -> Selector:
         match leaf:
             case Comparison(key, value):
@@ -104,4 +104,4 @@ def _prefixed(selector: Selector, prefix: str) -> Selector:
                 return Has(prefix + key)
         return leaf
 
-    return selector.rewritten(rewrite)
+    return selector.map_leaves(rewrite)

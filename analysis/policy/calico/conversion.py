@@ -12,10 +12,10 @@ from itertools import product
 from typing import Any
 
 from analysis.policy.calico.composition import policy_selector
-from analysis.policy.calico.rules import DEFAULT_TIER, CalicoPolicy, Rule, read_rule
+from analysis.policy.calico.rules import DEFAULT_TIER, CalicoPolicy, CalicoRule, parse_calico_rule
 from analysis.policy.model import Direction, Policy
 from analysis.policy.selectors.endpoint_labels import KUBERNETES, ORCHESTRATOR
-from analysis.policy.selectors.terms import All, Equal, Has, In, Not, NotIn, Selector, both
+from analysis.policy.selectors.terms import All, Equal, Has, In, Not, NotIn, Selector, conjoin
 
 NETWORK_POLICY_ORDER = 1000.0
 TIERS = {"Admin": "kube-admin", "Baseline": "kube-baseline"}
@@ -23,7 +23,7 @@ TIERS = {"Admin": "kube-admin", "Baseline": "kube-baseline"}
 _ACTIONS = {"Accept": "Allow", "Deny": "Deny", "Pass": "Pass"}
 _KNOWN_PEERS = {"namespaces", "pods", "networks"}
 _PEER_FIELDS = {Direction.INGRESS: "from", Direction.EGRESS: "to"}
-_SIDES = {Direction.INGRESS: "source", Direction.EGRESS: "destination"}
+_ENTITY_FIELDS = {Direction.INGRESS: "source", Direction.EGRESS: "destination"}
 
 
 def convert_network_policy(policy: Policy) -> CalicoPolicy:
@@ -38,13 +38,13 @@ def convert_network_policy(policy: Policy) -> CalicoPolicy:
         policy=policy,
         tier=DEFAULT_TIER,
         order=NETWORK_POLICY_ORDER,
-        selector=policy_selector({"selector": _pods(spec.get("podSelector"))}, policy.namespace),
+        selector=policy_selector({"selector": _pod_selector(spec.get("podSelector"))}, policy.namespace),
         types=frozenset(Direction(each.lower()) for each in types),
         rules={
             direction: tuple(
                 rule
                 for index, fields in enumerate(spec.get(direction.value) or ())
-                for rule in _rules(
+                for rule in _expand_rule(
                     f"{policy.path}/{direction.value}/{index}",
                     direction,
                     policy.namespace,
@@ -82,33 +82,33 @@ def convert_cluster_policy(policy: Policy) -> CalicoPolicy:
     )
 
 
-def _rules(
+def _expand_rule(
     name: str,
     direction: Direction,
     namespace: str,
     action: str,
     peers: list[dict[str, Any]],
     ports: list[dict[str, Any]],
-) -> Iterator[Rule]:
+) -> Iterator[CalicoRule]:
     """Yield one rule per peer and protocol; an empty list matches all."""
     for peer, port in product(peers or [{}], ports or [{}]):
-        fields: dict[str, Any] = {"action": action, _SIDES[direction]: peer}
+        fields: dict[str, Any] = {"action": action, _ENTITY_FIELDS[direction]: peer}
         if port:
             fields["protocol"] = port["protocol"]
             fields["destination"] = fields.get("destination", {}) | {"ports": port["ports"]}
-        yield read_rule(fields, name, direction, namespace)
+        yield parse_calico_rule(fields, name, direction, namespace)
 
 
-def _cluster_rules(name: str, direction: Direction, fields: Mapping[str, Any]) -> Iterator[Rule]:
+def _cluster_rules(name: str, direction: Direction, fields: Mapping[str, Any]) -> Iterator[CalicoRule]:
     """Fail closed on an unknown peer type: Accept ignores the peer, Deny and Pass deny all peers."""
     action = _ACTIONS[fields["action"]]
     items = fields.get(_PEER_FIELDS[direction]) or []
     known = [peer for peer in items if _KNOWN_PEERS.intersection(peer)]
     ports = list(_cluster_ports(fields.get("protocols") or ()))
     if len(known) < len(items) and action != "Allow":
-        yield from _rules(name, direction, "", "Deny", [], ports)
+        yield from _expand_rule(name, direction, "", "Deny", [], ports)
     elif known or not items:
-        yield from _rules(name, direction, "", action, list(map(_cluster_peer, known)), ports)
+        yield from _expand_rule(name, direction, "", action, list(map(_cluster_peer, known)), ports)
 
 
 def _peer(peer: Mapping[str, Any]) -> dict[str, Any]:
@@ -126,20 +126,20 @@ def _cluster_peer(peer: Mapping[str, Any]) -> dict[str, Any]:
 def _workloads(fields: Mapping[str, Any]) -> dict[str, Any]:
     """Convert pod and namespace selectors, including ClusterNetworkPolicy's `namespaces` and `pods`."""
     if "namespaces" in fields:
-        return {"selector": _pods(None), "namespaceSelector": _namespaces(fields["namespaces"])}
+        return {"selector": _pod_selector(None), "namespaceSelector": _namespace_selector(fields["namespaces"])}
     fields = fields.get("pods", fields)
-    entity = {"selector": _pods(fields.get("podSelector"))}
+    entity = {"selector": _pod_selector(fields.get("podSelector"))}
     if fields.get("namespaceSelector") is not None:
-        entity["namespaceSelector"] = _namespaces(fields["namespaceSelector"])
+        entity["namespaceSelector"] = _namespace_selector(fields["namespaceSelector"])
     return entity
 
 
-def _pods(selector: Mapping[str, Any] | None) -> str:
-    return both(Equal(ORCHESTRATOR, KUBERNETES), *_terms(selector)).canonical
+def _pod_selector(selector: Mapping[str, Any] | None) -> str:
+    return conjoin(Equal(ORCHESTRATOR, KUBERNETES), *_terms(selector)).canonical
 
 
-def _namespaces(selector: Mapping[str, Any] | None) -> str:
-    return both(*_terms(selector)).canonical if selector else All().canonical
+def _namespace_selector(selector: Mapping[str, Any] | None) -> str:
+    return conjoin(*_terms(selector)).canonical if selector else All().canonical
 
 
 def _terms(selector: Mapping[str, Any] | None) -> Iterator[Selector]:

@@ -5,29 +5,29 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from analysis.core.formatting import listed
+from analysis.core.formatting import format_list
 from analysis.policy.calico.cluster_view import ClusterView
 from analysis.policy.calico.evaluation import CalicoEngine
 from analysis.policy.calico.rules import (
     ALL_PROTOCOLS,
     PROTOCOL_NUMBERS,
     CalicoPolicy,
-    Rule,
-    Side,
+    CalicoRule,
+    EntityRule,
     protocol_bit,
     protocol_bits,
 )
-from analysis.policy.calico.shadowed_rules import Shadows
-from analysis.policy.calico.unmatched_selectors import why_nobody
+from analysis.policy.calico.shadowed_rules import ShadowAnalysis
+from analysis.policy.calico.unmatched_selectors import explain_unmatched
 from analysis.policy.model import DeadRule, Direction, World
-from analysis.policy.selectors.conflict import conflict
+from analysis.policy.selectors.conflict import explain_conflict
 from analysis.policy.selectors.satisfiable import satisfiable, satisfiable_by_objects, satisfiable_by_subjects
 from analysis.policy.selectors.terms import Selector
 
-_NO_SUCH_LABELS = "conflicts with the labels that Calico sets automatically"
+_IMPLICIT_LABEL_CONFLICT = "conflicts with the labels that Calico sets automatically"
 
 
-def dead_rules_of_calico(world: World, engine: CalicoEngine | None = None) -> tuple[DeadRule, ...]:
+def find_dead_calico_rules(world: World, engine: CalicoEngine | None = None) -> tuple[DeadRule, ...]:
     """Return the dead rules of each cluster in evaluation order.
 
     A policy that applies to nothing is reported once, under its own path. Reasons that depend on existing endpoints are
@@ -36,28 +36,28 @@ def dead_rules_of_calico(world: World, engine: CalicoEngine | None = None) -> tu
     engine = engine or CalicoEngine(world)
     return tuple(
         replace(dead, cluster=cluster)
-        for cluster in clusters(world)
-        for dead in DeadRules(engine.view(cluster), world).found()
+        for cluster in policy_clusters(world)
+        for dead in DeadRuleFinder(engine.view(cluster), world).find()
     )
 
 
-def clusters(world: World) -> tuple[str, ...]:
+def policy_clusters(world: World) -> tuple[str, ...]:
     """Return the clusters that have policies."""
     return tuple(dict.fromkeys(policy.cluster for policy in world.policies))
 
 
-class DeadRules:
+class DeadRuleFinder:
     """Finds the dead rules of one cluster."""
 
     def __init__(self, view: ClusterView, world: World) -> None:
         self._view = view
         self._world = world
-        self._inhabited = view.is_inhabited
-        self._shadows = Shadows(view)
+        self._has_pods = view.has_pods
+        self._shadows = ShadowAnalysis(view)
 
-    def found(self) -> Iterator[DeadRule]:
+    def find(self) -> Iterator[DeadRule]:
         """Yield the dead rules. A Kubernetes rule is dead only if all Calico rules that it expands to are."""
-        for invalid, reason in self._view.refused:
+        for invalid, reason in self._view.invalid_policies:
             yield DeadRule(invalid.path, "invalid", explanation=f"invalid policy: {reason}")
         for tier in self._view.tiers:
             for policy in tier.policies:
@@ -67,7 +67,7 @@ class DeadRules:
                 for direction in Direction:
                     by_name: dict[str, list[DeadRule | None]] = {}
                     for rule in policy.rules[direction]:
-                        by_name.setdefault(rule.name, []).append(self._dead(policy, rule))
+                        by_name.setdefault(rule.name, []).append(self._dead_rule(policy, rule))
                     for expanded in by_name.values():
                         dead = [each for each in expanded if each]
                         if len(dead) == len(expanded):
@@ -77,79 +77,83 @@ class DeadRules:
         path = policy.policy.path
         if policy.is_staged:
             return DeadRule(path, "staged-not-enforced", explanation="staged policies are not enforced")
-        if reason := _impossible(policy.selector):
+        if reason := _unsatisfiable_reason(policy.selector):
             return DeadRule(
                 path, "unsatisfiable-selector", explanation=f"the policy selector is unsatisfiable: {reason}"
             )
         if satisfiable_by_subjects(policy.selector) is False:
-            reason = f"the policy selector {_NO_SUCH_LABELS}"
+            reason = f"the policy selector {_IMPLICIT_LABEL_CONFLICT}"
             return DeadRule(path, "unsatisfiable-by-implicit-labels", explanation=reason)
-        if self._inhabited and not self._view.selected(policy):
-            reason = why_nobody(self._view, self._world, policy.selector, subjects=True)
+        if self._has_pods and not self._view.selected(policy):
+            reason = explain_unmatched(self._view, self._world, policy.selector, subjects=True)
             return DeadRule(path, "selects-no-endpoints", explanation=f"the policy selects no endpoint: {reason}")
         return None
 
-    def _dead(self, policy: CalicoPolicy, rule: Rule) -> DeadRule | None:
+    def _dead_rule(self, policy: CalicoPolicy, rule: CalicoRule) -> DeadRule | None:
         if dead := _contradiction(rule):
             return dead
         if rule.direction not in policy.types:
-            types = listed(sorted(each.value for each in policy.types))
+            types = format_list(sorted(each.value for each in policy.types))
             return DeadRule(
                 rule.name,
                 "direction-not-in-types",
                 explanation=f"{rule.direction.value} rules are ignored because `types` lists only {types}",
             )
-        if self._inhabited and (dead := self._without_match(policy, rule)):
+        if self._has_pods and (dead := self._unmatched(policy, rule)):
             return dead
-        if shadows := self._shadows.over(policy, rule):
+        if shadows := self._shadows.shadowing_rules(policy, rule):
             return DeadRule(
                 rule.name,
                 "shadowed",
                 by=", ".join(shadows),
-                explanation=f"shadowed by {listed(shadows)}",
+                explanation=f"shadowed by {format_list(shadows)}",
             )
         return None
 
-    def _without_match(self, policy: CalicoPolicy, rule: Rule) -> DeadRule | None:
+    def _unmatched(self, policy: CalicoPolicy, rule: CalicoRule) -> DeadRule | None:
         """Report a rule that matches no existing endpoint or named port."""
         entities = {True: (rule.destination, "destination"), False: (rule.source, "source")}
         for is_destination, (entity, name) in entities.items():
             is_subject = is_destination is (rule.direction is Direction.INGRESS)
-            members = self._view.selected(policy) if is_subject else self._view.index.everything
-            if entity.peer.known is not None:
-                members &= self._view.index.select(entity.peer.known)
+            members = self._view.selected(policy) if is_subject else self._view.index.universe
+            if entity.selector.included is not None:
+                members &= self._view.index.select(entity.selector.included)
                 if not members:
-                    reason = why_nobody(self._view, self._world, entity.peer.known, subjects=is_subject)
+                    reason = explain_unmatched(self._view, self._world, entity.selector.included, subjects=is_subject)
                     return DeadRule(rule.name, "no-matching-peers", explanation=f"the {name} matches nothing: {reason}")
             if reason := self._undefined_ports(rule, entity, members):
                 return DeadRule(rule.name, "named-port-undefined", explanation=reason)
         return None
 
-    def _undefined_ports(self, rule: Rule, entity: Side, members: int) -> str:
+    def _undefined_ports(self, rule: CalicoRule, entity: EntityRule, members: int) -> str:
         """Return an explanation if the entity has only named ports and none resolves, else ""."""
         if entity.ports is None or entity.ports.numbers or not entity.ports.names:
             return ""
         for name in entity.ports.names:
-            if any(rule.protocols & protocol_bit(protocol) for protocol, _ in self._view.with_port(name, members)):
+            if any(
+                rule.protocols & protocol_bit(protocol) for protocol, _ in self._view.resolve_named_port(name, members)
+            ):
                 return ""
-        names = listed([f'"{name}"' for name in sorted(entity.ports.names)])
+        names = format_list([f'"{name}"' for name in sorted(entity.ports.names)])
         return f"no matching endpoint has {_protocol_names(rule.protocols)}port named {names}"
 
 
-def _contradiction(rule: Rule) -> DeadRule | None:
+def _contradiction(rule: CalicoRule) -> DeadRule | None:
     """Report a rule whose own fields exclude every packet."""
     for entity, name in ((rule.source, "source"), (rule.destination, "destination")):
-        selector = entity.peer.known
+        selector = entity.selector.included
         if selector is not None:
-            if reason := _impossible(selector):
+            if reason := _unsatisfiable_reason(selector):
                 reason = f"the {name} selector is unsatisfiable: {reason}"
                 return DeadRule(rule.name, "unsatisfiable-selector", explanation=reason)
             if satisfiable_by_objects(selector) is False:
-                reason = f"the {name} selector {_NO_SUCH_LABELS}; only a manually labelled resource could match"
+                reason = (
+                    f"the {name} selector {_IMPLICIT_LABEL_CONFLICT}; only a manually labelled resource could match"
+                )
                 return DeadRule(rule.name, "unsatisfiable-by-implicit-labels", explanation=reason)
-        if entity.ports is None and not entity.numbers:
+        if entity.ports is None and not entity.port_numbers:
             return DeadRule(rule.name, "contradictory-ports", explanation=f"{name}.notPorts excludes every port")
-        if entity.ports is not None and not entity.ports.names and not entity.numbers:
+        if entity.ports is not None and not entity.ports.names and not entity.port_numbers:
             return DeadRule(rule.name, "contradictory-ports", explanation=f"{name}.notPorts covers all of {name}.ports")
         if not entity.nets and 4 in rule.families:
             return DeadRule(rule.name, "contradictory-nets", explanation=f"{name}.notNets excludes every matching IP")
@@ -162,9 +166,9 @@ def _contradiction(rule: Rule) -> DeadRule | None:
     return None
 
 
-def _impossible(selector: Selector) -> str:
+def _unsatisfiable_reason(selector: Selector) -> str:
     """Explain why a selector is unsatisfiable; "" if it is satisfiable or undecided."""
-    return conflict(selector) if satisfiable(selector) is False else ""
+    return explain_conflict(selector) if satisfiable(selector) is False else ""
 
 
 def _protocol_names(protocols: int) -> str:

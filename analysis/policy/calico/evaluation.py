@@ -10,16 +10,25 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from functools import cached_property
 
-from analysis.policy.calico.cluster_view import ClusterView, Stage
-from analysis.policy.calico.rules import Action
-from analysis.policy.model import Direction, EndDecision, Endpoint, EndpointKind, Flow, HostEndpoint, Protocol, World
+from analysis.policy.calico.cluster_view import ClusterView, EnforcementStage
+from analysis.policy.calico.rules import CalicoAction
+from analysis.policy.model import (
+    Direction,
+    DirectionDecision,
+    Endpoint,
+    EndpointKind,
+    Flow,
+    HostEndpoint,
+    Protocol,
+    World,
+)
 
-NOT_POLICED = EndDecision(True, "not-policed")
-_OWN_NODE = EndDecision(True, "node-to-local-pod")
-_ENCAPSULATED = EndDecision(False, "encapsulated-by-pod")
+NOT_ENFORCED = DirectionDecision(True, "not-policed")
+_NODE_TO_LOCAL_POD = DirectionDecision(True, "node-to-local-pod")
+_ENCAPSULATED = DirectionDecision(False, "encapsulated-by-pod")
 
 VXLAN_PORT = 4789
-_OPEN_PROFILE = "projectcalico-default-allow"
+_ALLOW_PROFILE = "projectcalico-default-allow"
 
 _TCP, _UDP = Protocol.TCP, Protocol.UDP
 _CLUSTER_SERVICES = [(_TCP, port) for port in (179, 2379, 2380, 5473, 6443, 6666, 6667)]
@@ -29,7 +38,7 @@ FAILSAFE = {
 }
 """Felix's default failsafe ports, which host endpoint policy cannot block."""
 
-PORTS_APART = frozenset({VXLAN_PORT, *(port for ports in FAILSAFE.values() for _, port in ports)})
+SPECIAL_PORTS = frozenset({VXLAN_PORT, *(port for ports in FAILSAFE.values() for _, port in ports)})
 """Ports that Calico treats specially even if no policy refers to them."""
 
 
@@ -54,88 +63,94 @@ class CalicoEngine:
             self._views[cluster] = ClusterView(self.world, cluster)
         return self._views[cluster]
 
-    def end(self, flow: Flow, direction: Direction) -> EndDecision:
+    def decide_direction(self, flow: Flow, direction: Direction) -> DirectionDecision:
         """Evaluate egress at the source or ingress at the target.
 
         Raises:
             ValueError: that pod is not in `World.endpoints`.
         """
-        if flow.target.kind is EndpointKind.POD and _is_on_node(flow.source) and _share_node(flow):
-            return _OWN_NODE
+        if flow.target.kind is EndpointKind.POD and _is_host_network(flow.source) and _share_node(flow):
+            return _NODE_TO_LOCAL_POD
         subject = flow.source if direction is Direction.EGRESS else flow.target
         if subject.kind is EndpointKind.POD:
-            return self._pod(subject, flow, direction)
-        if not _is_on_node(subject) or (_share_node(flow) and _is_on_node(flow.source)):
-            return NOT_POLICED
+            return self._evaluate_pod(subject, flow, direction)
+        if not _is_host_network(subject) or (_share_node(flow) and _is_host_network(flow.source)):
+            return NOT_ENFORCED
         if _share_node(flow):
             action = self.world.options_of(subject.cluster).default_endpoint_to_host_action
-            return EndDecision(action != "Drop", f"endpoint-to-host/{action}")
+            return DirectionDecision(action != "Drop", f"endpoint-to-host/{action}")
         host = self._host_endpoint(subject)
-        return self._host(host, flow, direction) if host else NOT_POLICED
+        return self._evaluate_host(host, flow, direction) if host else NOT_ENFORCED
 
-    def _pod(self, pod: Endpoint, flow: Flow, direction: Direction) -> EndDecision:
+    def _evaluate_pod(self, pod: Endpoint, flow: Flow, direction: Direction) -> DirectionDecision:
         """Evaluate workload policy and, for traffic between nodes, the host endpoint's forward policy."""
         if direction is Direction.EGRESS and (flow.protocol, flow.port) == (_UDP, VXLAN_PORT):
             return _ENCAPSULATED
         view = self.view(pod.cluster)
-        position = view.number(pod)
+        position = view.position_of(pod)
         if position is None:
             raise ValueError(f"unknown endpoint {pod.name}")
         host = None if _share_node(flow) else self._host_endpoint(pod)
-        forwarded = self._forwarded(host, flow, direction) if host else None
+        forwarded = self._evaluate_forwarded(host, flow, direction) if host else None
         if direction is Direction.INGRESS and forwarded and not forwarded.allowed:
             return forwarded
-        workload = self._walk(view, position, flow, direction, Stage.NORMAL)
-        workload = workload or EndDecision(True, f"profile/kns.{pod.namespace}")
+        workload = self._evaluate_tiers(view, position, flow, direction, EnforcementStage.NORMAL)
+        workload = workload or DirectionDecision(True, f"profile/kns.{pod.namespace}")
         return forwarded if workload.allowed and forwarded and not forwarded.allowed else workload
 
-    def _host(self, host: HostEndpoint, flow: Flow, direction: Direction) -> EndDecision:
+    def _evaluate_host(self, host: HostEndpoint, flow: Flow, direction: Direction) -> DirectionDecision:
         """Evaluate traffic that originates or terminates on the node."""
         if (flow.protocol, flow.port) in FAILSAFE[direction]:
-            return EndDecision(True, "failsafe")
-        decision = self._early(host, flow, direction) or self._host_walk(host, flow, direction, Stage.NORMAL)
+            return DirectionDecision(True, "failsafe")
+        decision = self._evaluate_pre_routing(host, flow, direction) or self._evaluate_host_tiers(
+            host, flow, direction, EnforcementStage.NORMAL
+        )
         if decision:
             return decision
-        if _OPEN_PROFILE in host.profiles:
-            return EndDecision(True, f"profile/{_OPEN_PROFILE}")
-        return EndDecision(False, "profile/none")
+        if _ALLOW_PROFILE in host.profiles:
+            return DirectionDecision(True, f"profile/{_ALLOW_PROFILE}")
+        return DirectionDecision(False, "profile/none")
 
-    def _forwarded(self, host: HostEndpoint, flow: Flow, direction: Direction) -> EndDecision | None:
+    def _evaluate_forwarded(self, host: HostEndpoint, flow: Flow, direction: Direction) -> DirectionDecision | None:
         """Evaluate forwarded traffic; None if no `applyOnForward` policy decides it."""
-        return self._early(host, flow, direction) or self._host_walk(host, flow, direction, Stage.FORWARDED)
+        return self._evaluate_pre_routing(host, flow, direction) or self._evaluate_host_tiers(
+            host, flow, direction, EnforcementStage.FORWARDED
+        )
 
-    def _early(self, host: HostEndpoint, flow: Flow, direction: Direction) -> EndDecision | None:
+    def _evaluate_pre_routing(self, host: HostEndpoint, flow: Flow, direction: Direction) -> DirectionDecision | None:
         """Evaluate untracked policy, then pre-DNAT policy (ingress only)."""
-        decision = self._host_walk(host, flow, direction, Stage.UNTRACKED)
+        decision = self._evaluate_host_tiers(host, flow, direction, EnforcementStage.UNTRACKED)
         if decision is None and direction is Direction.INGRESS:
-            decision = self._host_walk(host, flow, direction, Stage.PRE_DNAT)
+            decision = self._evaluate_host_tiers(host, flow, direction, EnforcementStage.PRE_DNAT)
         return decision
 
-    def _host_walk(self, host: HostEndpoint, flow: Flow, direction: Direction, stage: Stage) -> EndDecision | None:
+    def _evaluate_host_tiers(
+        self, host: HostEndpoint, flow: Flow, direction: Direction, stage: EnforcementStage
+    ) -> DirectionDecision | None:
         view = self.view(host.cluster)
-        position = view.number(host)
-        return None if position is None else self._walk(view, position, flow, direction, stage)
+        position = view.position_of(host)
+        return None if position is None else self._evaluate_tiers(view, position, flow, direction, stage)
 
-    def _walk(
-        self, view: ClusterView, member: int, flow: Flow, direction: Direction, stage: Stage
-    ) -> EndDecision | None:
+    def _evaluate_tiers(
+        self, view: ClusterView, member: int, flow: Flow, direction: Direction, stage: EnforcementStage
+    ) -> DirectionDecision | None:
         """Return the first Allow or Deny decision, or None if the flow passes all tiers."""
-        for tier, policies in view.standing(member, direction, stage):
+        for tier, policies in view.applicable_policies(member, direction, stage):
             rule = next(
                 (
                     rule
                     for policy in policies
                     for rule in policy.rules[direction]
-                    if rule.action is not Action.LOG and view.matches(rule, flow)
+                    if rule.action is not CalicoAction.LOG and view.matches(rule, flow)
                 ),
                 None,
             )
             if rule is None:
-                if tier.drops and stage in (Stage.NORMAL, Stage.FORWARDED):
-                    return EndDecision(False, f"tier/{tier.name}/end")
-            elif rule.action is not Action.PASS:
-                allowed = rule.action is Action.ALLOW
-                return EndDecision(allowed, rule.name, layer_7=allowed and rule.layer_7)
+                if tier.default_deny and stage in (EnforcementStage.NORMAL, EnforcementStage.FORWARDED):
+                    return DirectionDecision(False, f"tier/{tier.name}/end")
+            elif rule.action is not CalicoAction.PASS:
+                allowed = rule.action is CalicoAction.ALLOW
+                return DirectionDecision(allowed, rule.name, layer_7=allowed and rule.layer_7)
         return None
 
     def _host_endpoint(self, endpoint: Endpoint) -> HostEndpoint | None:
@@ -144,7 +159,7 @@ class CalicoEngine:
         return next((each for each in hosts if endpoint.address in each.addresses), hosts[0] if hosts else None)
 
 
-def _is_on_node(endpoint: Endpoint) -> bool:
+def _is_host_network(endpoint: Endpoint) -> bool:
     return endpoint.kind in (EndpointKind.NODE, EndpointKind.HOST_POD)
 
 

@@ -8,12 +8,12 @@ from enum import Enum
 from math import inf
 from typing import Any
 
-from analysis.policy.calico.composition import Peer, policy_selector, rule_peer
+from analysis.policy.calico.composition import EntitySelector, entity_selector, policy_selector
 from analysis.policy.model import Direction, Policy, PolicyKind, Protocol
 from analysis.policy.selectors.terms import Selector
-from analysis.policy.sets.cidrs import ALL_ADDRESSES, ALL_IPV6, addresses, any_network, dual_stack
+from analysis.policy.sets.cidrs import ALL_IPV4, ALL_IPV6, dual_stack_set, ipv4_set, parse_cidr
 from analysis.policy.sets.intervals import IntervalSet
-from analysis.policy.sets.ports import EVERY_PORT, Ports, calico_ports
+from analysis.policy.sets.ports import EVERY_PORT, PortSet, parse_calico_ports
 
 DEFAULT_TIER = "default"
 PROTOCOL_NUMBERS = {"ICMP": 1, "TCP": 6, "UDP": 17, "ICMPv6": 58, "SCTP": 132, "UDPLite": 136}
@@ -28,7 +28,7 @@ _IPV6 = 6
 _EMPTY: Mapping[str, Any] = {}
 
 
-class Action(str, Enum):
+class CalicoAction(str, Enum):
     """The action of a Calico rule."""
 
     ALLOW = "Allow"
@@ -38,7 +38,7 @@ class Action(str, Enum):
 
 
 @dataclass(frozen=True)
-class Side:
+class EntityRule:
     """The match criteria of a rule's `source` or `destination` (Calico's EntityRule).
 
     Attributes:
@@ -48,22 +48,22 @@ class Side:
         domains: external DNS names (Calico Enterprise). They never match a known endpoint.
     """
 
-    peer: Peer = Peer()  # noqa: RUF009  it is frozen
-    nets: IntervalSet = ALL_ADDRESSES
-    ports: Ports | None = None
-    not_ports: Ports = Ports()  # noqa: RUF009
+    selector: EntitySelector = EntitySelector()  # noqa: RUF009  it is frozen
+    nets: IntervalSet = ALL_IPV4
+    ports: PortSet | None = None
+    not_ports: PortSet = PortSet()  # noqa: RUF009
     service: tuple[str, str] | None = None
     domains: frozenset[str] = frozenset()
     nets_v6: IntervalSet = ALL_IPV6
 
     @property
-    def numbers(self) -> IntervalSet:
+    def port_numbers(self) -> IntervalSet:
         """The numeric `ports` minus `notPorts`."""
         return (self.ports or EVERY_PORT).numbers - self.not_ports.numbers
 
 
 @dataclass(frozen=True)
-class Rule:
+class CalicoRule:
     """A Calico rule. A packet must match all criteria.
 
     Attributes:
@@ -77,9 +77,9 @@ class Rule:
 
     name: str
     direction: Direction
-    action: Action
-    source: Side = Side()
-    destination: Side = Side()
+    action: CalicoAction
+    source: EntityRule = EntityRule()
+    destination: EntityRule = EntityRule()
     protocols: int = ALL_PROTOCOLS
     families: frozenset[int] = frozenset({_IPV4, _IPV6})
     icmp: IntervalSet | None = None
@@ -87,12 +87,12 @@ class Rule:
     layer_7: bool = False
 
     @property
-    def is_about_all(self) -> bool:
+    def matches_all(self) -> bool:
         """Whether the rule has no match criteria."""
-        return self == Rule(self.name, self.direction, self.action)
+        return self == CalicoRule(self.name, self.direction, self.action)
 
     @property
-    def peer(self) -> Side:
+    def peer(self) -> EntityRule:
         """The source of an ingress rule or the destination of an egress rule."""
         return self.source if self.direction is Direction.INGRESS else self.destination
 
@@ -112,10 +112,10 @@ class CalicoPolicy:
     order: float
     selector: Selector
     types: frozenset[Direction]
-    rules: Mapping[Direction, tuple[Rule, ...]] = field(hash=False)
+    rules: Mapping[Direction, tuple[CalicoRule, ...]] = field(hash=False)
     untracked: bool = False
     pre_dnat: bool = False
-    on_forward: bool = False
+    apply_on_forward: bool = False
 
     @property
     def is_normal(self) -> bool:
@@ -133,7 +133,7 @@ class CalicoPolicy:
         return self.order, self.policy.name, self.policy.namespace, self.policy.kind.value
 
 
-def read_policy(policy: Policy) -> CalicoPolicy:
+def parse_calico_policy(policy: Policy) -> CalicoPolicy:
     """Parse a policy of a projectcalico.org kind.
 
     Raises:
@@ -142,7 +142,7 @@ def read_policy(policy: Policy) -> CalicoPolicy:
     spec = policy.specs[0]
     rules = {
         direction: tuple(
-            read_rule(fields, f"{policy.path}/{direction.value}/{index}", direction, policy.namespace)
+            parse_calico_rule(fields, f"{policy.path}/{direction.value}/{index}", direction, policy.namespace)
             for index, fields in enumerate(spec.get(direction.value) or ())
         )
         for direction in Direction
@@ -157,30 +157,30 @@ def read_policy(policy: Policy) -> CalicoPolicy:
         rules=rules,
         untracked=bool(spec.get("doNotTrack")),
         pre_dnat=bool(spec.get("preDNAT")),
-        on_forward=bool(spec.get("applyOnForward")),
+        apply_on_forward=bool(spec.get("applyOnForward")),
     )
 
 
-def read_rule(fields: Mapping[str, Any], name: str, direction: Direction, namespace: str) -> Rule:
+def parse_calico_rule(fields: Mapping[str, Any], name: str, direction: Direction, namespace: str) -> CalicoRule:
     """Parse one rule; `namespace` is "" for a global policy.
 
     Raises:
         ValueError: the rule is invalid.
     """
     entities = [fields.get("source") or _EMPTY, fields.get("destination") or _EMPTY]
-    source, destination = (_side(entity, namespace) for entity in entities)
+    source, destination = (_parse_entity(entity, namespace) for entity in entities)
     protocols = _protocols(fields)
     excluded = [net for entity in entities for net in entity.get("notNets") or ()]
-    return Rule(
+    return CalicoRule(
         name=name,
         direction=direction,
-        action=Action(fields.get("action", "")),
+        action=CalicoAction(fields.get("action", "")),
         source=source,
         destination=destination,
         protocols=protocols,
         families=_families(fields, entities, protocols),
         icmp=_icmp(fields),
-        ignored=any(any_network(net).prefixlen == 0 for net in excluded),
+        ignored=any(parse_cidr(net).prefixlen == 0 for net in excluded),
         layer_7=bool(fields.get("http")),
     )
 
@@ -215,16 +215,16 @@ def _types(spec: Mapping[str, Any]) -> frozenset[Direction]:
     return frozenset(Direction) if spec.get("ingress") else frozenset({Direction.EGRESS})
 
 
-def _side(fields: Mapping[str, Any], namespace: str) -> Side:
+def _parse_entity(fields: Mapping[str, Any], namespace: str) -> EntityRule:
     nets, not_nets = fields.get("nets"), fields.get("notNets")
     service = fields.get("services")
     ports = fields.get("ports")
-    return Side(
-        peer=rule_peer(fields, namespace),
-        nets=(addresses(nets) if nets else ALL_ADDRESSES) - addresses(not_nets or ()),
-        nets_v6=(dual_stack(nets) & ALL_IPV6 if nets else ALL_IPV6) - dual_stack(not_nets or ()),
-        ports=calico_ports(ports) if ports else None,
-        not_ports=calico_ports(fields.get("notPorts") or ()),
+    return EntityRule(
+        selector=entity_selector(fields, namespace),
+        nets=(ipv4_set(nets) if nets else ALL_IPV4) - ipv4_set(not_nets or ()),
+        nets_v6=(dual_stack_set(nets) & ALL_IPV6 if nets else ALL_IPV6) - dual_stack_set(not_nets or ()),
+        ports=parse_calico_ports(ports) if ports else None,
+        not_ports=parse_calico_ports(fields.get("notPorts") or ()),
         service=(service.get("namespace") or namespace, service["name"]) if service else None,
         domains=frozenset(fields.get("domains") or ()),
     )
@@ -243,7 +243,7 @@ def _families(fields: Mapping[str, Any], entities: list[Mapping[str, Any]], prot
     for entity in entities:
         # Felix skips a rule for an IP version if either list has CIDRs of the other version only.
         for nets in filter(None, (entity.get("nets"), entity.get("notNets"))):
-            families &= {any_network(net).version for net in nets}
+            families &= {parse_cidr(net).version for net in nets}
     if protocols == protocol_bits("ICMP"):
         families &= {_IPV4}
     if protocols == protocol_bits("ICMPv6"):
@@ -255,10 +255,12 @@ def _icmp(fields: Mapping[str, Any]) -> IntervalSet | None:
     included, excluded = fields.get("icmp"), fields.get("notICMP")
     if not included and not excluded:
         return None
-    return (_messages(included) if included else ALL_ICMP) - (_messages(excluded) if excluded else IntervalSet())
+    return (_icmp_messages(included) if included else ALL_ICMP) - (
+        _icmp_messages(excluded) if excluded else IntervalSet()
+    )
 
 
-def _messages(fields: Mapping[str, Any]) -> IntervalSet:
+def _icmp_messages(fields: Mapping[str, Any]) -> IntervalSet:
     if fields.get("type") is None:
         return ALL_ICMP
     first = int(fields["type"]) * 256

@@ -12,23 +12,23 @@ from itertools import groupby
 from operator import itemgetter
 from typing import TypeAlias
 
-from analysis.policy.calico.cluster_view import ClusterView, Stage, TierPolicies
+from analysis.policy.calico.cluster_view import ClusterView, EnforcementStage, TierPolicies
 from analysis.policy.calico.packet_sets import (
-    Bearers,
-    Bits,
-    Product,
-    Space,
+    BitDimension,
+    Dimension,
+    LabelDimension,
+    PacketSet,
+    concrete_packet_set,
     difference,
-    product_of,
-    product_of_today,
-    within,
+    is_subset,
+    symbolic_packet_set,
 )
-from analysis.policy.calico.rules import Action, CalicoPolicy, Rule
+from analysis.policy.calico.rules import CalicoAction, CalicoPolicy, CalicoRule
 from analysis.policy.model import Direction
-from analysis.policy.selectors.label_index import numbers_of
-from analysis.policy.selectors.overlaps import Overlaps, demands_of
+from analysis.policy.selectors.label_index import bit_positions
+from analysis.policy.selectors.overlaps import OverlapIndex, required_labels
 
-PARTS = 64
+MAX_PARTS = 64
 """A rule whose packet set splits into more parts than this is assumed to be reachable."""
 
 _IPV4 = 4
@@ -38,98 +38,100 @@ class TooManyPartsError(Exception):
     """A packet set split into more than `MAX_PARTS` parts."""
 
 
-class Shadows:
+class ShadowAnalysis:
     """Finds the shadowed rules of one cluster."""
 
     def __init__(self, view: ClusterView) -> None:
         self._view = view
-        self._inhabited = view.is_inhabited
-        self._standing = [
+        self._has_pods = view.has_pods
+        self._enforced = [
             (tier, (policy, self._subjects(policy)))
             for tier in view.tiers
             for policy in tier.policies
             if not policy.is_staged
         ]
-        self._overlaps = Overlaps([demands_of(policy.selector) for _, (policy, _) in self._standing])
-        self._passing = {
+        self._overlaps = OverlapIndex([required_labels(policy.selector) for _, (policy, _) in self._enforced])
+        self._tiers_with_pass = {
             tier.name
             for tier in view.tiers
             for policy in tier.policies
-            if any(rule.action is Action.PASS for rules in policy.rules.values() for rule in rules)
+            if any(rule.action is CalicoAction.PASS for rules in policy.rules.values() for rule in rules)
         }
-        self._today: dict[int, Product] = {}
-        self._before: dict[tuple[int, Direction], list[_Stretch]] = {}
+        self._concrete_cache: dict[int, PacketSet] = {}
+        self._tier_cache: dict[tuple[int, Direction], list[_TierEntries]] = {}
 
-    def over(self, policy: CalicoPolicy, rule: Rule) -> tuple[str, ...]:
+    def shadowing_rules(self, policy: CalicoPolicy, rule: CalicoRule) -> tuple[str, ...]:
         """Return the names of the rules that shadow `rule`; a single name if one rule suffices.
 
         The result is empty if the rule may be reachable. IPv6-only rules are not analysed.
         """
         if _IPV4 not in rule.families:
             return ()
-        first = self._first_over_one_packet(policy, rule)
+        first = self._first_match_for_sample(policy, rule)
         if first is not None:
             first_policy, first_rule = first
             if first_rule is rule:
                 return ()
-            packets = self._product(rule, self._subjects(policy))
-            if first_policy.tier not in self._passing and not difference(
-                packets, self._product(first_rule, self._subjects(first_policy))
+            packets = self._symbolic_set(rule, self._subjects(policy))
+            if first_policy.tier not in self._tiers_with_pass and not difference(
+                packets, self._symbolic_set(first_rule, self._subjects(first_policy))
             ):
                 return (first_rule.name,)
         tiers = self._tiers_before(policy, rule.direction)
-        if self._inhabited and not self._reckon(policy, rule, tiers, self._product_today):
+        if self._has_pods and not self._trace(policy, rule, tiers, self._concrete_set):
             return ()
-        return self._reckon(policy, rule, tiers, self._product)
+        return self._trace(policy, rule, tiers, self._symbolic_set)
 
-    def _first_over_one_packet(self, policy: CalicoPolicy, rule: Rule) -> tuple[CalicoPolicy, Rule] | None:
+    def _first_match_for_sample(self, policy: CalicoPolicy, rule: CalicoRule) -> tuple[CalicoPolicy, CalicoRule] | None:
         """Return the first rule that matches one sample packet of `rule`.
 
         This fast path proves most rules reachable and finds the shadowing rule for most others.
         """
-        packet = self._packet(policy, rule) if policy.is_normal and rule.direction in policy.types else None
+        packet = self._sample_packet(policy, rule) if policy.is_normal and rule.direction in policy.types else None
         if packet is None:
             return None
         member, product = packet
-        for tier, policies in self._view.standing(member, rule.direction, Stage.NORMAL):
+        for tier, policies in self._view.applicable_policies(member, rule.direction, EnforcementStage.NORMAL):
             match = next(
                 (
                     (owner, candidate)
                     for owner in policies
                     for candidate in owner.rules[rule.direction]
                     if candidate is rule
-                    or (_decides(candidate) and within(product, self._product_today(candidate, product[0])))
+                    or (_is_terminating(candidate) and is_subset(product, self._concrete_set(candidate, product[0])))
                 ),
                 None,
             )
-            if match is None and tier.drops:
+            if match is None and tier.default_deny:
                 return None
-            if match is not None and (match[1] is rule or match[1].action is not Action.PASS):
+            if match is not None and (match[1] is rule or match[1].action is not CalicoAction.PASS):
                 return match
         return None
 
-    def _packet(self, policy: CalicoPolicy, rule: Rule) -> tuple[int, Product] | None:
+    def _sample_packet(self, policy: CalicoPolicy, rule: CalicoRule) -> tuple[int, PacketSet] | None:
         """Return (selected endpoint, packet) for one packet that the rule matches, or None."""
         ingress = rule.direction is Direction.INGRESS
         local, peer = (rule.destination, rule.source) if ingress else (rule.source, rule.destination)
         index = self._view.index
         subjects = self._view.selected(policy)
-        if local.peer.known is not None:
-            subjects &= index.select(local.peer.known)
+        if local.selector.included is not None:
+            subjects &= index.select(local.selector.included)
         # An unknown address matches no label selector, so it is the least likely to be shadowed.
-        peers = index.everything + 1 if peer.peer.known is None else index.select(peer.peer.known)
+        peers = index.universe + 1 if peer.selector.included is None else index.select(peer.selector.included)
         if not subjects or not peers:
             return None
-        subject, other = Bits(subjects).one(), Bits(peers).one()
+        subject, other = BitDimension(subjects).sample(), BitDimension(peers).sample()
         sides = (other, subject) if ingress else (subject, other)
-        _, _, _, *header = self._product_today(rule, subject)
-        return subject.value.bit_length() - 1, (subject, *sides, *(each.one() for each in header))
+        _, _, _, *header = self._concrete_set(rule, subject)
+        return subject.value.bit_length() - 1, (subject, *sides, *(each.sample() for each in header))
 
-    def _reckon(self, policy: CalicoPolicy, rule: Rule, tiers: list[_Stretch], build_set: _Reading) -> tuple[str, ...]:
-        trace = _Walk(build_set(rule, self._subjects(policy)))
+    def _trace(
+        self, policy: CalicoPolicy, rule: CalicoRule, tiers: list[_TierEntries], build_set: _SetBuilder
+    ) -> tuple[str, ...]:
+        trace = _Trace(build_set(rule, self._subjects(policy)))
         try:
             for tier, entries in tiers:
-                if self._ask(trace, tier, entries, rule, build_set):
+                if self._trace_tier(trace, tier, entries, rule, build_set):
                     break
                 if not trace.rest:
                     return trace.shadows
@@ -137,114 +139,120 @@ class Shadows:
             return ()
         return () if trace.rest else trace.shadows
 
-    def _ask(self, trace: _Walk, tier: TierPolicies, entries: list[_Entry], until: Rule, build_set: _Reading) -> bool:
+    def _trace_tier(
+        self, trace: _Trace, tier: TierPolicies, entries: list[_Entry], until: CalicoRule, build_set: _SetBuilder
+    ) -> bool:
         """Trace the set through a tier. Return True once it reaches `until` or is empty."""
-        passed: list[Product] = []
+        passed: list[PacketSet] = []
         for policy, subjects in entries:
             for rule in policy.rules[until.direction]:
                 if rule is until:
                     return True
-                if not _decides(rule):
+                if not _is_terminating(rule):
                     continue
                 other = build_set(rule, subjects)
-                if rule.action is Action.PASS:
-                    passed += trace.meeting(other)
-                trace.meet(rule.name, other)
+                if rule.action is CalicoAction.PASS:
+                    passed += trace.intersecting(other)
+                trace.subtract_rule(rule.name, other)
                 if not trace.rest and not passed:
                     return True
-        if tier.drops:
+        if tier.default_deny:
             for _, subjects in entries:
-                trace.end(f"tier/{tier.name}/end", subjects)
+                trace.subtract_endpoints(f"tier/{tier.name}/end", subjects)
         trace.rest += passed
         return False
 
-    def _tiers_before(self, policy: CalicoPolicy, direction: Direction) -> list[_Stretch]:
+    def _tiers_before(self, policy: CalicoPolicy, direction: Direction) -> list[_TierEntries]:
         """Return the tiers up to the policy's, with the policies of the same stage whose endpoints may overlap."""
         key = id(policy), direction
-        if key not in self._before:
-            self._before[key] = list(self._found_before(policy, direction))
-        return self._before[key]
+        if key not in self._tier_cache:
+            self._tier_cache[key] = list(self._find_tiers_before(policy, direction))
+        return self._tier_cache[key]
 
-    def _found_before(self, policy: CalicoPolicy, direction: Direction) -> Iterator[_Stretch]:
+    def _find_tiers_before(self, policy: CalicoPolicy, direction: Direction) -> Iterator[_TierEntries]:
         selected = self._subjects(policy)
         stage = policy.untracked, policy.pre_dnat
-        candidates = numbers_of(self._overlaps.near(demands_of(policy.selector)))
-        for tier, entries in groupby((self._standing[number] for number in candidates), key=itemgetter(0)):
+        candidates = bit_positions(self._overlaps.candidates(required_labels(policy.selector)))
+        for tier, entries in groupby((self._enforced[number] for number in candidates), key=itemgetter(0)):
             relevant = [
                 (each, subjects)
                 for _, (each, subjects) in entries
                 if direction in each.types
                 and (each.untracked, each.pre_dnat) == stage
-                and (each.on_forward or not policy.on_forward)
-                and not selected.apart(subjects)
+                and (each.apply_on_forward or not policy.apply_on_forward)
+                and not selected.is_disjoint(subjects)
             ]
             if relevant:
-                yield (tier if policy.is_normal else replace(tier, drops=False)), relevant
+                yield (tier if policy.is_normal else replace(tier, default_deny=False)), relevant
             if tier.name == policy.tier:
                 return
 
-    def _subjects(self, policy: CalicoPolicy) -> Space:
+    def _subjects(self, policy: CalicoPolicy) -> Dimension:
         """Return the selected endpoints, or the symbolic selector if there is no pod inventory."""
-        return Bits(self._view.selected(policy)) if self._inhabited else Bearers(policy.selector)
+        return BitDimension(self._view.selected(policy)) if self._has_pods else LabelDimension(policy.selector)
 
-    def _product(self, rule: Rule, subjects: Space) -> Product:
-        return product_of(rule, subjects, self._view.index)
+    def _symbolic_set(self, rule: CalicoRule, subjects: Dimension) -> PacketSet:
+        return symbolic_packet_set(rule, subjects, self._view.index)
 
-    def _product_today(self, rule: Rule, subjects: Space) -> Product:
-        if id(rule) not in self._today:
-            self._today[id(rule)] = product_of_today(rule, subjects, self._view.index)
-        return (subjects, *self._today[id(rule)][1:])
+    def _concrete_set(self, rule: CalicoRule, subjects: Dimension) -> PacketSet:
+        if id(rule) not in self._concrete_cache:
+            self._concrete_cache[id(rule)] = concrete_packet_set(rule, subjects, self._view.index)
+        return (subjects, *self._concrete_cache[id(rule)][1:])
 
 
-def _decides(rule: Rule) -> bool:
+def _is_terminating(rule: CalicoRule) -> bool:
     """Return whether a match ends the evaluation of the tier."""
-    return rule.action is not Action.LOG and _IPV4 in rule.families and not (rule.ignored or rule.layer_7)
+    return rule.action is not CalicoAction.LOG and _IPV4 in rule.families and not (rule.ignored or rule.layer_7)
 
 
-_Entry: TypeAlias = tuple[CalicoPolicy, Space]
-_Stretch: TypeAlias = tuple[TierPolicies, list[_Entry]]
-_Reading: TypeAlias = Callable[[Rule, Space], Product]
+_Entry: TypeAlias = tuple[CalicoPolicy, Dimension]
+_TierEntries: TypeAlias = tuple[TierPolicies, list[_Entry]]
+_SetBuilder: TypeAlias = Callable[[CalicoRule, Dimension], PacketSet]
 
 
 @dataclass
-class _Walk:
+class _Trace:
     """The packets of a rule that no earlier rule has matched yet."""
 
-    origin: Product
+    origin: PacketSet
 
     def __post_init__(self) -> None:
         self.rest = [self.origin]
-        self._met: dict[str, bool] = {}
+        self._covers_origin: dict[str, bool] = {}
 
     @property
     def shadows(self) -> tuple[str, ...]:
         """The names of the rules that removed packets; a single name if one rule covers them all."""
-        sole = next((name for name, covers in self._met.items() if covers), None)
-        return (sole,) if sole else tuple(self._met)
+        sole = next((name for name, covers in self._covers_origin.items() if covers), None)
+        return (sole,) if sole else tuple(self._covers_origin)
 
-    def meeting(self, other: Product) -> list[Product]:
+    def intersecting(self, other: PacketSet) -> list[PacketSet]:
         """Return the remaining parts that may intersect `other`."""
         return [
-            part for part in self.rest if not any(left.apart(right) for left, right in zip(part, other, strict=True))
+            part
+            for part in self.rest
+            if not any(left.is_disjoint(right) for left, right in zip(part, other, strict=True))
         ]
 
-    def meet(self, name: str, other: Product) -> None:
+    def subtract_rule(self, name: str, other: PacketSet) -> None:
         """Remove the packets that a rule matches."""
         remainders = [difference(part, other) for part in self.rest]
-        self._take(name, remainders, lambda: difference(self.origin, other))
+        self._update(name, remainders, lambda: difference(self.origin, other))
 
-    def end(self, name: str, subjects: Space) -> None:
+    def subtract_endpoints(self, name: str, subjects: Dimension) -> None:
         """Remove all packets of the given endpoints."""
 
-        def without(part: Product) -> list[Product]:
+        def without(part: PacketSet) -> list[PacketSet]:
             rest = part[0].minus(subjects)
             return [] if rest is None else [(rest, *part[1:])]
 
-        self._take(name, [without(part) for part in self.rest], lambda: without(self.origin))
+        self._update(name, [without(part) for part in self.rest], lambda: without(self.origin))
 
-    def _take(self, name: str, remainders: list[list[Product]], origin_remainder: Callable[[], list[Product]]) -> None:
+    def _update(
+        self, name: str, remainders: list[list[PacketSet]], origin_remainder: Callable[[], list[PacketSet]]
+    ) -> None:
         if any(rest != [part] for part, rest in zip(self.rest, remainders, strict=True)):
-            self._met[name] = self._met.get(name, False) or not origin_remainder()
+            self._covers_origin[name] = self._covers_origin.get(name, False) or not origin_remainder()
             self.rest = [part for rest in remainders for part in rest]
-            if len(self.rest) > PARTS:
+            if len(self.rest) > MAX_PARTS:
                 raise TooManyPartsError

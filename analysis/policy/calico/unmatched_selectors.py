@@ -4,40 +4,40 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from analysis.core.formatting import count, listed
+from analysis.core.formatting import format_list, pluralize
 from analysis.policy.calico.cluster_view import ClusterView
 from analysis.policy.model import World
-from analysis.policy.selectors.label_index import numbers_of
+from analysis.policy.selectors.label_index import bit_positions
 from analysis.policy.selectors.terms import And, Equal, Has, In, LabelTest, Not, Selector
 
 
-def why_nobody(view: ClusterView, world: World, selector: Selector, *, subjects: bool) -> str:
+def explain_unmatched(view: ClusterView, world: World, selector: Selector, *, subjects: bool) -> str:
     """Name the missing label, or the remote pods that would match.
 
     Set `subjects` for a selector of the endpoints that a policy applies to, as opposed to a rule's peers.
     """
-    remote = view.abroad_index.select(selector)
-    pods = count(remote.bit_count(), "pod")
+    remote = view.remote_index.select(selector)
+    pods = pluralize(remote.bit_count(), "pod")
     if remote and subjects:
         return f"{pods} in other clusters would match, but a policy applies only to the local cluster"
     if remote and not world.options.federation:
-        clusters = listed(sorted({view.abroad[number].cluster for number in numbers_of(remote)}))
+        clusters = format_list(sorted({view.remote_pods[number].cluster for number in bit_positions(remote)}))
         return f"{pods} in {clusters} would match, but remote pods require federation or network sets with these labels"
-    for term in _tests(selector):
+    for term in _conjuncts(selector):
         if not view.index.select(term):
-            return _missing(view, term)
+            return _describe_missing(view, term)
     return f"no endpoint matches {selector.canonical}"
 
 
-def _tests(selector: Selector) -> Iterator[Selector]:
+def _conjuncts(selector: Selector) -> Iterator[Selector]:
     if isinstance(selector, And):
         for term in selector.terms:
-            yield from _tests(term)
+            yield from _conjuncts(term)
     elif isinstance(selector, LabelTest | Not):
         yield selector
 
 
-def _missing(view: ClusterView, term: Selector) -> str:
+def _describe_missing(view: ClusterView, term: Selector) -> str:
     match term:
         case Has(key):
             return f"no endpoint has the label {key}"
@@ -45,5 +45,7 @@ def _missing(view: ClusterView, term: Selector) -> str:
             values = view.index.values(key)
             if not values:
                 return f"no endpoint has the label {key}"
-            return f"no endpoint matches {term.canonical}; found " + listed([f'"{each}"' for each in sorted(values)])
+            return f"no endpoint matches {term.canonical}; found " + format_list(
+                [f'"{each}"' for each in sorted(values)]
+            )
     return f"no endpoint matches {term.canonical}"

@@ -9,7 +9,16 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from analysis.policy.additive import WITH_PORTS, Block, Peers, PortSpan, Rule, Unit, network, span
+from analysis.policy.additive import (
+    PORT_PROTOCOLS,
+    AdditiveRule,
+    IpBlock,
+    ParsedSpec,
+    PortMatch,
+    RulePeers,
+    parse_port,
+    parse_rule_cidr,
+)
 from analysis.policy.identity import (
     API_SERVER,
     CLUSTER,
@@ -21,12 +30,19 @@ from analysis.policy.identity import (
     RESERVED,
     SPECIAL_ENTITIES,
     WORLD,
-    pods_of,
+    build_pod_selector,
 )
 from analysis.policy.model import Direction, Policy, PolicyKind, Protocol, Service, World
-from analysis.policy.selectors.label_selector import Requirement, Selector, equals, exists, matches, read_selector
+from analysis.policy.selectors.label_selector import (
+    LabelRequirement,
+    Selector,
+    equals,
+    exists,
+    matches,
+    parse_label_selector,
+)
 
-_SIDES = {Direction.INGRESS: "from", Direction.EGRESS: "to"}
+_PEER_PREFIXES = {Direction.INGRESS: "from", Direction.EGRESS: "to"}
 _UNRESOLVED = ("Nodes", "Groups", "FQDNs")
 _ICMP_TYPES = {
     "EchoReply": 0,
@@ -62,27 +78,27 @@ _ICMPV6_TYPES = {
 _LAYER_7 = ("serverNames", "listener", "terminatingTLS", "originatingTLS")
 
 
-def units_of(policy: Policy, cluster: str, world: World) -> Iterator[Unit]:
+def parse_cilium_specs(policy: Policy, cluster: str, world: World) -> Iterator[ParsedSpec]:
     """Parse each spec of a policy, except host policies. `cluster` is the Cluster Mesh name of its cluster."""
     for number, spec in enumerate(policy.specs):
         if "nodeSelector" not in spec:
             prefix = f"{policy.path}/specs/{number}" if number else policy.path
-            yield _Reader(policy, cluster, world).unit(spec, prefix)
+            yield _SpecParser(policy, cluster, world).parse(spec, prefix)
 
 
-class _Reader:
+class _SpecParser:
     def __init__(self, policy: Policy, cluster: str, world: World) -> None:
         self._namespace = policy.namespace if policy.kind is PolicyKind.CILIUM_NETWORK_POLICY else ""
         self._policy, self._local, self._world = policy, equals(CLUSTER, cluster), world
 
-    def unit(self, spec: Mapping[str, Any], prefix: str) -> Unit:
+    def parse(self, spec: Mapping[str, Any], prefix: str) -> ParsedSpec:
         default_deny = spec.get("enableDefaultDeny") or {}
         sections = [
             (direction, deny, spec.get(direction.value + ("Deny" if deny else "")) or ())
             for direction in Direction
             for deny in (False, True)
         ]
-        return Unit(
+        return ParsedSpec(
             policy=self._policy,
             path=prefix,
             subject=(self._local, *self._subject(spec)),
@@ -101,19 +117,21 @@ class _Reader:
     def _subject(self, spec: Mapping[str, Any]) -> Selector:
         if spec.get("endpointSelector") is None:
             return (equals(NAMESPACE),)  # Cilium rejects such a policy, so it selects nothing.
-        selector = _without_sources(read_selector(spec["endpointSelector"]))
+        selector = _strip_sources(parse_label_selector(spec["endpointSelector"]))
         if self._namespace:
             return (equals(NAMESPACE, self._namespace), *(each for each in selector if each.key != NAMESPACE))
         return (exists(NAMESPACE), *selector)
 
-    def _rule(self, rule: Mapping[str, Any], direction: Direction, deny: bool, path: str) -> Rule:
-        peers, empty_reason = self._peers(rule, _SIDES[direction])
+    def _rule(self, rule: Mapping[str, Any], direction: Direction, deny: bool, path: str) -> AdditiveRule:
+        peers, empty_reason = self._peers(rule, _PEER_PREFIXES[direction])
         ports = _ports(rule)
         if peers is None and ports is None:
-            peers, empty_reason = Peers(), "empty-rule"
-        return Rule(path, direction, deny, peers, ports, layer_7=not deny and _is_layer_7(rule), hollow=empty_reason)
+            peers, empty_reason = RulePeers(), "empty-rule"
+        return AdditiveRule(
+            path, direction, deny, peers, ports, layer_7=not deny and _is_layer_7(rule), empty_reason=empty_reason
+        )
 
-    def _peers(self, rule: Mapping[str, Any], prefix: str) -> tuple[Peers | None, str]:
+    def _peers(self, rule: Mapping[str, Any], prefix: str) -> tuple[RulePeers | None, str]:
         """Return (peers, dead rule reason); the reason is "" unless the peers are syntactically empty."""
         fields = {
             key.removeprefix(prefix): rule[key]
@@ -125,15 +143,15 @@ class _Reader:
         endpoints = [self._peer(each) for each in fields.get("Endpoints", ())]
         entities = [selector for each in fields.get("Entities", ()) for selector in self._entity(each)]
         services = [each for item in fields.get("Services", ()) for each in self._services(item)]
-        blocks = [Block(network(each)) for each in fields.get("CIDR", ())]
-        sets = [(each, self._networks(each)) for each in fields.get("CIDRSet", ())]
+        blocks = [IpBlock(parse_rule_cidr(each)) for each in fields.get("CIDR", ())]
+        sets = [(each, self._resolve_cidrs(each)) for each in fields.get("CIDRSet", ())]
         blocks += [
-            Block(network(each), tuple(map(network, item.get("except") or ())))
+            IpBlock(parse_rule_cidr(each), tuple(map(parse_rule_cidr, item.get("except") or ())))
             for item, cidrs in sets
             for each in cidrs or ()
         ]
         blocks += [
-            Block(network(f"{address}/32"))
+            IpBlock(parse_rule_cidr(f"{address}/32"))
             for service in services
             if service.selector is None
             for address, *_ in service.backends
@@ -141,14 +159,14 @@ class _Reader:
         unresolved = [f"{prefix}{name}" for name in _UNRESOLVED if fields.get(name)]
         unresolved += [f"{prefix}CIDRSet"] if any(cidrs is None for _, cidrs in sets) else []
         unresolved += [f"{prefix}Services"] if fields.get("Services") and not self._world.services else []
-        peers = Peers(
+        peers = RulePeers(
             selectors=(
                 *endpoints,
                 *entities,
                 *(self._backends(service) for service in services if service.selector is not None),
             ),
             blocks=tuple(blocks),
-            unknown=", ".join(unresolved),
+            unresolved=", ".join(unresolved),
             domains=tuple(name for each in fields.get("FQDNs", ()) for name in each.values()),
         )
         if not any(fields.values()):
@@ -156,13 +174,13 @@ class _Reader:
         return peers, "entity-none" if fields.get("Entities") == ["none"] and len(fields) == 1 else ""
 
     def _peer(self, document: Mapping[str, Any]) -> Selector:
-        selector = _without_sources(read_selector(document))
+        selector = _strip_sources(parse_label_selector(document))
         keys = {requirement.key for requirement in selector}
         if any(key.startswith(RESERVED) for key in keys):
             return selector
         has_namespace = NAMESPACE in keys
         has_namespace_labels = any(key.startswith(NAMESPACE_LABELS) for key in keys)
-        implicit: list[Requirement] = []
+        implicit: list[LabelRequirement] = []
         if not has_namespace and not (self._namespace and has_namespace_labels):
             implicit.append(equals(NAMESPACE, self._namespace) if self._namespace else exists(NAMESPACE))
         if CLUSTER not in keys and self._world.options_of(self._policy.cluster).default_local_cluster:
@@ -181,13 +199,13 @@ class _Reader:
             return ((self._local if name == "cluster" else exists(CLUSTER),), *((exists(each),) for each in reserved))
         return ((exists(WORLD if name == "world" else RESERVED + name),),)
 
-    def _networks(self, item: Mapping[str, Any]) -> tuple[str, ...] | None:
+    def _resolve_cidrs(self, item: Mapping[str, Any]) -> tuple[str, ...] | None:
         """Resolve a CIDRSet entry to CIDRs; None if it refers to no known CiliumCIDRGroup."""
         if item.get("cidr") is not None:
             return (item["cidr"],)
-        selector = read_selector(item.get("cidrGroupSelector"))
+        selector = parse_label_selector(item.get("cidrGroupSelector"))
         groups = [
-            group.networks
+            group.cidrs
             for group in self._world.cidr_groups
             if group.cluster == self._policy.cluster
             and (group.name == item["cidrGroupRef"] if item.get("cidrGroupRef") else matches(selector, group.labels))
@@ -197,7 +215,7 @@ class _Reader:
     def _services(self, item: Mapping[str, Any]) -> Iterator[Service]:
         by_name, by_selector = item.get("k8sService") or {}, item.get("k8sServiceSelector")
         namespace = (by_name or by_selector or {}).get("namespace") or self._policy.namespace
-        selector = read_selector((by_selector or {}).get("selector"))
+        selector = parse_label_selector((by_selector or {}).get("selector"))
         for service in self._world.services:
             if service.cluster != self._policy.cluster or (namespace and service.namespace != namespace):
                 continue
@@ -209,36 +227,39 @@ class _Reader:
         return (
             self._local,
             equals(NAMESPACE, service.namespace),
-            *pods_of(None, {"matchLabels": service.selector or {}}),
+            *build_pod_selector(None, {"matchLabels": service.selector or {}}),
         )
 
 
-def _without_sources(selector: Selector) -> Selector:
+def _strip_sources(selector: Selector) -> Selector:
     """Strip the `k8s:` and `any:` source prefixes from label keys."""
     return tuple(
-        Requirement(each.key.removeprefix("k8s:").removeprefix("any:"), each.operator, each.values) for each in selector
+        LabelRequirement(each.key.removeprefix("k8s:").removeprefix("any:"), each.operator, each.values)
+        for each in selector
     )
 
 
-def _ports(rule: Mapping[str, Any]) -> tuple[PortSpan, ...] | None:
-    ports: list[PortSpan] = []
+def _ports(rule: Mapping[str, Any]) -> tuple[PortMatch, ...] | None:
+    ports: list[PortMatch] = []
     for item in rule.get("toPorts") or ():
         for port in item.get("ports") or ({"port": "0"},):
-            ports += (span(each, port.get("port"), port.get("endPort")) for each in _protocols(port.get("protocol")))
+            ports += (
+                parse_port(each, port.get("port"), port.get("endPort")) for each in _protocols(port.get("protocol"))
+            )
     for item in rule.get("icmps") or ():
         for entry in item.get("fields") or ():
             if entry.get("family", "IPv4") == "IPv4":
                 number = _ICMP_TYPES.get(str(entry["type"]), entry["type"])
-                ports.append(PortSpan(Protocol.ICMP, int(number), int(number)))
+                ports.append(PortMatch(Protocol.ICMP, int(number), int(number)))
             else:
                 number = _ICMPV6_TYPES.get(str(entry["type"]), entry["type"])
-                ports.append(PortSpan(Protocol.ICMPV6, int(number), int(number)))
+                ports.append(PortMatch(Protocol.ICMPV6, int(number), int(number)))
     return tuple(ports) if rule.get("toPorts") or rule.get("icmps") else None
 
 
 def _protocols(name: str | None) -> tuple[Protocol, ...]:
     if not name or name.upper() == "ANY":
-        return WITH_PORTS
+        return PORT_PROTOCOLS
     return (Protocol(name.upper()),)
 
 

@@ -6,37 +6,37 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
-from analysis.core.formatting import count, listed
+from analysis.core.formatting import format_list, pluralize
 from analysis.core.plan import Plan
 from analysis.facts import Enforcement, Policies
-from analysis.policy.judges.flows import by_pair, flows_of
-from analysis.policy.judges.intent import intent_of, meant
-from analysis.policy.judges.observed import Fate, Tried
-from analysis.policy.judges.predicted import Said
+from analysis.policy.judges.flows import group_by_peers, observed_flows
+from analysis.policy.judges.intent import intent_of, is_intended
+from analysis.policy.judges.observed import FlowResult, ObservedFlow
+from analysis.policy.judges.predicted import PolicyPredictor
 
-NOTHING = "none"
+_NO_PORTS = "none"
 _HEADER = (
     "| from | to | intended | predicted | observed | probes |",
     "| --- | --- | --- | --- | --- | --- |",
 )
 
 
-def openings_table(plan: Plan, policies: Policies, enforcement: Enforcement) -> str:
+def render_access_table(plan: Plan, policies: Policies, enforcement: Enforcement) -> str:
     """Render all direct probes as Markdown, with mismatches first."""
-    predictor = Said(plan, policies, enforcement.participants)
-    flows = [flow for flow in flows_of(enforcement) if flow.direct]
-    rows = [_row(plan, predictor, pair, group) for pair, group in by_pair(flows).items()]
+    predictor = PolicyPredictor(plan, policies, enforcement.participants)
+    flows = [flow for flow in observed_flows(enforcement) if flow.direct]
+    rows = [_row(plan, predictor, pair, group) for pair, group in group_by_peers(flows).items()]
     differing = [row for row in rows if row.differs]
     return "\n".join(
         [
             f"# Network access: {plan.name}",
             "",
-            f"{count(len(flows), 'probe')} between {len(enforcement.participants)} endpoints. "
+            f"{pluralize(len(flows), 'probe')} between {len(enforcement.participants)} endpoints. "
             "Each row covers only the ports that were probed.",
             "",
-            *_over_ipv6(enforcement),
-            *_told("Mismatches", differing),
-            *_told("Consistent", [row for row in rows if not row.differs]),
+            *_ipv6_note(enforcement),
+            *_section("Mismatches", differing),
+            *_section("Consistent", [row for row in rows if not row.differs]),
         ]
     )
 
@@ -47,51 +47,58 @@ class _Row:
 
     source: str
     target: str
-    meant: str
-    said: str
-    done: str
-    tried: str
+    intended: str
+    predicted: str
+    observed: str
+    probes: str
 
     @property
     def differs(self) -> bool:
         """Whether the known values of intended, predicted and observed disagree."""
-        return len({self.meant, self.said, self.done} - {""}) > 1
+        return len({self.intended, self.predicted, self.observed} - {""}) > 1
 
     def __str__(self) -> str:
-        cells = self.source, self.target, self.meant or "unspecified", self.said or "unknown", self.done, self.tried
+        cells = (
+            self.source,
+            self.target,
+            self.intended or "unspecified",
+            self.predicted or "unknown",
+            self.observed,
+            self.probes,
+        )
         return f"| {' | '.join(cells)} |"
 
 
-def _row(plan: Plan, predictor: Said, pair: tuple[str, str], group: list[Tried]) -> _Row:
+def _row(plan: Plan, predictor: PolicyPredictor, pair: tuple[str, str], group: list[ObservedFlow]) -> _Row:
     intent = intent_of(plan)
-    specified = [(flow, allowed) for flow in group if (allowed := meant(intent, flow)) is not None]
+    specified = [(flow, allowed) for flow in group if (allowed := is_intended(intent, flow)) is not None]
     decided = [(flow, decision) for flow in group if (decision := predictor.decide(flow)) is not None]
     return _Row(
         *pair,
-        meant=_ports(flow for flow, allowed in specified if allowed) if specified else "",
-        said=_ports(flow for flow, decision in decided if decision.allowed) if decided else "",
-        done=_ports(flow for flow in group if flow.fate is Fate.PASSED),
-        tried=f"{len(group)}{_unclear(group)}",
+        intended=_format_ports(flow for flow, allowed in specified if allowed) if specified else "",
+        predicted=_format_ports(flow for flow, decision in decided if decision.allowed) if decided else "",
+        observed=_format_ports(flow for flow in group if flow.result is FlowResult.PASSED),
+        probes=f"{len(group)}{_inconclusive_note(group)}",
     )
 
 
-def _over_ipv6(enforcement: Enforcement) -> Iterator[str]:
+def _ipv6_note(enforcement: Enforcement) -> Iterator[str]:
     if enforcement.ipv6 is not None:
-        pods = f"Pods of {listed(enforcement.ipv6)} have" if enforcement.ipv6 else "No pod has"
+        pods = f"Pods of {format_list(enforcement.ipv6)} have" if enforcement.ipv6 else "No pod has"
         yield from (f"{pods} IPv6 addresses. IPv6 was not probed.", "")
 
 
-def _told(title: str, rows: list[_Row]) -> Iterator[str]:
+def _section(title: str, rows: list[_Row]) -> Iterator[str]:
     if rows:
         yield from (f"## {title}", "", *_HEADER, *map(str, rows), "")
 
 
-def _unclear(group: list[Tried]) -> str:
-    inconclusive = sum(flow.fate is not Fate.PASSED and bool(flow.doubt) for flow in group)
+def _inconclusive_note(group: list[ObservedFlow]) -> str:
+    inconclusive = sum(flow.result is not FlowResult.PASSED and bool(flow.uncertainty) for flow in group)
     return f", {inconclusive} inconclusive" if inconclusive else ""
 
 
-def _ports(flows: Iterable[Tried]) -> str:
+def _format_ports(flows: Iterable[ObservedFlow]) -> str:
     """Format as "TCP 8080, 26257; UDP 53"."""
     ports: defaultdict[str, set[int]] = defaultdict(set)
     for flow in flows:
@@ -100,4 +107,4 @@ def _ports(flows: Iterable[Tried]) -> str:
         f"{protocol} {', '.join(map(str, sorted(numbers)))}" if any(numbers) else protocol
         for protocol, numbers in sorted(ports.items())
     )
-    return "; ".join(parts) or NOTHING
+    return "; ".join(parts) or _NO_PORTS

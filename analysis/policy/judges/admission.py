@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from analysis.core.formatting import listed
+from analysis.core.formatting import format_list
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Policies
 from analysis.facts.findings import gap_findings
@@ -24,7 +24,7 @@ def judge_admission(policies: Policies) -> Verdict:
             violations.append(Finding(subject, "to be accepted", f"rejected: {admission.message}", cause))
         elif admission.dropped:
             cause = "the API server silently prunes unknown or misspelt fields"
-            dropped = f"{listed(admission.dropped)} dropped"
+            dropped = f"{format_list(admission.dropped)} dropped"
             violations.append(Finding(subject, "all fields to be preserved", dropped, cause))
     skipped = [
         item

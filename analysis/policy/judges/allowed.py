@@ -8,54 +8,54 @@ from analysis.core.plan import DATABASE, Plan
 from analysis.core.verdict import Verdict, not_applicable
 from analysis.facts import Enforcement, Policies
 from analysis.formation.members import database_of
-from analysis.policy.judges.flows import flows_by_intent, flows_of, judge_passing, ports_words
-from analysis.policy.judges.intent import DNS_PORT, DNS_PROTOCOLS, asks_own_dns, intent_of
-from analysis.policy.judges.observed import Tried, flow_words, role_of
+from analysis.policy.judges.flows import flows_by_intent, format_tcp_ports, judge_allowed, observed_flows
+from analysis.policy.judges.intent import DNS_PORT, DNS_PROTOCOLS, intent_of, is_local_dns_query
+from analysis.policy.judges.observed import ObservedFlow, format_protocol_port, role_of
 
 
 def judge_database_ports(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify cross-region connections between database pods on the SQL and RPC ports (NET-POL-005)."""
     console = database_of(plan).console_port
-    declared = {(a, b, port) for a, b, port in _declared(plan, DATABASE, DATABASE) if a != b and port != console}
+    declared = {(a, b, port) for a, b, port in _declared_ports(plan, DATABASE, DATABASE) if a != b and port != console}
     return _judge_between_database_pods(plan, policies, enforcement, declared)
 
 
 def judge_console_port(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify cross-region connections between database pods on the HTTP port (NET-POL-006)."""
     console = database_of(plan).console_port
-    declared = {(a, b, port) for a, b, port in _declared(plan, DATABASE, DATABASE) if a != b and port == console}
+    declared = {(a, b, port) for a, b, port in _declared_ports(plan, DATABASE, DATABASE) if a != b and port == console}
     return _judge_between_database_pods(plan, policies, enforcement, declared)
 
 
-def judge_inside_regions(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
+def judge_intra_region(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that database pods reach their local peers and their declared dependencies (NET-POL-008)."""
     intent = intent_of(plan)
-    declared = {(a, b, port) for a, b, port in _declared(plan, DATABASE, DATABASE) if a == b}
+    declared = {(a, b, port) for a, b, port in _declared_ports(plan, DATABASE, DATABASE) if a == b}
     others = {role.name for role in intent.roles} - {DATABASE}
-    return judge_passing(
+    return judge_allowed(
         plan,
         policies,
         enforcement,
         [
             flow
-            for flow in _meant(plan, enforcement)
+            for flow in _intended_direct_flows(plan, enforcement)
             if role_of(flow.source) == DATABASE
-            and (role_of(flow.target) in others or (role_of(flow.target) == DATABASE and not flow.crosses))
+            and (role_of(flow.target) in others or (role_of(flow.target) == DATABASE and not flow.cross_region))
         ],
         expected="database pods reach each other within a region, and reach their declared dependencies",
         key=lambda flow: (flow.source.region, flow.target.region, flow.trial.port),
-        required=_named(declared, DATABASE, DATABASE),
+        required=_describe_required(declared, DATABASE, DATABASE),
         what="connections from database pods to local peers and dependencies",
     )
 
 
 def judge_dns(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that database pods reach their cluster DNS over UDP and TCP (NET-POL-009)."""
-    return judge_passing(
+    return judge_allowed(
         plan,
         policies,
         enforcement,
-        [flow for flow in flows_of(enforcement) if asks_own_dns(flow) and role_of(flow.source) == DATABASE],
+        [flow for flow in observed_flows(enforcement) if is_local_dns_query(flow) and role_of(flow.source) == DATABASE],
         expected="database pods reach their cluster DNS over UDP and TCP",
         key=lambda flow: (flow.source.region, flow.trial.protocol),
         required={
@@ -74,17 +74,17 @@ def judge_clients(plan: Plan, policies: Policies, enforcement: Enforcement) -> V
     required: dict[Hashable, str] = {
         (source, key): name
         for source in sources
-        for key, name in _named(_declared(plan, source, DATABASE), source, DATABASE).items()
+        for key, name in _describe_required(_declared_ports(plan, source, DATABASE), source, DATABASE).items()
     }
     if not required:
         return not_applicable("declared clients reach the database", "policy.allow declares no clients of the database")
-    return judge_passing(
+    return judge_allowed(
         plan,
         policies,
         enforcement,
         [
             flow
-            for flow in _meant(plan, enforcement)
+            for flow in _intended_direct_flows(plan, enforcement)
             if role_of(flow.source) in sources and role_of(flow.target) == DATABASE
         ],
         expected="declared clients reach the database on their declared ports",
@@ -100,34 +100,34 @@ def _judge_between_database_pods(
     ports = {port for _, _, port in declared}
     if not ports:
         return not_applicable("database pods of all regions reach each other", "policy.allow lists no such port")
-    return judge_passing(
+    return judge_allowed(
         plan,
         policies,
         enforcement,
         [
             flow
-            for flow in _meant(plan, enforcement)
-            if flow.between(DATABASE, DATABASE) and flow.crosses and flow.trial.port in ports
+            for flow in _intended_direct_flows(plan, enforcement)
+            if flow.between(DATABASE, DATABASE) and flow.cross_region and flow.trial.port in ports
         ],
-        expected=f"database pods of every region reach those of every other on {ports_words(ports)}",
+        expected=f"database pods of every region reach those of every other on {format_tcp_ports(ports)}",
         key=lambda flow: (flow.source.region, flow.target.region, flow.trial.port),
-        required=_named(declared, DATABASE, DATABASE),
-        what=f"cross-region connections between database pods on {ports_words(ports)}",
+        required=_describe_required(declared, DATABASE, DATABASE),
+        what=f"cross-region connections between database pods on {format_tcp_ports(ports)}",
     )
 
 
-def _meant(plan: Plan, enforcement: Enforcement) -> list[Tried]:
+def _intended_direct_flows(plan: Plan, enforcement: Enforcement) -> list[ObservedFlow]:
     return [flow for flow in flows_by_intent(enforcement, intent_of(plan))[True] if flow.direct]
 
 
-def _declared(plan: Plan, source: str, target: str) -> set[tuple[str, str, int]]:
+def _declared_ports(plan: Plan, source: str, target: str) -> set[tuple[str, str, int]]:
     """Return the (source region, target region, port) triples that the intent allows between two roles."""
     intent, names = intent_of(plan), [region.name for region in plan.regions]
     return {(a, b, port) for a in names for b in names for port in intent.ports((source, a), (target, b))}
 
 
-def _named(declared: Iterable[tuple[str, str, int]], source: str, target: str) -> dict[Hashable, str]:
+def _describe_required(declared: Iterable[tuple[str, str, int]], source: str, target: str) -> dict[Hashable, str]:
     return {
-        (a, b, port): f"{flow_words('TCP', port)}, {source} pods of {a} -> {target} pods of {b}"
+        (a, b, port): f"{format_protocol_port('TCP', port)}, {source} pods of {a} -> {target} pods of {b}"
         for a, b, port in sorted(declared)
     }

@@ -6,10 +6,10 @@ from collections.abc import Iterable
 from dataclasses import replace
 from ipaddress import IPv4Address
 
-from analysis.core.cache import once
+from analysis.core.cache import cached_on_facts
 from analysis.core.plan import DATABASE, Plan
 from analysis.core.verdict import Finding
-from analysis.facts import Enforcement, Gap, Participant, Party, Policies, WitnessProbe
+from analysis.facts import Enforcement, Gap, Participant, PeerKind, Policies, WitnessProbe
 from analysis.facts.findings import gap_findings
 from analysis.policy.judges.coverage import planned_pod
 from analysis.policy.judges.intent import intent_of
@@ -17,7 +17,7 @@ from analysis.policy.judges.labels import database_pods
 from analysis.policy.model import Direction, EndpointKind, Engine, World
 from analysis.policy.read import world_of
 from analysis.policy.remainder.flows import DEFAULT_ALLOW
-from analysis.policy.remainder.search import Excess, Remainder, remainder
+from analysis.policy.remainder.search import ExcessFlows, Remainder, compute_remainder
 
 _INPUTS = ("objects", "endpoints", "namespaces", "accounts", "services", "settings")
 _EXPECTED = "the policy objects to allow only what policy.allow declares"
@@ -33,7 +33,7 @@ def remainder_findings(
 
     `direction` selects flows with non-database peers; None selects both directions between database pods.
     """
-    world, result = remainder_of(policies, plan, probe_addresses(enforcement.participants))
+    world, result = evaluate_remainder(policies, plan, probe_addresses(enforcement.participants))
     may_federate = world.engine is Engine.CALICO and not world.options.federation
     unread = [gap for gap in policies.gaps if gap.concerns(*_INPUTS) or (may_federate and gap.concerns("remotes"))]
     unknown = [each for each in result.unknown if direction in (None, each.direction)]
@@ -48,7 +48,7 @@ def remainder_findings(
         if direction is not (None if excess.internal else excess.direction):
             continue
         probe = probes.get((excess.pod.cluster, excess.direction.value, excess.rule, excess.internal))
-        certain = (excess.pod.cluster, excess.direction) not in uncertain and _observed(
+        certain = (excess.pod.cluster, excess.direction) not in uncertain and _inputs_complete(
             plan, excess, unread, enforcement
         )
         if certain or (probe and probe.arrived):
@@ -60,11 +60,11 @@ def remainder_findings(
 
 def probe_addresses(participants: Iterable[Participant]) -> frozenset[IPv4Address]:
     """Return the addresses of test pods with a role, which a controller may have added to a network set."""
-    return frozenset(each.address for each in participants if each.party is Party.ROLE)
+    return frozenset(each.address for each in participants if each.kind is PeerKind.ROLE)
 
 
-@once
-def remainder_of(policies: Policies, plan: Plan, transient: frozenset[IPv4Address]) -> tuple[World, Remainder]:
+@cached_on_facts
+def evaluate_remainder(policies: Policies, plan: Plan, transient: frozenset[IPv4Address]) -> tuple[World, Remainder]:
     """Return the policy model and its remainder. A region without database pods is evaluated for a planned pod."""
     world = world_of(policies, plan)
     role = next((each for each in intent_of(plan).roles if each.name == DATABASE), None)
@@ -82,10 +82,10 @@ def remainder_of(policies: Policies, plan: Plan, transient: frozenset[IPv4Addres
         if all(pod.cluster != region.name for pod in database)
     ]
     world = replace(world, endpoints=(*world.endpoints, *planned))
-    return world, remainder(plan, world, [*database, *planned], transient.union(policies.transient))
+    return world, compute_remainder(plan, world, [*database, *planned], transient.union(policies.transient))
 
 
-def _observed(plan: Plan, excess: Excess, unread: list[Gap], enforcement: Enforcement) -> bool:
+def _inputs_complete(plan: Plan, excess: ExcessFlows, unread: list[Gap], enforcement: Enforcement) -> bool:
     """Return whether the clusters of both ends of the witness were read completely."""
     witness = excess.witness
     if enforcement.ipv6 and witness.address.version == 6:  # the IPv6 addresses of pods are not read
@@ -98,7 +98,7 @@ def _subject(cluster: str, direction: Direction) -> str:
     return f"{direction.value} of the database pods of {cluster}"
 
 
-def _finding(excess: Excess, probe: WitnessProbe | None) -> Finding:
+def _finding(excess: ExcessFlows, probe: WitnessProbe | None) -> Finding:
     pod, witness = excess.pod, excess.witness
     ends = [excess.peer, f"{pod.namespace}/{pod.name}"]
     source, target = ends if excess.direction is Direction.INGRESS else ends[::-1]
@@ -111,12 +111,12 @@ def _finding(excess: Excess, probe: WitnessProbe | None) -> Finding:
     return Finding(
         f"{_subject(pod.cluster, excess.direction)}: {allows} undeclared {witness.extent}",
         _EXPECTED,
-        f"witness: {source} -> {target}, {witness.packet}; {_live(probe)}",
+        f"witness: {source} -> {target}, {witness.packet}; {_describe_probe(probe)}",
         cause,
     )
 
 
-def _live(probe: WitnessProbe | None) -> str:
+def _describe_probe(probe: WitnessProbe | None) -> str:
     if probe is None:
         return "not probed"
     if probe.arrived is None:

@@ -5,28 +5,28 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from analysis.facts import Participant
-from analysis.policy.judges.observed import Fate, Tried
+from analysis.policy.judges.observed import FlowResult, ObservedFlow
 
-Place = tuple[str, str]
+_Location = tuple[str, str]
 
 
-class Ways:
+class WorkingPaths:
     """The ordered node pairs between which at least one probe succeeded."""
 
-    def __init__(self, flows: Iterable[Tried]) -> None:
-        self._open: set[tuple[Place, Place]] = set()
+    def __init__(self, flows: Iterable[ObservedFlow]) -> None:
+        self._open: set[tuple[_Location, _Location]] = set()
         for flow in flows:
-            if flow.fate is Fate.PASSED:
-                source, target = _place(flow.source), _place(flow.target)
+            if flow.result is FlowResult.PASSED:
+                source, target = _locate(flow.source), _locate(flow.target)
                 self._open |= {(source, target), (source, (target[0], ""))}
 
-    def is_open(self, flow: Tried) -> bool:
+    def is_open(self, flow: ObservedFlow) -> bool:
         """Return whether any probe succeeded between the flow's nodes.
 
         A target without a node, such as a cluster IP, matches any node of its region.
         """
-        return (_place(flow.source), _place(flow.target)) in self._open
+        return (_locate(flow.source), _locate(flow.target)) in self._open
 
 
-def _place(participant: Participant) -> Place:
+def _locate(participant: Participant) -> _Location:
     return participant.region, participant.node

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from ipaddress import IPv4Address
 
-from analysis.core.formatting import listed
+from analysis.core.formatting import format_list
 from analysis.core.plan import DATABASE, Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Policies
@@ -16,7 +16,7 @@ from analysis.policy.decide import Evaluator
 from analysis.policy.judges.intent import intent_of
 from analysis.policy.model import (
     Direction,
-    EndDecision,
+    DirectionDecision,
     Endpoint,
     EndpointKind,
     Flow,
@@ -31,13 +31,13 @@ from analysis.policy.unmodelled import unmodelled_kinds
 STAGED = frozenset({PolicyKind.STAGED_GLOBAL_NETWORK_POLICY})
 """Kinds that preview a policy without enforcing it."""
 
-_UNTOUCHED = ("not-policed", "non-isolated", "default-allow", "itself")
+_DEFAULT_DECIDERS = ("not-policed", "non-isolated", "default-allow", "itself")
 _PROFILE = "profile/"
-_NOBODY = Endpoint("external", EndpointKind.EXTERNAL, IPv4Address("192.0.2.1"))
+_EXTERNAL_PEER = Endpoint("external", EndpointKind.EXTERNAL, IPv4Address("192.0.2.1"))
 _PORT = 1
 
 
-def judge_present(plan: Plan, policies: Policies) -> Verdict:
+def judge_policy_coverage(plan: Plan, policies: Policies) -> Verdict:
     """Verify that each region's database labels are selected for ingress and egress (NET-POL-014)."""
     world = world_of(policies, plan)
     gaps = gap_findings(policies.gaps, "objects", "namespaces")
@@ -48,19 +48,21 @@ def judge_present(plan: Plan, policies: Policies) -> Verdict:
             continue
         local = [policy for policy in world.policies if policy.cluster == region.name and policy.kind not in STAGED]
         covered = {
-            direction for policy in local for direction in directions(world, policy, planned_pod(plan, region.name))
+            direction
+            for policy in local
+            for direction in selected_directions(world, policy, planned_pod(plan, region.name))
         }
         missing = [direction for direction in Direction if direction not in covered]
         unmodelled = [next(unmodelled_kinds(world, planned_pod(plan, region.name), each), "") for each in missing]
         if missing and all(unmodelled):
             gaps.append(Finding(f"cluster {region.name}", "policies of modelled kinds", f"{unmodelled[0]} may apply"))
         elif missing:
-            uncovered = listed(direction.value for direction in missing)
+            uncovered = format_list(direction.value for direction in missing)
             violations.append(
                 Finding(
                     f"cluster {region.name}",
                     f"ingress and egress policy that selects the database pods of {region.name}",
-                    _instead(plan, world, local, region.name)
+                    _describe_mismatch(plan, world, local, region.name)
                     or f"none of {len(local)} policies selects them for {uncovered}",
                     "policies are not replicated between clusters" if not local else None,
                 )
@@ -74,34 +76,34 @@ def judge_present(plan: Plan, policies: Policies) -> Verdict:
     )
 
 
-def directions(world: World, policy: Policy, pod: Endpoint) -> frozenset[Direction]:
+def selected_directions(world: World, policy: Policy, pod: Endpoint) -> frozenset[Direction]:
     """Return the directions in which a policy selects a pod, regardless of the enforcement mode."""
     options = replace(world.options_of(pod.cluster), enforcement_mode="default")
-    world = replace(world, policies=(policy,), endpoints=(pod, _NOBODY), host_endpoints=())
+    world = replace(world, policies=(policy,), endpoints=(pod, _EXTERNAL_PEER), host_endpoints=())
     evaluator = Evaluator(replace(world, options=options, options_by_cluster={}))
-    egress = evaluator.decide(Flow(pod, _NOBODY, Protocol.TCP, _PORT)).egress
-    ingress = evaluator.decide(Flow(_NOBODY, pod, Protocol.TCP, _PORT)).ingress
+    egress = evaluator.decide(Flow(pod, _EXTERNAL_PEER, Protocol.TCP, _PORT)).egress
+    ingress = evaluator.decide(Flow(_EXTERNAL_PEER, pod, Protocol.TCP, _PORT)).ingress
     decisions = ((Direction.EGRESS, egress), (Direction.INGRESS, ingress))
-    return frozenset(direction for direction, end in decisions if not _untouched(end))
+    return frozenset(direction for direction, end in decisions if not _decided_by_default(end))
 
 
-def _untouched(end: EndDecision) -> bool:
-    return end.decider in _UNTOUCHED or end.decider.startswith(_PROFILE)
+def _decided_by_default(end: DirectionDecision) -> bool:
+    return end.decider in _DEFAULT_DECIDERS or end.decider.startswith(_PROFILE)
 
 
-def _instead(plan: Plan, world: World, local: list[Policy], region: str) -> str:
+def _describe_mismatch(plan: Plan, world: World, local: list[Policy], region: str) -> str:
     """Describe a cluster that has no policies or those of another region; otherwise return ""."""
     if not local:
         return "the cluster has no enforced policy"
-    misplaced = sorted(set(_about_others(plan, world, local, region)))
-    return listed(misplaced) if misplaced else ""
+    misplaced = sorted(set(_misplaced_policies(plan, world, local, region)))
+    return format_list(misplaced) if misplaced else ""
 
 
-def _about_others(plan: Plan, world: World, local: list[Policy], region: str) -> Iterator[str]:
+def _misplaced_policies(plan: Plan, world: World, local: list[Policy], region: str) -> Iterator[str]:
     for other in plan.others(region):
         pod = replace(planned_pod(plan, other.name), cluster=region)
         for policy in local:
-            if directions(world, policy, pod):
+            if selected_directions(world, policy, pod):
                 yield f"{policy.path} selects the labels of {other.name}"
 
 

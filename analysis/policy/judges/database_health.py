@@ -5,23 +5,23 @@ from __future__ import annotations
 from collections import defaultdict
 from dataclasses import replace
 
-from analysis.core.formatting import listed, unseen_regions
+from analysis.core.formatting import format_list, missing_region_gaps
 from analysis.core.layer import Layer
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Outcome, Verdict, conclude
-from analysis.facts import Database, Enforcement, HealthAnswer, Workloads
+from analysis.facts import Database, Enforcement, HealthResponse, Workloads
 from analysis.facts.findings import gap_findings
-from analysis.formation.client_access import OK, judge_crossings
+from analysis.formation.client_access import OK, judge_read_after_write
 from analysis.formation.membership import judge_links, judge_live_nodes
-from analysis.policy.judges.propagation import enforced_in
+from analysis.policy.judges.propagation import enforcing_regions
 
-_KEPT_OUT = "a host firewall or host policy on the node blocks the kubelet's probes"
+_KUBELET_BLOCKED = "a host firewall or host policy on the node blocks the kubelet's probes"
 _CAUSE = "policy denies required traffic (see NET-POL-005, 008 and 009), or the database has an unrelated fault"
 
 
 def judge_readiness(plan: Plan, enforcement: Enforcement, workloads: Workloads, database: Database) -> Verdict:
     """Verify that every database pod is Ready and passes its HTTP health checks (NET-POL-010)."""
-    by_pod: defaultdict[tuple[str, str], list[HealthAnswer]] = defaultdict(list)
+    by_pod: defaultdict[tuple[str, str], list[HealthResponse]] = defaultdict(list)
     for response in database.health:
         by_pod[response.region, response.pod].append(response)
     violations = []
@@ -31,10 +31,10 @@ def judge_readiness(plan: Plan, enforcement: Enforcement, workloads: Workloads, 
         subject = f"{pod.region}/{pod.name}"
         if not pod.ready and responses and not failures:
             observed = "not Ready, although its health endpoints respond to other pods"
-            violations.append(Finding(subject, "Ready", observed, _KEPT_OUT, Layer.POLICY))
+            violations.append(Finding(subject, "Ready", observed, _KUBELET_BLOCKED, Layer.POLICY))
         elif not pod.ready or failures:
             state = "Ready" if pod.ready else f"not Ready ({pod.phase})"
-            statuses = listed(f"{response.status or 'no response'} at {response.path}" for response in failures)
+            statuses = format_list(f"{response.status or 'no response'} at {response.path}" for response in failures)
             violations.append(
                 Finding(subject, f"Ready, and {OK} from its health endpoints", f"{state} {statuses}".strip(), _CAUSE)
             )
@@ -45,13 +45,17 @@ def judge_readiness(plan: Plan, enforcement: Enforcement, workloads: Workloads, 
         examined=len(workloads.pods),
         what="database pods",
         violations=violations,
-        gaps=[*gaps, *_idle(plan, enforcement), *(() if gaps else unseen_regions(plan, regions, "its database pods"))],
+        gaps=[
+            *gaps,
+            *_enforcement_gaps(plan, enforcement),
+            *(() if gaps else missing_region_gaps(plan, regions, "its database pods")),
+        ],
     )
 
 
 def judge_formation(plan: Plan, enforcement: Enforcement, database: Database) -> Verdict:
     """Verify DB-FORM-001, 010 and 011 while policy is enforced (NET-POL-021)."""
-    verdicts = [judge_live_nodes(plan, database), judge_links(plan, database), judge_crossings(plan, database)]
+    verdicts = [judge_live_nodes(plan, database), judge_links(plan, database), judge_read_after_write(plan, database)]
     gaps = [
         finding
         for verdict in verdicts
@@ -68,13 +72,13 @@ def judge_formation(plan: Plan, enforcement: Enforcement, database: Database) ->
             if verdict.outcome is Outcome.VIOLATED
             for finding in verdict.findings
         ],
-        gaps=[*gaps, *_idle(plan, enforcement)],
+        gaps=[*gaps, *_enforcement_gaps(plan, enforcement)],
     )
 
 
-def _idle(plan: Plan, enforcement: Enforcement) -> list[Finding]:
+def _enforcement_gaps(plan: Plan, enforcement: Enforcement) -> list[Finding]:
     """Return a gap for each region without a confirmed denial."""
-    enforced = enforced_in(plan, enforcement)
+    enforced = enforcing_regions(plan, enforcement)
     return [
         Finding(f"policy of {region.name}", "a denied probe as evidence of enforcement", "no denial was confirmed")
         for region in plan.regions

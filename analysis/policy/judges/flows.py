@@ -5,55 +5,61 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 
-from analysis.core.cache import once
-from analysis.core.formatting import count, listed
+from analysis.core.cache import cached_on_facts
+from analysis.core.formatting import format_list, pluralize
 from analysis.core.plan import Plan, PolicyPlan
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.facts import Enforcement, Policies, Way
-from analysis.facts.findings import OUTCOME_WORDS, gap_findings
-from analysis.policy.judges.connectivity import Ways
-from analysis.policy.judges.intent import meant
-from analysis.policy.judges.observed import Fate, Tried, called, flow_words, tried_flows
-from analysis.policy.judges.predicted import Said
+from analysis.facts import Enforcement, Policies, ProbeMode
+from analysis.facts.findings import OUTCOME_TEXT, gap_findings
+from analysis.policy.judges.connectivity import WorkingPaths
+from analysis.policy.judges.intent import is_intended
+from analysis.policy.judges.observed import (
+    FlowResult,
+    ObservedFlow,
+    describe_participant,
+    format_protocol_port,
+    resolve_trials,
+)
+from analysis.policy.judges.predicted import PolicyPredictor
 
-Key = Callable[[Tried], Hashable]
-Groups = dict[tuple[str, str], list[Tried]]
+CaseKey = Callable[[ObservedFlow], Hashable]
+FlowGroups = dict[tuple[str, str], list[ObservedFlow]]
 
-LOST = "the network path is broken, or the policy engine does not have the peer's labels"
-LEFT_OPEN = "a rule is wider than the intent, or no policy selects the pod"
-NOT_DONE = "the node's CNI agent has not programmed the policy, or SNAT changes the source address"
-POSING = "the node does not validate source addresses, so any pod with NET_RAW can impersonate another"
+_PATH_BROKEN = "the network path is broken, or the policy engine does not have the peer's labels"
+_TOO_PERMISSIVE = "a rule is wider than the intent, or no policy selects the pod"
+_NOT_ENFORCED = "the node's CNI agent has not programmed the policy, or SNAT changes the source address"
+_SPOOFING = "the node does not validate source addresses, so any pod with NET_RAW can impersonate another"
 
 
-@once
-def flows_of(enforcement: Enforcement) -> Sequence[Tried]:
+@cached_on_facts
+def observed_flows(enforcement: Enforcement) -> Sequence[ObservedFlow]:
     """Return all probed flows except port sweeps."""
-    return tried_flows(enforcement.participants, enforcement.trials)
+    return resolve_trials(enforcement.participants, enforcement.trials)
 
 
-@once
-def ways_of(enforcement: Enforcement) -> Ways:
+@cached_on_facts
+def working_paths(enforcement: Enforcement) -> WorkingPaths:
     """Return the node pairs between which a probe succeeded."""
-    return Ways(flows_of(enforcement))
+    return WorkingPaths(observed_flows(enforcement))
 
 
-@once
-def flows_by_intent(enforcement: Enforcement, intent: PolicyPlan) -> Mapping[bool | None, Sequence[Tried]]:
+@cached_on_facts
+def flows_by_intent(enforcement: Enforcement, intent: PolicyPlan) -> Mapping[bool | None, Sequence[ObservedFlow]]:
     """Group the probed flows by intent: True (allow), False (deny) or None (unspecified)."""
-    flows: dict[bool | None, list[Tried]] = {True: [], False: [], None: []}
-    for flow in flows_of(enforcement):
-        flows[meant(intent, flow)].append(flow)
+    flows: dict[bool | None, list[ObservedFlow]] = {True: [], False: [], None: []}
+    for flow in observed_flows(enforcement):
+        flows[is_intended(intent, flow)].append(flow)
     return flows
 
 
-def judge_passing(
+def judge_allowed(
     plan: Plan,
     policies: Policies,
     enforcement: Enforcement,
-    flows: list[Tried],
+    flows: list[ObservedFlow],
     *,
     expected: str,
-    key: Key,
+    key: CaseKey,
     required: Mapping[Hashable, str],
     what: str,
 ) -> Verdict:
@@ -64,16 +70,16 @@ def judge_passing(
     `key` maps a flow to the case that it covers. `required` maps each case that needs a probe to its description.
     `expected` and `what` are passed to `conclude`.
     """
-    predictor, paths = Said(plan, policies, enforcement.participants), ways_of(enforcement)
-    representative, unrepresentative = about_database(flows, predictor)
-    passed: list[Tried] = []
-    blocked: list[Tried] = []
-    unreachable: list[Tried] = []
-    inconclusive: list[Tried] = []
+    predictor, paths = PolicyPredictor(plan, policies, enforcement.participants), working_paths(enforcement)
+    representative, unrepresentative = split_representative(flows, predictor)
+    passed: list[ObservedFlow] = []
+    blocked: list[ObservedFlow] = []
+    unreachable: list[ObservedFlow] = []
+    inconclusive: list[ObservedFlow] = []
     for flow in representative:
-        if flow.fate is Fate.PASSED:
+        if flow.result is FlowResult.PASSED:
             passed.append(flow)
-        elif flow.fate is Fate.UNDECIDED or not flow.target.healthy:
+        elif flow.result is FlowResult.UNDECIDED or not flow.target.healthy:
             inconclusive.append(flow)
         else:
             (blocked if paths.is_open(flow) or predictor.denies(flow) else unreachable).append(flow)
@@ -83,23 +89,23 @@ def judge_passing(
         expected=expected,
         examined=len(blocked) + len(passed),
         what=what,
-        violations=[_blocked(group, flows, predictor) for group in by_pair(blocked).values()],
+        violations=[_blocked_finding(group, flows, predictor) for group in group_by_peers(blocked).values()],
         gaps=[
-            *gaps_of(enforcement),
+            *probe_gaps(enforcement),
             *unrepresentative,
-            *(_cut_off(group) for group in by_pair(unreachable).values()),
-            *(open_question(group) for group in by_pair(undecided).values()),
-            *untried(required, {key(flow) for flow in flows}),
+            *(_unreachable_finding(group) for group in group_by_peers(unreachable).values()),
+            *(inconclusive_finding(group) for group in group_by_peers(undecided).values()),
+            *unprobed_findings(required, {key(flow) for flow in flows}),
         ],
     )
 
 
-def judge_stopped(
-    flows: Iterable[Tried],
-    predictor: Said,
+def judge_denied(
+    flows: Iterable[ObservedFlow],
+    predictor: PolicyPredictor,
     *,
     expected: str,
-    key: Key,
+    key: CaseKey,
     required: Mapping[Hashable, str],
     gaps: Iterable[Finding],
     what: str,
@@ -111,111 +117,119 @@ def judge_stopped(
     `key` and `required` are as in `judge_allowed`. The other keyword arguments are passed to `conclude`.
     """
     flows = list(flows)
-    representative, unrepresentative = about_database(flows, predictor)
-    passed = [flow for flow in representative if flow.fate is Fate.PASSED]
-    denied = [flow for flow in representative if flow.fate is Fate.STOPPED and not flow.doubt]
-    inconclusive = [flow for flow in representative if flow.fate is not Fate.PASSED and flow.doubt]
+    representative, unrepresentative = split_representative(flows, predictor)
+    passed = [flow for flow in representative if flow.result is FlowResult.PASSED]
+    denied = [flow for flow in representative if flow.result is FlowResult.BLOCKED and not flow.uncertainty]
+    inconclusive = [flow for flow in representative if flow.result is not FlowResult.PASSED and flow.uncertainty]
     return conclude(
         expected=expected,
         examined=len(passed) + len(denied),
         what=what,
         measured="all denied, all positive controls passed",
-        violations=[*(let_through(group, predictor) for group in by_pair(passed).values()), *violations],
+        violations=[*(not_denied_finding(group, predictor) for group in group_by_peers(passed).values()), *violations],
         gaps=[
             *gaps,
             *unrepresentative,
-            *(open_question(group) for group in by_pair(inconclusive).values()),
-            *untried(required, {key(flow) for flow in flows}),
+            *(inconclusive_finding(group) for group in group_by_peers(inconclusive).values()),
+            *unprobed_findings(required, {key(flow) for flow in flows}),
         ],
         warnings=tuple(warnings),
     )
 
 
-def about_database(flows: Iterable[Tried], predictor: Said) -> tuple[list[Tried], list[Finding]]:
+def split_representative(
+    flows: Iterable[ObservedFlow], predictor: PolicyPredictor
+) -> tuple[list[ObservedFlow], list[Finding]]:
     """Return the flows whose results apply to the real database pods, and gaps for the others."""
-    representative: list[Tried] = []
-    unrepresentative: list[Tried] = []
+    representative: list[ObservedFlow] = []
+    unrepresentative: list[ObservedFlow] = []
     for flow in flows:
-        (unrepresentative if predictor.unlike_database(flow) else representative).append(flow)
+        (unrepresentative if predictor.unrepresentative_reason(flow) else representative).append(flow)
     expected = "the same policy for test pods and database pods"
     return representative, [
-        Finding(subject(group[0]), expected, f"{kinds(group)}: {predictor.unlike_database(group[0])}")
-        for group in by_pair(unrepresentative).values()
+        Finding(
+            flow_subject(group[0]), expected, f"{format_flows(group)}: {predictor.unrepresentative_reason(group[0])}"
+        )
+        for group in group_by_peers(unrepresentative).values()
     ]
 
 
-def by_pair(flows: Iterable[Tried]) -> Groups:
+def group_by_peers(flows: Iterable[ObservedFlow]) -> FlowGroups:
     """Group flows by the descriptions of their source and target."""
-    groups: defaultdict[tuple[str, str], list[Tried]] = defaultdict(list)
+    groups: defaultdict[tuple[str, str], list[ObservedFlow]] = defaultdict(list)
     for flow in flows:
-        groups[called(flow.source), called(flow.target)].append(flow)
+        groups[describe_participant(flow.source), describe_participant(flow.target)].append(flow)
     return dict(groups)
 
 
-def subject(flow: Tried) -> str:
+def flow_subject(flow: ObservedFlow) -> str:
     """Return "SOURCE -> TARGET" for a finding."""
-    return f"{called(flow.source)} -> {called(flow.target)}"
+    return f"{describe_participant(flow.source)} -> {describe_participant(flow.target)}"
 
 
-def kinds(group: Iterable[Tried]) -> str:
+def format_flows(group: Iterable[ObservedFlow]) -> str:
     """List the protocols and ports of the flows, with the probe mode unless it is direct."""
-    return listed(dict.fromkeys(flow.flow + ("" if flow.direct else f" ({flow.trial.mode.value})") for flow in group))
+    return format_list(
+        dict.fromkeys(flow.port_label + ("" if flow.direct else f" ({flow.trial.mode.value})") for flow in group)
+    )
 
 
-def let_through(group: list[Tried], predictor: Said) -> Finding:
+def not_denied_finding(group: list[ObservedFlow], predictor: PolicyPredictor) -> Finding:
     """Return the violation for undeclared flows that passed between one pair of peers."""
     example = next((flow for flow in group if predictor.disagrees(flow)), group[0])
     observed = f"passed from {example.source.name} to {example.target.name} ({example.target.address})"
-    prediction = predictor.told(example)
+    prediction = predictor.explain(example)
     # A waiver for what a rule allows between two peers must not also cover a failure of enforcement.
     return Finding(
-        subject(example) + (" (denied by the policy objects)" if predictor.disagrees(example) else ""),
-        f"{kinds(group)} to be denied",
-        "; ".join(filter(None, (f"{kinds(group)} {observed}", prediction))),
+        flow_subject(example) + (" (denied by the policy objects)" if predictor.disagrees(example) else ""),
+        f"{format_flows(group)} to be denied",
+        "; ".join(filter(None, (f"{format_flows(group)} {observed}", prediction))),
         _cause(example, predictor),
     )
 
 
-def _cause(flow: Tried, predictor: Said) -> str | None:
-    if flow.trial.mode is Way.SPOOFED:
-        return POSING
-    return None if predictor.decide(flow) is None else NOT_DONE if predictor.disagrees(flow) else LEFT_OPEN
+def _cause(flow: ObservedFlow, predictor: PolicyPredictor) -> str | None:
+    if flow.trial.mode is ProbeMode.SPOOFED:
+        return _SPOOFING
+    return None if predictor.decide(flow) is None else _NOT_ENFORCED if predictor.disagrees(flow) else _TOO_PERMISSIVE
 
 
-def open_question(group: list[Tried]) -> Finding:
+def inconclusive_finding(group: list[ObservedFlow]) -> Finding:
     """Return the gap for inconclusive probes between one pair of peers."""
-    return Finding(subject(group[0]), f"a conclusive probe of {kinds(group)}", group[0].doubt or "no result")
+    return Finding(
+        flow_subject(group[0]), f"a conclusive probe of {format_flows(group)}", group[0].uncertainty or "no result"
+    )
 
 
-def untried(required: Mapping[Hashable, str], probed: set[Hashable]) -> list[Finding]:
+def unprobed_findings(required: Mapping[Hashable, str], probed: set[Hashable]) -> list[Finding]:
     """Return a gap for each required case that was not probed."""
     return [Finding(name, "to be probed", "not probed") for key, name in required.items() if key not in probed]
 
 
-def gaps_of(enforcement: Enforcement, *parts: str) -> list[Finding]:
+def probe_gaps(enforcement: Enforcement, *parts: str) -> list[Finding]:
     """Return the observer's gaps in `parts`, by default those in test pods and probes."""
     return gap_findings(enforcement.gaps, *(parts or ("participants", "trials")))
 
 
-def _cut_off(group: list[Tried]) -> Finding:
+def _unreachable_finding(group: list[ObservedFlow]) -> Finding:
     observed = "no traffic passes between their nodes, and no policy explains that: check routing and the underlay"
-    return Finding(subject(group[0]), f"a working path on which to probe {kinds(group)}", observed)
+    return Finding(flow_subject(group[0]), f"a working path on which to probe {format_flows(group)}", observed)
 
 
-def _blocked(group: list[Tried], flows: list[Tried], predictor: Said) -> Finding:
+def _blocked_finding(group: list[ObservedFlow], flows: list[ObservedFlow], predictor: PolicyPredictor) -> Finding:
     first = group[0]
-    same_pair = [flow for flow in flows if subject(flow) == subject(first)]
-    outcome = OUTCOME_WORDS.get(first.trial.outcome, first.trial.outcome.value)
-    prediction = predictor.told(first)
-    observed = f"{kinds(group)}: {outcome} in {len(group)} of {count(len(same_pair), 'connection')}"
+    same_pair = [flow for flow in flows if flow_subject(flow) == flow_subject(first)]
+    outcome = OUTCOME_TEXT.get(first.trial.outcome, first.trial.outcome.value)
+    prediction = predictor.explain(first)
+    observed = f"{format_flows(group)}: {outcome} in {len(group)} of {pluralize(len(same_pair), 'connection')}"
     return Finding(
-        subject(first),
-        f"{kinds(group)} to be allowed",
+        flow_subject(first),
+        f"{format_flows(group)} to be allowed",
         "; ".join(filter(None, (observed, prediction))),
-        None if not prediction else LOST if predictor.disagrees(first) else "the policy objects deny the flow",
+        None if not prediction else _PATH_BROKEN if predictor.disagrees(first) else "the policy objects deny the flow",
     )
 
 
-def ports_words(ports: Iterable[int]) -> str:
+def format_tcp_ports(ports: Iterable[int]) -> str:
     """Format as "TCP 8080 and TCP 26257"."""
-    return listed(flow_words("TCP", port) for port in sorted(ports))
+    return format_list(format_protocol_port("TCP", port) for port in sorted(ports))

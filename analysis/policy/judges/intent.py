@@ -3,45 +3,45 @@
 from __future__ import annotations
 
 from analysis.core.plan import DATABASE, Plan, PolicyPlan
-from analysis.facts import Party, Way
-from analysis.policy.judges.observed import Tried, role_of
+from analysis.facts import PeerKind, ProbeMode
+from analysis.policy.judges.observed import ObservedFlow, role_of
 
 DNS_PORT = 53
 DNS_PROTOCOLS = ("UDP", "TCP")
 
 
-def meant(intent: PolicyPlan, flow: Tried) -> bool | None:
+def is_intended(intent: PolicyPlan, flow: ObservedFlow) -> bool | None:
     """Return True if the flow must be allowed, False if it must be denied, and None if that is unspecified.
 
     Undeclared flows of database pods must be denied. Unspecified are flows between other pods, flows from a pod's own
     node (kubelet probes), and queries to a remote cluster's DNS, which has the same labels as the local one.
     """
     source, target, trial = flow.source, flow.target, flow.trial
-    if trial.mode is Way.SPOOFED:
+    if trial.mode is ProbeMode.SPOOFED:
         return False  # regardless of the target
-    if asks_dns(flow):
+    if is_dns_query(flow):
         return True if role_of(source) and source.region == target.region else None
     if DATABASE not in (role_of(source), role_of(target)):
         return None
-    if source.party is Party.NODE and (source.region, source.node or source.name) == (target.region, target.node):
+    if source.kind is PeerKind.NODE and (source.region, source.node or source.name) == (target.region, target.node):
         return None
     declared = trial.protocol == "TCP" and trial.port in intent.ports(
         (role_of(source), source.region), (role_of(target), target.region)
     )
-    if trial.mode is Way.NODE_PORT and declared:
+    if trial.mode is ProbeMode.NODE_PORT and declared:
         return None  # SNAT gives it a node's address, and the intent covers only pods
     return declared
 
 
-def asks_dns(flow: Tried) -> bool:
+def is_dns_query(flow: ObservedFlow) -> bool:
     """Return whether the flow is a query to any cluster's DNS."""
     trial = flow.trial
-    return flow.target.party is Party.DNS and trial.port == DNS_PORT and trial.protocol in DNS_PROTOCOLS
+    return flow.target.kind is PeerKind.DNS and trial.port == DNS_PORT and trial.protocol in DNS_PROTOCOLS
 
 
-def asks_own_dns(flow: Tried) -> bool:
+def is_local_dns_query(flow: ObservedFlow) -> bool:
     """Return whether the flow is a query to the DNS of the source's cluster."""
-    return asks_dns(flow) and flow.target.region == flow.source.region
+    return is_dns_query(flow) and flow.target.region == flow.source.region
 
 
 def intent_of(plan: Plan) -> PolicyPlan:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from analysis.core.formatting import listed
+from analysis.core.formatting import format_list
 from analysis.core.plan import DATABASE, Plan
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable, not_tested
@@ -27,27 +27,27 @@ def judge_labels(plan: Plan, policies: Policies) -> Verdict:
     templates: dict[tuple[str, tuple[str, ...]], list[str]] = {}
     for pod in pods.values():
         expected = intent.labels(DATABASE, pod.region)
-        if mismatches := _wrong(expected, dict(pod.labels)):
+        if mismatches := _label_mismatches(expected, dict(pod.labels)):
             cause = "the pod has not been recreated from the current template"
             violations.append(
                 Finding(
                     f"{pod.region}/{pod.name}",
-                    _written(expected),
-                    listed(mismatches),
-                    cause if _told(pod, expected) else None,
+                    _format_labels(expected),
+                    format_list(mismatches),
+                    cause if _template_matches(pod, expected) else None,
                 )
             )
         if pod.template_labels is None:
             gaps.append(
                 Finding(f"{pod.region}/{pod.name}", "a readable pod template", "its template could not be read")
             )
-        elif mismatches := _wrong(expected, dict(pod.template_labels)):
+        elif mismatches := _label_mismatches(expected, dict(pod.template_labels)):
             templates.setdefault((pod.region, tuple(mismatches)), []).append(pod.name)
     violations += [
         Finding(
-            f"the template of {listed(sorted(names))} in {region}",
-            _written(intent.labels(DATABASE, region)),
-            listed(mismatches),
+            f"the template of {format_list(sorted(names))} in {region}",
+            _format_labels(intent.labels(DATABASE, region)),
+            format_list(mismatches),
             "labels that are not in the template are lost when a pod is recreated",
         )
         for (region, mismatches), names in templates.items()
@@ -60,7 +60,8 @@ def judge_labels(plan: Plan, policies: Policies) -> Verdict:
             if region.name not in regions
         ]
     return conclude(
-        expected=f"database pods and their templates have the labels {listed(intent.labels(DATABASE, ''))} as planned",
+        expected="database pods and their templates have the labels "
+        f"{format_list(intent.labels(DATABASE, ''))} as planned",
         examined=len(pods),
         what="database pods",
         violations=violations,
@@ -75,11 +76,11 @@ def database_pods(plan: Plan, policies: Policies) -> list[PolicyEndpoint]:
     return [pod for pod in policies.endpoints if (pod.region, pod.namespace, pod.name) in planned]
 
 
-def _told(pod: PolicyEndpoint, expected: Mapping[str, str]) -> bool:
-    return pod.template_labels is not None and not _wrong(expected, dict(pod.template_labels))
+def _template_matches(pod: PolicyEndpoint, expected: Mapping[str, str]) -> bool:
+    return pod.template_labels is not None and not _label_mismatches(expected, dict(pod.template_labels))
 
 
-def _wrong(expected: Mapping[str, str], actual: Mapping[str, str]) -> list[str]:
+def _label_mismatches(expected: Mapping[str, str], actual: Mapping[str, str]) -> list[str]:
     return [
         f"{key}={actual[key]}" if key in actual else f"no label {key}{did_you_mean(key, actual)}"
         for key, value in expected.items()
@@ -87,5 +88,5 @@ def _wrong(expected: Mapping[str, str], actual: Mapping[str, str]) -> list[str]:
     ]
 
 
-def _written(labels: Mapping[str, str]) -> str:
-    return listed(f"{key}={value}" for key, value in labels.items())
+def _format_labels(labels: Mapping[str, str]) -> str:
+    return format_list(f"{key}={value}" for key, value in labels.items())

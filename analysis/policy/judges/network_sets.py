@@ -11,19 +11,19 @@ from dataclasses import replace
 from typing import Any
 
 from analysis.core.plan import DATABASE, PolicyPlan
-from analysis.facts import Participant, Party
+from analysis.facts import Participant, PeerKind
 from analysis.policy.model import NetworkSet, Policy, PolicyKind, World
-from analysis.policy.sets.cidrs import addresses, any_network
+from analysis.policy.sets.cidrs import ipv4_set, parse_cidr
 
 
 def with_probes_listed(world: World, intent: PolicyPlan, participants: Sequence[Participant]) -> World:
     """Return a copy of `world` in which each /32 list includes the test pods of its role and region."""
-    probes = [each for each in participants if each.party is Party.ROLE]
+    probes = [each for each in participants if each.kind is PeerKind.ROLE]
 
     def extend(network_set: NetworkSet) -> NetworkSet:
-        if any(any_network(net).num_addresses > 1 for net in network_set.nets):
+        if any(parse_cidr(net).num_addresses > 1 for net in network_set.nets):
             return network_set
-        members = addresses(network_set.nets)
+        members = ipv4_set(network_set.nets)
         pods = [pod for pod in world.endpoints if int(pod.address) in members]
         added = []
         for probe in probes:

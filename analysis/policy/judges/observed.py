@@ -6,22 +6,22 @@ from dataclasses import dataclass
 from enum import Enum
 from functools import cached_property
 
-from analysis.facts import FlowTrial, Participant, Party, ProbeOutcome, Way
+from analysis.facts import FlowTrial, Participant, PeerKind, ProbeMode, ProbeOutcome
 
-IN_TIME = frozenset({Way.LABELLED_LATER, Way.ESTABLISHED, Way.AFTER_RESTART})
+PROPAGATION_MODES = frozenset({ProbeMode.LABELLED_LATER, ProbeMode.ESTABLISHED, ProbeMode.AFTER_RESTART})
 """Probe modes that test policy propagation (NET-POL-015)."""
 
-ANSWERING = frozenset({"TCP", "ICMP"})
+_ALWAYS_RESPONDING = frozenset({"TCP", "ICMP"})
 """Protocols in which a live host responds without a listener. UDP and SCTP may not."""
 
 
-class Fate(Enum):
+class FlowResult(Enum):
     """The result of a probed flow."""
 
     PASSED = "passed"
     """It reached the target, even if the port was closed."""
 
-    STOPPED = "blocked"
+    BLOCKED = "blocked"
     """It did not reach the target."""
 
     UNDECIDED = "undecided"
@@ -29,7 +29,7 @@ class Fate(Enum):
 
 
 @dataclass(frozen=True)
-class Tried:
+class ObservedFlow:
     """A trial with its source and target resolved."""
 
     source: Participant
@@ -37,25 +37,25 @@ class Tried:
     trial: FlowTrial
 
     @cached_property
-    def fate(self) -> Fate:
+    def result(self) -> FlowResult:
         """The result. A refusal on a port without a listener comes from the target, so the flow passed."""
         trial = self.trial
         if trial.outcome is ProbeOutcome.OPEN or trial.received:
-            return Fate.PASSED
-        if trial.outcome is ProbeOutcome.REFUSED and not self.listened:
-            return Fate.PASSED
-        return Fate.UNDECIDED if trial.outcome is ProbeOutcome.INCONCLUSIVE else Fate.STOPPED
+            return FlowResult.PASSED
+        if trial.outcome is ProbeOutcome.REFUSED and not self.has_listener:
+            return FlowResult.PASSED
+        return FlowResult.UNDECIDED if trial.outcome is ProbeOutcome.INCONCLUSIVE else FlowResult.BLOCKED
 
     @property
-    def listened(self) -> bool:
+    def has_listener(self) -> bool:
         """Whether a test listener was bound to the port."""
         return self.trial.received is not None or (self.trial.protocol, self.trial.port) in self.target.listening
 
     @property
-    def doubt(self) -> str:
+    def uncertainty(self) -> str:
         """The reason why the probe does not prove a denial; "" if it does."""
         trial = self.trial
-        if self.fate is Fate.UNDECIDED:
+        if self.result is FlowResult.UNDECIDED:
             return trial.detail or "the probe failed"
         if not self.target.healthy:
             return "the target failed its loopback self-check"
@@ -65,62 +65,62 @@ class Tried:
             return "the positive control failed too"
         if trial.outcome is ProbeOutcome.PROHIBITED:
             return ""
-        if self.listened and trial.received is None:
+        if self.has_listener and trial.received is None:
             return f"the listener could not be queried: {trial.detail or 'unknown error'}"
-        if not self.listened and trial.protocol not in ANSWERING:
-            return f"{self.flow} has no listener, so a timeout does not prove a denial"
+        if not self.has_listener and trial.protocol not in _ALWAYS_RESPONDING:
+            return f"{self.port_label} has no listener, so a timeout does not prove a denial"
         return ""
 
     @property
-    def flow(self) -> str:
+    def port_label(self) -> str:
         """Protocol and port ("TCP 26257")."""
-        return flow_words(self.trial.protocol, self.trial.port)
+        return format_protocol_port(self.trial.protocol, self.trial.port)
 
     @property
     def direct(self) -> bool:
         """Whether it was an ordinary new connection."""
-        return self.trial.mode is Way.DIRECT
+        return self.trial.mode is ProbeMode.DIRECT
 
     def between(self, source: str, target: str) -> bool:
         """Return whether the source and target have these roles."""
         return role_of(self.source) == source and role_of(self.target) == target
 
     @property
-    def crosses(self) -> bool:
+    def cross_region(self) -> bool:
         """Whether its ends are in different regions."""
         return self.source.region != self.target.region
 
 
-def flow_words(protocol: str, port: int) -> str:
+def format_protocol_port(protocol: str, port: int) -> str:
     """Format as "TCP 26257" or "ICMP"."""
     return f"{protocol} {port}" if port else protocol
 
 
-def tried_flows(participants: tuple[Participant, ...], trials: tuple[FlowTrial, ...]) -> list[Tried]:
+def resolve_trials(participants: tuple[Participant, ...], trials: tuple[FlowTrial, ...]) -> list[ObservedFlow]:
     """Resolve the source and target indexes of each trial."""
-    return [Tried(participants[trial.source], participants[trial.target], trial) for trial in trials]
+    return [ObservedFlow(participants[trial.source], participants[trial.target], trial) for trial in trials]
 
 
 def role_of(participant: Participant) -> str:
     """Return the participant's role, or ""."""
-    return participant.role if participant.party in (Party.ROLE, Party.MEMBER) else ""
+    return participant.role if participant.kind in (PeerKind.ROLE, PeerKind.MEMBER) else ""
 
 
-def called(participant: Participant) -> str:
+def describe_participant(participant: Participant) -> str:
     """Describe a participant for a finding: "database pods of us-east-1"."""
     region = participant.region
-    match participant.party:
-        case Party.ROLE:
+    match participant.kind:
+        case PeerKind.ROLE:
             return f"{participant.role} pods of {region}"
-        case Party.MEMBER:
+        case PeerKind.MEMBER:
             return f"{region}/{participant.name}"
-        case Party.STRANGER:
+        case PeerKind.NO_ROLE:
             return f"pods of {region} without a role"
-        case Party.NODE:
+        case PeerKind.NODE:
             return f"node {participant.name} of {region}"
-        case Party.DNS:
+        case PeerKind.DNS:
             return f"DNS of {region}"
-        case Party.OUTSIDE:
+        case PeerKind.OUTSIDE:
             return f"external host {participant.address}"
-        case Party.API_SERVER:
+        case PeerKind.API_SERVER:
             return f"API server of {region}"

@@ -8,32 +8,32 @@ from dataclasses import replace
 from functools import cached_property
 from ipaddress import IPv4Address
 
-from analysis.core.formatting import listed
+from analysis.core.formatting import format_list
 from analysis.core.plan import DATABASE, Plan
-from analysis.facts import Participant, Party, Policies, Way
+from analysis.facts import Participant, PeerKind, Policies, ProbeMode
 from analysis.formation.members import database_of
-from analysis.policy.calico.evaluation import PORTS_APART
+from analysis.policy.calico.evaluation import SPECIAL_PORTS
 from analysis.policy.decide import Evaluator
 from analysis.policy.identity import API_SERVER
 from analysis.policy.judges.intent import intent_of
 from analysis.policy.judges.labels import database_pods
 from analysis.policy.judges.network_sets import with_probes_listed
-from analysis.policy.judges.observed import Fate, Tried, role_of
-from analysis.policy.model import Decision, EndDecision, Endpoint, EndpointKind, Flow, Protocol, World
-from analysis.policy.port_classes import is_dns, port_edges
+from analysis.policy.judges.observed import FlowResult, ObservedFlow, role_of
+from analysis.policy.model import Decision, DirectionDecision, Endpoint, EndpointKind, Flow, Protocol, World
+from analysis.policy.port_classes import is_dns, partition_ports
 from analysis.policy.read import world_of
 
 _KINDS = {
-    Party.NODE: EndpointKind.NODE,
-    Party.API_SERVER: EndpointKind.NODE,
-    Party.OUTSIDE: EndpointKind.EXTERNAL,
+    PeerKind.NODE: EndpointKind.NODE,
+    PeerKind.API_SERVER: EndpointKind.NODE,
+    PeerKind.OUTSIDE: EndpointKind.EXTERNAL,
 }
 """All other participants are pods."""
 
 _API_SERVER_PORTS = (443, 6443)
 """Usual target ports of the `kubernetes` Service. Policy is evaluated after DNAT."""
 
-_END_WORDS = {
+_DEFAULT_REASONS = {
     "not-policed": "not subject to policy in {region}",
     "non-isolated": "no policy of {region} selects it",
     "default-allow": "no policy of {region} selects it",
@@ -45,7 +45,7 @@ _END_WORDS = {
 """Explanations of decisions that no rule made."""
 
 
-class Said:
+class PolicyPredictor:
     """Evaluates probed flows against the policy objects of all clusters.
 
     Test pods are not in `policies`, so their endpoints are reconstructed from their roles.
@@ -70,19 +70,19 @@ class Said:
         self._plan = plan
         self._policies = policies
         self._participants = participants
-        self._taken_for = substitutes or {}
+        self._substitutes = substitutes or {}
         self._probes_listed = probes_listed
-        self._decided: dict[tuple[int, int, str, int], Decision | None] = {}
+        self._cache: dict[tuple[int, int, str, int], Decision | None] = {}
 
     @cached_property
     def _observed(self) -> World:
         return world_of(self._policies, self._plan)
 
     @cached_property
-    def _ours(self) -> dict[IPv4Address, Endpoint]:
+    def _test_endpoints(self) -> dict[IPv4Address, Endpoint]:
         known = {endpoint.address for endpoint in self._observed.endpoints}
         return {
-            participant.address: self._made_up(participant)
+            participant.address: self._build_endpoint(participant)
             for participant in self._participants
             if participant.address not in known
         }
@@ -92,7 +92,7 @@ class Said:
         world = self._observed
         if self._probes_listed:
             world = with_probes_listed(world, intent_of(self._plan), self._participants)
-        return replace(world, endpoints=(*world.endpoints, *self._ours.values()))
+        return replace(world, endpoints=(*world.endpoints, *self._test_endpoints.values()))
 
     @cached_property
     def _evaluator(self) -> Evaluator:
@@ -100,7 +100,7 @@ class Said:
 
     @cached_property
     def _by_address(self) -> dict[IPv4Address, Endpoint]:
-        return {endpoint.address: endpoint for endpoint in self._observed.endpoints} | self._ours
+        return {endpoint.address: endpoint for endpoint in self._observed.endpoints} | self._test_endpoints
 
     @cached_property
     def _dns(self) -> dict[str, Endpoint]:
@@ -116,13 +116,13 @@ class Said:
 
     def _endpoint(self, participant: Participant) -> Endpoint:
         """Return the endpoint. The DNS cluster IP, which clusters may share, resolves to a backend pod."""
-        dns = self._dns.get(participant.region) if participant.party is Party.DNS else None
+        dns = self._dns.get(participant.region) if participant.kind is PeerKind.DNS else None
         return dns or self._by_address[participant.address]
 
-    def _behind(self, participant: Participant, port: int) -> Iterator[tuple[Endpoint, int]]:
+    def _backends(self, participant: Participant, port: int) -> Iterator[tuple[Endpoint, int]]:
         """Yield each possible (backend, port). An API server may run on a node or outside the cluster."""
         end = self._endpoint(participant)
-        if participant.party is not Party.API_SERVER:
+        if participant.kind is not PeerKind.API_SERVER:
             yield end, port
             return
         nodes = (each for each in self._world.endpoints if each.kind is EndpointKind.HOST_POD)
@@ -132,7 +132,7 @@ class Said:
             yield replace(end, kind=EndpointKind.EXTERNAL, cluster="", labels=labels), target_port
             yield replace(end, address=node, cluster=participant.region, labels=labels), target_port
 
-    def decide(self, flow: Tried) -> Decision | None:
+    def decide(self, flow: ObservedFlow) -> Decision | None:
         """Return the predicted decision, or None if there is no reliable prediction.
 
         That is the case if either cluster was not read, the source is spoofed, or the decision depends on an unresolved
@@ -141,78 +141,78 @@ class Said:
         return (self._as_read if self._unlisted(flow) else self)._predict(flow)
 
     @cached_property
-    def _as_read(self) -> Said:
-        return Said(self._plan, self._policies, self._participants, probes_listed=False)
+    def _as_read(self) -> PolicyPredictor:
+        return PolicyPredictor(self._plan, self._policies, self._participants, probes_listed=False)
 
-    def _unlisted(self, flow: Tried) -> bool:
+    def _unlisted(self, flow: ObservedFlow) -> bool:
         """Return whether only a network set that lacks a test pod explains the result."""
         if not self._observed.network_sets and self._world.policies == self._observed.policies:
             return False
         with_probes, as_read = self._predict(flow), self._as_read._predict(flow)
         if with_probes is None or as_read is None:
             return False
-        return with_probes.allowed != as_read.allowed == (flow.fate is Fate.PASSED)
+        return with_probes.allowed != as_read.allowed == (flow.result is FlowResult.PASSED)
 
-    def _predict(self, flow: Tried) -> Decision | None:
+    def _predict(self, flow: ObservedFlow) -> Decision | None:
         trial = flow.trial
-        if trial.mode is Way.SPOOFED or not self._policies.endpoints:
+        if trial.mode is ProbeMode.SPOOFED or not self._policies.endpoints:
             return None
         if flow.source.region in self._unread or flow.target.region in self._unread:
             return None
-        key = trial.source, trial.target, trial.protocol, bisect(self._stretches, trial.port)
-        if key not in self._decided:
-            self._decided[key] = self._decide(flow)
-        return self._decided[key]
+        key = trial.source, trial.target, trial.protocol, bisect(self._port_boundaries, trial.port)
+        if key not in self._cache:
+            self._cache[key] = self._decide(flow)
+        return self._cache[key]
 
     @cached_property
-    def _stretches(self) -> Sequence[int]:
+    def _port_boundaries(self) -> Sequence[int]:
         """The first port of each range that all rules treat alike."""
-        return [first for first, _ in port_edges(self._world, PORTS_APART)]
+        return [first for first, _ in partition_ports(self._world, SPECIAL_PORTS)]
 
-    def _decide(self, flow: Tried) -> Decision | None:
+    def _decide(self, flow: ObservedFlow) -> Decision | None:
         source, protocol = self._endpoint(flow.source), Protocol(flow.trial.protocol)
         decisions = [
             self._evaluator.decide(Flow(source, target, protocol, port))
-            for target, port in self._behind(flow.target, flow.trial.port)
+            for target, port in self._backends(flow.target, flow.trial.port)
         ]
         agreed = len({each.allowed for each in decisions}) == 1 and not any(each.unresolved for each in decisions)
         return decisions[0] if agreed else None
 
-    def told(self, flow: Tried) -> str:
+    def explain(self, flow: ObservedFlow) -> str:
         """Describe the prediction and any conflict with the observed result; "" without a prediction."""
         decision = self.decide(flow)
         if decision is None:
             return ""
-        passed = flow.fate is Fate.PASSED
-        reasons = "; ".join(_ends(flow, decision))
+        passed = flow.result is FlowResult.PASSED
+        reasons = "; ".join(_explain_directions(flow, decision))
         if decision.allowed:
             return f"policy allows it ({reasons})" + ("" if passed else ", yet it was blocked")
         return f"policy denies it ({reasons})" + (", yet it passed" if passed else "")
 
-    def denies(self, flow: Tried) -> bool:
+    def denies(self, flow: ObservedFlow) -> bool:
         """Return whether the flow is predicted to be denied."""
         decision = self.decide(flow)
         return decision is not None and not decision.allowed
 
-    def disagrees(self, flow: Tried) -> bool:
+    def disagrees(self, flow: ObservedFlow) -> bool:
         """Return whether the observed result contradicts the prediction."""
         decision = self.decide(flow)
-        return decision is not None and decision.allowed is not (flow.fate is Fate.PASSED)
+        return decision is not None and decision.allowed is not (flow.result is FlowResult.PASSED)
 
-    def unlike_database(self, flow: Tried) -> str:
+    def unrepresentative_reason(self, flow: ObservedFlow) -> str:
         """Return the reason why the result does not apply to the real database pods; "" if it does.
 
         Test pods have the role's labels but run in another namespace, so policies may treat them differently.
         """
-        test_pods = [end for end in (flow.source, flow.target) if (end.party, end.role) == (Party.ROLE, DATABASE)]
+        test_pods = [end for end in (flow.source, flow.target) if (end.kind, end.role) == (PeerKind.ROLE, DATABASE)]
         if unread := sorted({end.region for end in test_pods} & self._unread):
-            return f"the policy of {listed(unread)} could not be read, so it may treat test pods differently"
+            return f"the policy of {format_list(unread)} could not be read, so it may treat test pods differently"
         if self._unlisted(flow):
             return (
                 "a network set or ipBlock lists pods by address and did not list the probe pod, so the result does not "
                 "apply to the listed pods: maintain the list with a controller that follows pod labels"
             )
-        decision, real = self.decide(flow), self._of_database._predict(flow) if test_pods else None
+        decision, real = self.decide(flow), self._for_real_pods._predict(flow) if test_pods else None
         if decision is None or real is None or decision.allowed is real.allowed:
             return ""
         namespace = database_of(self._plan).namespace(test_pods[0].region)
@@ -224,16 +224,16 @@ class Said:
         )
 
     @cached_property
-    def _of_database(self) -> Said:
+    def _for_real_pods(self) -> PolicyPredictor:
         """A predictor that gives database test pods the namespace, account, labels, ports and address of real ones."""
         pods = database_pods(self._plan, self._policies)
         real = {pod.region: self._by_address[pod.address] for pod in pods if pod.address is not None}
-        return Said(self._plan, self._policies, self._participants, real)
+        return PolicyPredictor(self._plan, self._policies, self._participants, real)
 
-    def _made_up(self, participant: Participant) -> Endpoint:
+    def _build_endpoint(self, participant: Participant) -> Endpoint:
         endpoint = endpoint_of(self._plan, participant)
-        real = self._taken_for.get(participant.region)
-        if real is None or (participant.party, participant.role) != (Party.ROLE, DATABASE):
+        real = self._substitutes.get(participant.region)
+        if real is None or (participant.kind, participant.role) != (PeerKind.ROLE, DATABASE):
             return endpoint
         # Use the planned role labels; NET-POL-002 verifies that the real pods have them.
         labels = {**real.labels, **endpoint.labels}
@@ -242,7 +242,7 @@ class Said:
 
 def endpoint_of(plan: Plan, participant: Participant) -> Endpoint:
     """Convert a participant to an endpoint of the policy model."""
-    kind = _KINDS.get(participant.party, EndpointKind.POD)
+    kind = _KINDS.get(participant.kind, EndpointKind.POD)
     role, intent = role_of(participant), plan.policy
     return Endpoint(
         participant.name,
@@ -256,18 +256,18 @@ def endpoint_of(plan: Plan, participant: Participant) -> Endpoint:
     )
 
 
-def _ends(flow: Tried, decision: Decision) -> Iterator[str]:
+def _explain_directions(flow: ObservedFlow, decision: Decision) -> Iterator[str]:
     """Explain the first direction that denies the flow, or both if it is allowed."""
     ends = (("egress", flow.source, decision.egress), ("ingress", flow.target, decision.ingress))
     for direction, participant, end in ends:
         if decision.allowed or not end.allowed:
-            yield f"{direction}: {_rule(end, participant.region)}"
+            yield f"{direction}: {_explain_decider(end, participant.region)}"
             if not decision.allowed:
                 return
 
 
-def _rule(end: EndDecision, region: str) -> str:
-    template = _END_WORDS.get(end.decider)
+def _explain_decider(end: DirectionDecision, region: str) -> str:
+    template = _DEFAULT_REASONS.get(end.decider)
     if template is not None:
         return template.format(region=region or "no region")
     if end.decider.startswith("tier/"):

@@ -6,11 +6,11 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
-from analysis.core.formatting import listed
+from analysis.core.formatting import format_list
 from analysis.core.layer import Layer
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.facts import Policies, RemoteKnowledge
+from analysis.facts import Policies, RemoteEndpoints
 from analysis.facts.findings import gap_findings
 from analysis.policy.judges.labels import database_pods
 
@@ -24,7 +24,7 @@ _CAUSES = {
 
 def judge_remote_endpoints(plan: Plan, policies: Policies) -> Verdict:
     """Verify that federation, network sets or identities cover all remote database pods (NET-POL-016)."""
-    remotes: defaultdict[tuple[str, str], list[RemoteKnowledge]] = defaultdict(list)
+    remotes: defaultdict[tuple[str, str], list[RemoteEndpoints]] = defaultdict(list)
     for view in policies.remotes:
         remotes[view.region, view.remote].append(view)
     gaps = gap_findings(policies.gaps, "remotes", "endpoints")
@@ -43,14 +43,14 @@ def judge_remote_endpoints(plan: Plan, policies: Policies) -> Verdict:
         examined += len(views)
         unsynced = [view for view in views if view.in_sync is False]
         if unsynced:
-            on_nodes = f" on {listed(view.node for view in unsynced)}" if unsynced[0].node else ""
+            on_nodes = f" on {format_list(view.node for view in unsynced)}" if unsynced[0].node else ""
             observed = f"{unsynced[0].source}{on_nodes} is not in sync: {unsynced[0].detail or 'no reason reported'}"
             layer = Layer.CONTROL if unsynced[0].source == FEDERATION else None
             cause = _CAUSES[unsynced[0].source]
             violations.append(Finding(subject, "to be in sync", observed, cause, layer))
             continue
         if remote.name not in unread:
-            violations += _addresses(plan, policies, remote.name, views, subject)
+            violations += _address_findings(plan, policies, remote.name, views, subject)
         if all(view.in_sync is None and view.source == FEDERATION for view in views):
             gaps.append(Finding(subject, "a federation sync status", views[0].detail or "no status reported"))
     return conclude(
@@ -62,34 +62,34 @@ def judge_remote_endpoints(plan: Plan, policies: Policies) -> Verdict:
     )
 
 
-def _addresses(
-    plan: Plan, policies: Policies, remote: str, views: Iterable[RemoteKnowledge], subject: str
+def _address_findings(
+    plan: Plan, policies: Policies, remote: str, views: Iterable[RemoteEndpoints], subject: str
 ) -> list[Finding]:
     """Return violations for missing and stale addresses of remote database pods."""
     pods = [pod for pod in database_pods(plan, policies) if pod.region == remote and pod.address is not None]
     others = [pod for pod in policies.endpoints if pod.region == remote and pod not in pods and pod.address is not None]
-    lacking: defaultdict[tuple[str, str], list[RemoteKnowledge]] = defaultdict(list)
+    lacking: defaultdict[tuple[str, str], list[RemoteEndpoints]] = defaultdict(list)
     findings = []
-    for view in _together(views):
+    for view in _merge_network_sets(views):
         if view.source == FEDERATION and not view.networks:
             continue  # Typha reports a sync status but no addresses
         if missing := [pod for pod in pods if not any(pod.address in network for network in view.networks)]:
-            names = listed(f"{pod.name} ({pod.address})" for pod in missing)
+            names = format_list(f"{pod.name} ({pod.address})" for pod in missing)
             lacking[view.source, names].append(view)
         elif view.source == NETWORK_SET and (
-            unrelated := [pod for pod in others if not pod.host_network and _alone(view, pod.address)]
+            unrelated := [pod for pod in others if not pod.host_network and _lists_host(view, pod.address)]
         ):
-            names = listed(f"{pod.namespace}/{pod.name} ({pod.address})" for pod in unrelated)
+            names = format_list(f"{pod.namespace}/{pod.name} ({pod.address})" for pod in unrelated)
             cause = "a former database pod address was reassigned, and the new pod inherits its access"
             findings.append(Finding(subject, "only database pod addresses", f"{view.source} lists {names}", cause))
     for (source, names), group in lacking.items():
-        nodes = listed(view.node for view in group if view.node)
+        nodes = format_list(view.node for view in group if view.node)
         origin = f"{source} on {nodes}" if nodes else source
         findings.append(Finding(subject, "all database pod addresses", f"{origin} lacks {names}", _CAUSES[source]))
     return findings
 
 
-def _together(views: Iterable[RemoteKnowledge]) -> Iterator[RemoteKnowledge]:
+def _merge_network_sets(views: Iterable[RemoteEndpoints]) -> Iterator[RemoteEndpoints]:
     """Merge the network sets into one view, since each may list a single pod."""
     sets = []
     for view in views:
@@ -101,6 +101,6 @@ def _together(views: Iterable[RemoteKnowledge]) -> Iterator[RemoteKnowledge]:
         yield replace(sets[0], networks=tuple(network for view in sets for network in view.networks))
 
 
-def _alone(known: RemoteKnowledge, address: object) -> bool:
+def _lists_host(view: RemoteEndpoints, address: object) -> bool:
     """Return whether the set lists the address as a /32. A wider CIDR includes other pods deliberately."""
-    return any(network.prefixlen == network.max_prefixlen and address == network[0] for network in known.networks)
+    return any(network.prefixlen == network.max_prefixlen and address == network[0] for network in view.networks)

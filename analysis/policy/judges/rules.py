@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from ipaddress import IPv4Address
 
-from analysis.core.formatting import listed
+from analysis.core.formatting import format_list
 from analysis.core.plan import DATABASE, Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Policies
@@ -19,15 +19,15 @@ from analysis.policy.judges.labels import database_pods
 from analysis.policy.model import DeadRule, Endpoint, EndpointKind, World
 from analysis.policy.read import world_of
 
-IMPOSSIBLE = frozenset({"unsatisfiable-selector", "unsatisfiable-by-implicit-labels"})
+_UNSATISFIABLE = frozenset({"unsatisfiable-selector", "unsatisfiable-by-implicit-labels"})
 """Dead rule reasons: no label set can match."""
 
-NOBODY = frozenset({"no-matching-peers", "selects-no-endpoints"})
+_UNMATCHED = frozenset({"no-matching-peers", "selects-no-endpoints"})
 """Dead rule reasons: no existing endpoint matches."""
 
-_OF_RULE = re.compile(r"/(ingress|egress)(Deny)?/.*")
+_RULE_SUFFIX = re.compile(r"/(ingress|egress)(Deny)?/.*")
 _PROBE_LABEL = "meshproof/probe"
-_SOMEWHERE = IPv4Address("192.0.2.0")
+_PLACEHOLDER_BASE = IPv4Address("192.0.2.0")
 """Base address for placeholder pods (RFC 5737)."""
 
 
@@ -39,12 +39,12 @@ def judge_satisfiable(plan: Plan, policies: Policies) -> Verdict:
         expected="every selector is satisfiable",
         examined=len(world.policies),
         what="policies",
-        violations=_findings((each for each in dead if each.reason in IMPOSSIBLE), "a selector that can match"),
-        gaps=[*gap_findings(policies.gaps, "objects"), *_unreadable(dead)],
+        violations=_findings((each for each in dead if each.reason in _UNSATISFIABLE), "a selector that can match"),
+        gaps=[*gap_findings(policies.gaps, "objects"), *_evaluation_gaps(dead)],
         warnings=[
             f"{each.cluster}: {each.rule} has no effect: {each.explanation}"
             for each in dead
-            if each.reason not in IMPOSSIBLE | NOBODY | {"invalid"}
+            if each.reason not in _UNSATISFIABLE | _UNMATCHED | {"invalid"}
         ],
     )
 
@@ -52,16 +52,16 @@ def judge_satisfiable(plan: Plan, policies: Policies) -> Verdict:
 def judge_matching(plan: Plan, policies: Policies) -> Verdict:
     """Verify that every selector matches an endpoint, a network set or a declared role (NET-POL-004)."""
     world = world_of(policies, plan)
-    world = replace(world, endpoints=(*world.endpoints, *_declared(plan, policies)))
+    world = replace(world, endpoints=(*world.endpoints, *_placeholder_pods(plan, policies)))
     dead = dead_rules(world) if policies.endpoints else ()
-    unmatched = _without_test_copies(plan, world, [each for each in dead if each.reason in NOBODY])
+    unmatched = _without_test_copies(plan, world, [each for each in dead if each.reason in _UNMATCHED])
     inputs = ("objects", "endpoints", "namespaces", "accounts", "services", "settings", "remotes")
     return conclude(
         expected="every selector of a policy and of its rules matches an endpoint or a network set",
         examined=len(world.policies) if policies.endpoints else 0,
         what="policies",
         violations=_findings(unmatched, "selectors that match something"),
-        gaps=[*gap_findings(policies.gaps, "objects", "endpoints", "namespaces"), *_unreadable(dead)],
+        gaps=[*gap_findings(policies.gaps, "objects", "endpoints", "namespaces"), *_evaluation_gaps(dead)],
         reference_gaps=gap_findings(policies.gaps, *inputs) if unmatched else (),
     )
 
@@ -83,12 +83,12 @@ def _without_test_copies(plan: Plan, world: World, unmatched: list[DeadRule]) ->
     )
     during_test = dead_rules(replace(world, endpoints=(*world.endpoints, *pods)))
     return [
-        *(each for each in unmatched if _parts(each.rule)[0] not in copies),
-        *(each for each in during_test if _parts(each.rule)[0] in copies and each.reason in NOBODY),
+        *(each for each in unmatched if _split_path(each.rule)[0] not in copies),
+        *(each for each in during_test if _split_path(each.rule)[0] in copies and each.reason in _UNMATCHED),
     ]
 
 
-def _unreadable(dead: Iterable[DeadRule]) -> Iterator[Finding]:
+def _evaluation_gaps(dead: Iterable[DeadRule]) -> Iterator[Finding]:
     return _findings((each for each in dead if each.reason == "invalid"), "a policy that can be evaluated")
 
 
@@ -96,21 +96,21 @@ def _findings(dead: Iterable[DeadRule], expected: str) -> Iterator[Finding]:
     """Yield one finding per policy and explanation."""
     by_policy: defaultdict[tuple[str, str, str], list[str]] = defaultdict(list)
     for each in dead:
-        policy, rule = _parts(each.rule)
+        policy, rule = _split_path(each.rule)
         by_policy[each.cluster, policy, each.explanation].append(rule)
     for (cluster, policy, explanation), rules in by_policy.items():
-        prefix = f"{listed(rules)}: " if all(rules) else ""
+        prefix = f"{format_list(rules)}: " if all(rules) else ""
         cause = "the rule never matches, so its traffic falls to other rules or the default deny" if prefix else None
         yield Finding(f"{cluster}: {policy}", expected, f"{prefix}{explanation}", cause)
 
 
-def _parts(rule: str) -> tuple[str, str]:
+def _split_path(rule: str) -> tuple[str, str]:
     """Split a path into (policy, rule); the rule is "" for the path of a policy."""
-    suffix = _OF_RULE.search(rule)
+    suffix = _RULE_SUFFIX.search(rule)
     return (rule[: suffix.start()], suffix[0].lstrip("/")) if suffix else (rule, "")
 
 
-def _declared(plan: Plan, policies: Policies) -> Iterator[Endpoint]:
+def _placeholder_pods(plan: Plan, policies: Policies) -> Iterator[Endpoint]:
     """Yield a placeholder pod per role and region: a rule for clients is valid before any client runs.
 
     The database role gets one only in regions without database pods.
@@ -126,7 +126,7 @@ def _declared(plan: Plan, policies: Policies) -> Iterator[Endpoint]:
             yield Endpoint(
                 f"{role} of {region}",
                 EndpointKind.POD,
-                _SOMEWHERE + number,
+                _PLACEHOLDER_BASE + number,
                 region,
                 namespace,
                 labels=intent.labels(role, region),

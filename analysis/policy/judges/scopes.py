@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from analysis.core.formatting import listed
+from analysis.core.formatting import format_list
 from analysis.core.plan import Cni, Plan, regions_by_mesh_name
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
@@ -21,12 +21,12 @@ from analysis.policy.judges.coverage import planned_pod
 from analysis.policy.judges.labels import database_pods
 from analysis.policy.model import Endpoint
 from analysis.policy.read import world_of
-from analysis.policy.selectors.label_selector import Operator, Selector, matches, read_selector
+from analysis.policy.selectors.label_selector import LabelOperator, Selector, matches, parse_label_selector
 
-OTHERS = "only Cilium selectors have a default scope that varies by version and policy kind"
+_NOT_CILIUM = "only Cilium selectors have a default scope that varies by version and policy kind"
 LOCAL_BY_DEFAULT = "policy-default-local-cluster"
-OWN_NAMESPACE = "CiliumNetworkPolicy"
-_KINDS = (OWN_NAMESPACE, "CiliumClusterwideNetworkPolicy")
+_NAMESPACED_KIND = "CiliumNetworkPolicy"
+_KINDS = (_NAMESPACED_KIND, "CiliumClusterwideNetworkPolicy")
 _SECTIONS = {
     section: side
     for direction, side in (("ingress", "fromEndpoints"), ("egress", "toEndpoints"))
@@ -35,34 +35,34 @@ _SECTIONS = {
 
 
 @dataclass(frozen=True)
-class _Peer:
+class _PeerSelector:
     """A peer selector in a policy that selects database pods."""
 
     policy: PolicyObject
-    place: str
+    location: str
     selector: Selector
 
     @property
     def subject(self) -> str:
-        return f"{self.policy.region}: {self.policy.kind} {self.policy.name}, {self.place}"
+        return f"{self.policy.region}: {self.policy.kind} {self.policy.name}, {self.location}"
 
     def values(self, key: str) -> frozenset[str] | None:
         """Return the values listed for a label: empty if it is tested without `In`, None if it is not tested."""
         named = [requirement for requirement in self.selector if requirement.key == key]
         if not named:
             return None
-        return frozenset(value for each in named if each.operator is Operator.IN for value in each.values)
+        return frozenset(value for each in named if each.operator is LabelOperator.IN for value in each.values)
 
-    def names(self, prefix: str) -> bool:
+    def has_prefix(self, prefix: str) -> bool:
         """Return whether the selector tests a label with this prefix."""
         return any(requirement.key.startswith(prefix) for requirement in self.selector)
 
 
-def judge_clusters_named(plan: Plan, policies: Policies) -> Verdict:
+def judge_cluster_scope(plan: Plan, policies: Policies) -> Verdict:
     """Verify that every peer selector has an explicit, valid cluster scope (NET-POL-019)."""
     expected = f"peer selectors in the database's policies name their clusters ({CLUSTER})"
     if plan.cni is not Cni.CILIUM_CLUSTERMESH:
-        return not_applicable(expected, OTHERS)
+        return not_applicable(expected, _NOT_CILIUM)
     known = sorted(regions_by_mesh_name(plan))
     settings = {(region, key): value for region, key, value in policies.settings}
     violations = []
@@ -78,8 +78,8 @@ def judge_clusters_named(plan: Plan, policies: Policies) -> Verdict:
             }.get(local or "", "every cluster up to Cilium 1.18, and the local cluster from 1.19")
             violations.append(Finding(peer.subject, f"a match on {CLUSTER}", f"no cluster label; selects {scope}"))
         elif unknown := sorted(values.difference(known)):
-            guesses = listed(f"{name}{did_you_mean(name, known)}" for name in unknown)
-            violations.append(Finding(peer.subject, f"clusters of the mesh: {listed(known)}", guesses))
+            guesses = format_list(f"{name}{did_you_mean(name, known)}" for name in unknown)
+            violations.append(Finding(peer.subject, f"clusters of the mesh: {format_list(known)}", guesses))
     return conclude(
         expected=expected,
         examined=len(peers),
@@ -91,18 +91,18 @@ def judge_clusters_named(plan: Plan, policies: Policies) -> Verdict:
     )
 
 
-def judge_namespaces_named(plan: Plan, policies: Policies) -> Verdict:
+def judge_namespace_scope(plan: Plan, policies: Policies) -> Verdict:
     """Verify that every peer selector has an explicit, valid namespace scope (NET-POL-020)."""
     expected = f"peer selectors in the database's policies name their namespaces ({NAMESPACE})"
     if plan.cni is not Cni.CILIUM_CLUSTERMESH:
-        return not_applicable(expected, OTHERS)
+        return not_applicable(expected, _NOT_CILIUM)
     namespaces = sorted({namespace.name for namespace in policies.namespaces})
     violations = []
     peers = list(_peers(plan, policies))
     for peer in peers:
         values = peer.values(NAMESPACE)
-        if values is None and not peer.names(NAMESPACE_LABELS):
-            namespaced = peer.policy.kind == OWN_NAMESPACE
+        if values is None and not peer.has_prefix(NAMESPACE_LABELS):
+            namespaced = peer.policy.kind == _NAMESPACED_KIND
             observed = (
                 f"no namespace label; selects {f'only {peer.policy.namespace}' if namespaced else 'every namespace'}"
             )
@@ -111,7 +111,7 @@ def judge_namespaces_named(plan: Plan, policies: Policies) -> Verdict:
             )
             violations.append(Finding(peer.subject, f"a match on {NAMESPACE}", observed, cause))
         elif values and namespaces and (unknown := sorted(values.difference(namespaces))):
-            guesses = listed(f"{name}{did_you_mean(name, namespaces)}" for name in unknown)
+            guesses = format_list(f"{name}{did_you_mean(name, namespaces)}" for name in unknown)
             violations.append(Finding(peer.subject, "namespaces that exist in some cluster", guesses))
     return conclude(
         expected=expected,
@@ -123,7 +123,7 @@ def judge_namespaces_named(plan: Plan, policies: Policies) -> Verdict:
     )
 
 
-def _peers(plan: Plan, policies: Policies) -> Iterator[_Peer]:
+def _peers(plan: Plan, policies: Policies) -> Iterator[_PeerSelector]:
     """Yield the peer selectors of policies that select database pods, except those for reserved identities."""
     world = world_of(policies, plan)
     identities, members = Identities(world), {pod.address for pod in database_pods(plan, policies)}
@@ -134,33 +134,35 @@ def _peers(plan: Plan, policies: Policies) -> Iterator[_Peer]:
             continue
         document = json.loads(item.document)
         for spec in [*filter(None, [document.get("spec")]), *(document.get("specs") or ())]:
-            if any(_selects(item, spec, pod, identities.of_pod(pod)) for pod in pods):
+            if any(_selects(item, spec, pod, identities.pod_labels(pod)) for pod in pods):
                 yield from _peers_of(item, spec)
 
 
-def _peers_of(item: PolicyObject, spec: Mapping[str, Any]) -> Iterator[_Peer]:
+def _peers_of(item: PolicyObject, spec: Mapping[str, Any]) -> Iterator[_PeerSelector]:
     for section, side in _SECTIONS.items():
         for number, rule in enumerate(spec.get(section) or ()):
             for selector in (rule or {}).get(side) or ():
-                peer = _Peer(item, f"{section} rule {number + 1}", _plain(selector))
-                if not peer.names(RESERVED):
+                peer = _PeerSelector(item, f"{section} rule {number + 1}", _parse_selector(selector))
+                if not peer.has_prefix(RESERVED):
                     yield peer
 
 
 def _selects(item: PolicyObject, spec: Mapping[str, Any], pod: Endpoint, labels: Mapping[str, str]) -> bool:
     selector = spec.get("endpointSelector")
     in_scope = item.region == pod.cluster and item.namespace in ("", pod.namespace)
-    return in_scope and selector is not None and matches(_plain(selector), labels)
+    return in_scope and selector is not None and matches(_parse_selector(selector), labels)
 
 
-def _plain(document: Mapping[str, Any]) -> Selector:
+def _parse_selector(document: Mapping[str, Any]) -> Selector:
     """Parse a selector without Cilium's label source prefixes."""
     plain = {
-        "matchLabels": {_key(key): value for key, value in (document.get("matchLabels") or {}).items()},
-        "matchExpressions": [each | {"key": _key(each["key"])} for each in document.get("matchExpressions") or ()],
+        "matchLabels": {_strip_source(key): value for key, value in (document.get("matchLabels") or {}).items()},
+        "matchExpressions": [
+            each | {"key": _strip_source(each["key"])} for each in document.get("matchExpressions") or ()
+        ],
     }
-    return read_selector(plain)
+    return parse_label_selector(plain)
 
 
-def _key(key: str) -> str:
+def _strip_source(key: str) -> str:
     return key.removeprefix("k8s:").removeprefix("any:")

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.policy.sample import SAMPLE, Reading, read_sample
+from analysis.policy.sample import SAMPLE, SampleAnalysis, analyse_sample
 
 
-def judge_sample(result: Reading | None = None) -> Verdict:
+def judge_sample(result: SampleAnalysis | None = None) -> Verdict:
     """Verify that the analysis finds all rules of the sample dead and its pods isolated (NET-POL-018)."""
-    result = result or read_sample()
+    result = result or analyse_sample()
     subject = f"{SAMPLE.name} of the published guide"
     return conclude(
         expected="the published sample policy evaluates to deny-all: every rule dead, DNS blocked",
@@ -20,9 +20,9 @@ def judge_sample(result: Reading | None = None) -> Verdict:
             Finding(
                 subject,
                 "all rules dead, all ingress and egress denied, DNS blocked",
-                result.sentence,
+                result.summary,
                 "the policy analysis of this meshproof version is unreliable",
             )
         ],
-        warnings=(f"{subject}: {result.sentence}",) if result.isolates_everything else (),
+        warnings=(f"{subject}: {result.summary}",) if result.isolates_everything else (),
     )

@@ -9,12 +9,23 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from analysis.policy.additive import Block, Matcher, Peers, PortSpan, Rule, Unit, UnitIndex, network, read_units, span
-from analysis.policy.identity import CLUSTER, NAMESPACE, Identities, pods_of, same_node
+from analysis.policy.additive import (
+    AdditiveRule,
+    IpBlock,
+    ParsedSpec,
+    PortMatch,
+    RuleMatcher,
+    RulePeers,
+    SpecIndex,
+    parse_port,
+    parse_rule_cidr,
+    parse_specs,
+)
+from analysis.policy.identity import CLUSTER, NAMESPACE, Identities, build_pod_selector, same_node
 from analysis.policy.kubernetes.cluster_network_policy import ClusterPolicies
 from analysis.policy.model import (
     Direction,
-    EndDecision,
+    DirectionDecision,
     EndpointKind,
     Flow,
     Policy,
@@ -22,7 +33,7 @@ from analysis.policy.model import (
     Protocol,
     World,
 )
-from analysis.policy.selectors.label_selector import Selector, equals, read_selector
+from analysis.policy.selectors.label_selector import Selector, equals, parse_label_selector
 
 _PEER_FIELDS = {Direction.INGRESS: "from", Direction.EGRESS: "to"}
 
@@ -32,33 +43,33 @@ class KubernetesEngine:
 
     def __init__(self, world: World) -> None:
         identities = Identities(world)
-        specs, self.refused = read_units(
+        specs, self.invalid_policies = parse_specs(
             (each for each in world.policies if each.kind is PolicyKind.KUBERNETES_NETWORK_POLICY),
-            lambda policy: (unit_of(policy, identities.cluster_name(policy.cluster)),),
+            lambda policy: (parse_network_policy(policy, identities.cluster_name(policy.cluster)),),
         )
-        self.index = UnitIndex(specs, identities)
-        self._matcher = Matcher(identities, blocks_mean_pods=True, blocks_mean_nodes=True)
+        self.index = SpecIndex(specs, identities)
+        self._matcher = RuleMatcher(identities, cidrs_match_pods=True, cidrs_match_nodes=True)
         self.cluster_policies = ClusterPolicies(world, identities, self._matcher)
 
-    def end(self, flow: Flow, direction: Direction) -> EndDecision:
+    def decide_direction(self, flow: Flow, direction: Direction) -> DirectionDecision:
         """Evaluate egress at the source or ingress at the target."""
         pod, peer = (flow.target, flow.source) if direction is Direction.INGRESS else (flow.source, flow.target)
         if pod.kind is not EndpointKind.POD:
-            return EndDecision(True, "not-policed")
+            return DirectionDecision(True, "not-policed")
         if peer is pod:
-            return EndDecision(True, "itself")
+            return DirectionDecision(True, "itself")
         if direction is Direction.INGRESS and peer.kind is not EndpointKind.POD and same_node(pod, peer):
-            return EndDecision(True, "node-to-local-pod")
+            return DirectionDecision(True, "node-to-local-pod")
         if (admin := self.cluster_policies.admin(flow, direction)) is not None:
             return admin
-        rules = self.index.standing(pod, direction)
+        rules = self.index.effective_rules(pod, direction)
         if rules.isolated:
-            rule = self._matcher.first(rules.allowances, flow, direction)
-            return EndDecision(True, rule.path) if rule else EndDecision(False, "isolated")
-        return self.cluster_policies.baseline(flow, direction) or EndDecision(True, "non-isolated")
+            rule = self._matcher.first_match(rules.allow_rules, flow, direction)
+            return DirectionDecision(True, rule.path) if rule else DirectionDecision(False, "isolated")
+        return self.cluster_policies.baseline(flow, direction) or DirectionDecision(True, "non-isolated")
 
 
-def unit_of(policy: Policy, cluster: str, *, local_peers: bool = True, meshed: bool = False) -> Unit:
+def parse_network_policy(policy: Policy, cluster: str, *, local_peers: bool = True, meshed: bool = False) -> ParsedSpec:
     """Parse a NetworkPolicy.
 
     Args:
@@ -72,17 +83,17 @@ def unit_of(policy: Policy, cluster: str, *, local_peers: bool = True, meshed: b
     directions = frozenset(direction for direction in Direction if direction.value.capitalize() in types)
     local = equals(CLUSTER, cluster)
     scope = (local,) if local_peers else ()
-    return Unit(
+    return ParsedSpec(
         policy=policy,
         path=policy.path,
-        subject=(local, equals(NAMESPACE, policy.namespace), *read_selector(spec.get("podSelector"))),
+        subject=(local, equals(NAMESPACE, policy.namespace), *parse_label_selector(spec.get("podSelector"))),
         rules=tuple(
-            Rule(
+            AdditiveRule(
                 path=f"{policy.path}/{direction.value}/{index}",
                 direction=direction,
                 deny=False,
                 peers=_peers((rule or {}).get(_PEER_FIELDS[direction]), policy.namespace, scope, meshed),
-                ports=read_ports((rule or {}).get("ports")),
+                ports=_parse_ports((rule or {}).get("ports")),
             )
             for direction in directions
             for index, rule in enumerate(spec.get(direction.value) or ())
@@ -91,24 +102,30 @@ def unit_of(policy: Policy, cluster: str, *, local_peers: bool = True, meshed: b
     )
 
 
-def read_ports(items: Sequence[Mapping[str, Any]] | None) -> tuple[PortSpan, ...] | None:
+def _parse_ports(items: Sequence[Mapping[str, Any]] | None) -> tuple[PortMatch, ...] | None:
     """Parse a rule's `ports`; None (all ports) if the list is absent or empty."""
     if not items:
         return None
-    return tuple(span(Protocol(each.get("protocol") or "TCP"), each.get("port"), each.get("endPort")) for each in items)
+    return tuple(
+        parse_port(Protocol(each.get("protocol") or "TCP"), each.get("port"), each.get("endPort")) for each in items
+    )
 
 
-def _peers(items: Sequence[Mapping[str, Any]] | None, namespace: str, local: Selector, meshed: bool) -> Peers | None:
+def _peers(
+    items: Sequence[Mapping[str, Any]] | None, namespace: str, local: Selector, meshed: bool
+) -> RulePeers | None:
     if not items:
         return None
     selectors, blocks = [], []
     for item in items:
-        has_cluster = any(each.key == CLUSTER for each in read_selector(item.get("podSelector")))
+        has_cluster = any(each.key == CLUSTER for each in parse_label_selector(item.get("podSelector")))
         scope = () if meshed and has_cluster else local
         if (block := item.get("ipBlock")) is not None:
-            blocks.append(Block(network(block["cidr"]), tuple(map(network, block.get("except") or ()))))
+            blocks.append(
+                IpBlock(parse_rule_cidr(block["cidr"]), tuple(map(parse_rule_cidr, block.get("except") or ())))
+            )
         elif item.get("namespaceSelector") is not None:
-            selectors.append((*scope, *pods_of(item["namespaceSelector"], item.get("podSelector"))))
+            selectors.append((*scope, *build_pod_selector(item["namespaceSelector"], item.get("podSelector"))))
         elif item.get("podSelector") is not None:
-            selectors.append((*scope, equals(NAMESPACE, namespace), *read_selector(item["podSelector"])))
-    return Peers(tuple(selectors), tuple(blocks))
+            selectors.append((*scope, equals(NAMESPACE, namespace), *parse_label_selector(item["podSelector"])))
+    return RulePeers(tuple(selectors), tuple(blocks))

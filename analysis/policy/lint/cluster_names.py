@@ -5,25 +5,29 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from analysis.policy.cilium.evaluation import read_policies
+from analysis.policy.cilium.evaluation import parse_cilium_policies
 from analysis.policy.identity import CLUSTER, Identities
 from analysis.policy.model import Engine, World
-from analysis.policy.selectors.label_selector import Operator, conflict, equals
+from analysis.policy.selectors.label_selector import LabelOperator, equals, find_conflict
 
 
-def under_each_name(world: World) -> Iterator[tuple[World, set[tuple[str, str]]]]:
+def expand_cluster_names(world: World) -> Iterator[tuple[World, set[tuple[str, str]]]]:
     """Yield a copy of the world for each cluster name that a selector requires, or the world itself if none does.
 
     Each comes with the (cluster, path) of the specs that target another cluster and are expected to select nothing.
     """
-    specs = read_policies(world, Identities(world))[0] if world.engine is Engine.CILIUM else ()
+    specs = parse_cilium_policies(world, Identities(world))[0] if world.engine is Engine.CILIUM else ()
     # Skip the first requirement, which is the implicit local cluster.
-    explicit = {(spec.policy.cluster, spec.path): spec.subject[1:] for spec in specs if not conflict(spec.subject[1:])}
+    explicit = {
+        (spec.policy.cluster, spec.path): spec.subject[1:] for spec in specs if not find_conflict(spec.subject[1:])
+    }
     requirements = (each for subject in explicit.values() for each in subject if each.key == CLUSTER)
-    names = sorted({name for each in requirements if each.operator is Operator.IN for name in each.values})
+    names = sorted({name for each in requirements if each.operator is LabelOperator.IN for name in each.values})
     if not names:
         yield world, set()
     for name in names:
         options = replace(world.options, cluster_names={policy.cluster: name for policy in world.policies})
-        other_cluster_specs = {key for key, subject in explicit.items() if conflict((equals(CLUSTER, name), *subject))}
+        other_cluster_specs = {
+            key for key, subject in explicit.items() if find_conflict((equals(CLUSTER, name), *subject))
+        }
         yield replace(world, options=options), other_cluster_specs

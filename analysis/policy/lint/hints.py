@@ -7,14 +7,14 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from analysis.policy.selectors.endpoint_labels import NAME, NAMESPACE
-from analysis.policy.selectors.overlaps import demands_of
+from analysis.policy.selectors.overlaps import required_labels
 from analysis.policy.selectors.parser import SelectorError, parse_selector
 from analysis.policy.selectors.terms import And, Equal, Selector
 
-_SIDES = ("source", "destination")
+_ENTITY_FIELDS = ("source", "destination")
 
 
-def meant_instead(rule: Mapping[str, Any], namespace: str) -> str:
+def suggest_selector(rule: Mapping[str, Any], namespace: str) -> str:
     """Suggest `||` for conflicting values or a namespaceSelector for another namespace; "" for other mistakes.
 
     `rule` is the rule as in the manifest, and `namespace` is "" for a global policy.
@@ -24,10 +24,10 @@ def meant_instead(rule: Mapping[str, Any], namespace: str) -> str:
             selector = parse_selector(text)
         except SelectorError:
             continue
-        others = sorted(demands_of(selector).get(NAMESPACE, frozenset()) - {namespace})
+        others = sorted(required_labels(selector).get(NAMESPACE, frozenset()) - {namespace})
         if namespace and others:
             return f"use `namespaceSelector: {NAME} == {json.dumps(others[0])}` to match another namespace"
-        conflicts = _values_at_once(selector)
+        conflicts = _conflicting_values(selector)
         for key, values in conflicts.items():
             alternatives = " || ".join(f"{key} == {json.dumps(value)}" for value in values)
             members = ", ".join(map(json.dumps, values))
@@ -36,12 +36,12 @@ def meant_instead(rule: Mapping[str, Any], namespace: str) -> str:
 
 
 def _calico_selectors(rule: Mapping[str, Any]) -> Iterator[str]:
-    for entity in _SIDES:
+    for entity in _ENTITY_FIELDS:
         fields = rule.get(entity) or {}
         yield from (str(fields[key]) for key in ("selector", "namespaceSelector") if fields.get(key))
 
 
-def _values_at_once(selector: Selector) -> dict[str, list[str]]:
+def _conflicting_values(selector: Selector) -> dict[str, list[str]]:
     """Return the labels that must equal more than one value, with those values."""
     required: dict[str, list[str]] = {}
     terms = selector.terms if isinstance(selector, And) else ()
@@ -49,6 +49,6 @@ def _values_at_once(selector: Selector) -> dict[str, list[str]]:
         if isinstance(term, Equal):
             required.setdefault(term.key, []).append(term.text)
         elif isinstance(term, And):
-            for key, values in _values_at_once(term).items():
+            for key, values in _conflicting_values(term).items():
                 required.setdefault(key, []).extend(values)
     return {key: list(dict.fromkeys(values)) for key, values in required.items() if len(set(values)) > 1}

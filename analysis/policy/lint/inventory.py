@@ -12,7 +12,7 @@ import yaml
 
 from analysis.policy.model import Endpoint, EndpointKind, Protocol
 
-_ENDED = ("Succeeded", "Failed")
+_TERMINAL_PHASES = ("Succeeded", "Failed")
 
 
 class InventoryError(ValueError):
@@ -34,7 +34,7 @@ def read_inventory(text: str) -> PodInventory:
     Raises:
         InventoryError: the text is malformed or has no active pod with an IPv4 address.
     """
-    objects = list(_objects(_parsed(text)))
+    objects = list(_objects(_parse_documents(text)))
     pods = tuple(endpoint for each in objects if each.get("kind") == "Pod" for endpoint in _endpoint(each))
     if not pods:
         raise InventoryError("no pods found; use `kubectl get pods,namespaces,serviceaccounts -A -o json`")
@@ -49,7 +49,7 @@ def read_inventory(text: str) -> PodInventory:
     )
 
 
-def _parsed(text: str) -> list[Any]:
+def _parse_documents(text: str) -> list[Any]:
     try:
         if text.lstrip().startswith("{"):
             return [json.loads(text)]
@@ -69,7 +69,7 @@ def _objects(documents: list[Any]) -> Iterator[Mapping[str, Any]]:
 def _endpoint(pod: Mapping[str, Any]) -> Iterator[Endpoint]:
     """Yield the pod's endpoint unless the pod has terminated or has no IPv4 address."""
     spec, status = pod.get("spec") or {}, pod.get("status") or {}
-    if status.get("phase") in _ENDED or not status.get("podIP"):
+    if status.get("phase") in _TERMINAL_PHASES or not status.get("podIP"):
         return
     address = ip_address(status["podIP"])
     if isinstance(address, IPv4Address):

@@ -13,7 +13,7 @@ from yaml.composer import ComposerError
 from yaml.constructor import SafeConstructor
 
 from analysis.policy.field_path import FieldPath
-from analysis.policy.lint.findings import Finding, finding
+from analysis.policy.lint.findings import LintFinding, create_finding
 from analysis.policy.read import ApiObject
 
 _LOADER: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
@@ -21,7 +21,7 @@ _CALICOCTL = "projectcalico.org/v3"
 """calicoctl accepts a bare YAML list of such objects; kubectl does not."""
 
 _TEMPLATE = re.compile(r"{{.*}}")
-_MEANINGS = {
+_YAML_REMEDIES = {
     "mapping values are not allowed": "check the indentation, and quote strings that contain a colon",
     r"\btab\b|'\\t'": "indent with spaces, not tabs",
     "<block end>|expected key|expected '-'": "check the indentation",
@@ -32,18 +32,18 @@ _MEANINGS = {
 
 
 @dataclass(frozen=True)
-class Manifest:
+class PolicyManifest:
     """One object in a manifest file.
 
     Attributes:
         lines: the 1-based line number of each field and list item.
-        twice: paths of duplicate keys; parsers keep the last value.
+        duplicates: paths of duplicate keys; parsers keep the last value.
     """
 
     file: str
     document: Mapping[str, Any]
     lines: Mapping[FieldPath, int]
-    twice: tuple[FieldPath, ...] = ()
+    duplicates: tuple[FieldPath, ...] = ()
 
     @property
     def object(self) -> ApiObject:
@@ -66,11 +66,11 @@ class Manifest:
 
 
 @dataclass
-class _Marks:
+class _SourceMap:
     """The line numbers and duplicate keys of a YAML document."""
 
     lines: dict[FieldPath, int] = field(default_factory=dict)
-    twice: list[FieldPath] = field(default_factory=list)
+    duplicates: list[FieldPath] = field(default_factory=list)
 
     def walk(self, node: yaml.Node, path: FieldPath) -> None:
         self.lines.setdefault(path, node.start_mark.line + 1)
@@ -80,7 +80,7 @@ class _Marks:
                 child_path = (*path, str(key.value))
                 self.lines[child_path] = key.start_mark.line + 1
                 if child_path in seen:
-                    self.twice.append(child_path)
+                    self.duplicates.append(child_path)
                 seen.add(child_path)
                 self.walk(value, child_path)
         elif isinstance(node, yaml.SequenceNode):
@@ -88,15 +88,15 @@ class _Marks:
                 self.walk(value, (*path, index))
 
 
-def read_manifests(file: str, text: str) -> Iterator[Manifest | Finding]:
+def read_manifests(file: str, text: str) -> Iterator[PolicyManifest | LintFinding]:
     """Yield the objects in a multi-document YAML or JSON text, expanding Lists, and a finding for malformed input."""
     try:
         for node in _documents(text):
-            source_map = _Marks()
+            source_map = _SourceMap()
             source_map.walk(node, ())
             yield from _objects(file, SafeConstructor().construct_document(node), source_map)
     except yaml.YAMLError as error:
-        yield _unreadable(file, text, error)
+        yield _syntax_finding(file, text, error)
 
 
 class _RedefiningLoader(yaml.SafeLoader):
@@ -120,16 +120,16 @@ def _documents(text: str) -> Iterator[yaml.Node]:
         yield from islice(yaml.compose_all(text, _RedefiningLoader), done, None)
 
 
-def _unreadable(file: str, text: str, error: yaml.YAMLError) -> Finding:
+def _syntax_finding(file: str, text: str, error: yaml.YAMLError) -> LintFinding:
     mark = getattr(error, "problem_mark", None) or getattr(error, "context_mark", None)
     line = min(mark.line, text.rstrip().count("\n")) + 1 if mark else 1
     if _TEMPLATE.search(text):
-        result = finding("not-yaml", file, line, "", "the file is an unrendered template")
+        result = create_finding("not-yaml", file, line, "", "the file is an unrendered template")
         return replace(result, remedy="render it first: `helm template CHART | meshproof policy lint -`")
     problem = str(getattr(error, "problem", None) or error)
-    result = finding("not-yaml", file, line, "", f"invalid YAML: {problem}")
+    result = create_finding("not-yaml", file, line, "", f"invalid YAML: {problem}")
     return replace(
-        result, remedy=next((hint for pattern, hint in _MEANINGS.items() if re.search(pattern, problem)), "")
+        result, remedy=next((hint for pattern, hint in _YAML_REMEDIES.items() if re.search(pattern, problem)), "")
     )
 
 
@@ -137,7 +137,7 @@ def _is_object(item: Any) -> bool:
     return isinstance(item, Mapping) and "kind" in item
 
 
-def _objects(file: str, document: Any, source_map: _Marks) -> Iterator[Manifest | Finding]:
+def _objects(file: str, document: Any, source_map: _SourceMap) -> Iterator[PolicyManifest | LintFinding]:
     if document is None or (isinstance(document, list) and not any(map(_is_object, document))):
         return  # empty, or an unrelated list such as a JSON patch
     if isinstance(document, list) and all(
@@ -146,20 +146,24 @@ def _objects(file: str, document: Any, source_map: _Marks) -> Iterator[Manifest 
         yield from _items(file, document, source_map, ())
         return
     if not isinstance(document, Mapping):
-        yield finding("no-object", file, source_map.lines[()], "", "not a Kubernetes object: no apiVersion or kind")
+        yield create_finding(
+            "no-object", file, source_map.lines[()], "", "not a Kubernetes object: no apiVersion or kind"
+        )
         return
     items = document.get("items")
     if not (str(document.get("kind", "")).endswith("List") and isinstance(items, list)):
-        yield Manifest(file, document, source_map.lines, tuple(source_map.twice))
+        yield PolicyManifest(file, document, source_map.lines, tuple(source_map.duplicates))
         return
     yield from _items(file, items, source_map, ("items",))
 
 
-def _items(file: str, items: list[Any], source_map: _Marks, parent: FieldPath) -> Iterator[Manifest | Finding]:
+def _items(
+    file: str, items: list[Any], source_map: _SourceMap, parent: FieldPath
+) -> Iterator[PolicyManifest | LintFinding]:
     for index, item in enumerate(items):
         prefix, depth = (*parent, index), len(parent) + 1
-        inner = _Marks(
+        inner = _SourceMap(
             {path[depth:]: line for path, line in source_map.lines.items() if path[:depth] == prefix},
-            [path[depth:] for path in source_map.twice if path[:depth] == prefix],
+            [path[depth:] for path in source_map.duplicates if path[:depth] == prefix],
         )
         yield from _objects(file, item, inner)

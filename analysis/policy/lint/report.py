@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from textwrap import wrap
 from urllib.parse import quote
 
-from analysis.core.formatting import count, listed
-from analysis.policy.lint.findings import CHECKS, Finding, Level
-from analysis.policy.lint.run import Linted
+from analysis.core.formatting import format_list, pluralize
+from analysis.policy.lint.findings import CHECKS, LintFinding, LintLevel
+from analysis.policy.lint.run import LintResult
 
 _WIDTH = 110
 _INDENT = "  "
-_HARD_BLANK = "\N{NO-BREAK SPACE}"
+_NO_BREAK_SPACE = "\N{NO-BREAK SPACE}"
 _WORD = re.compile(r"[a-z]+(?=[ ,:]|$)")
 _QUOTED = re.compile("`[^`]*`")
 _SARIF_SCHEMA = "https://json.schemastore.org/sarif-2.1.0.json"
@@ -41,37 +41,37 @@ class Palette:
     error: str = ""
     warning: str = ""
     note: str = ""
-    strong: str = ""
+    bold: str = ""
     dim: str = ""
-    end: str = ""
+    reset: str = ""
 
-    def of(self, level: Level) -> str:
+    def for_level(self, level: LintLevel) -> str:
         """Return the colour of a severity."""
-        return {Level.ERROR: self.error, Level.WARNING: self.warning, Level.NOTE: self.note}[level]
+        return {LintLevel.ERROR: self.error, LintLevel.WARNING: self.warning, LintLevel.NOTE: self.note}[level]
 
 
 PLAIN = Palette()
 COLOURED = Palette("\x1b[31;1m", "\x1b[33;1m", "\x1b[36m", "\x1b[1m", "\x1b[2m", "\x1b[0m")
 
 
-def as_text(result: Linted, palette: Palette = PLAIN) -> str:
+def as_text(result: LintResult, palette: Palette = PLAIN) -> str:
     """Format findings as text, grouped by file, object and cause."""
     lines: list[str] = []
-    by_object: dict[tuple[str, str], list[Finding]] = {}
+    by_object: dict[tuple[str, str], list[LintFinding]] = {}
     for finding in result.findings:
         by_object.setdefault((finding.file, finding.object), []).append(finding)
     for (file, title), group in by_object.items():
         if lines:
             lines.append("")
-        lines.append(f"{palette.strong}{file}{palette.end}{f': {title}' if title else ''}")
-        for same_cause in _alike(group):
-            lines += ["", *_told(same_cause, palette)]
+        lines.append(f"{palette.bold}{file}{palette.reset}{f': {title}' if title else ''}")
+        for same_cause in _group_by_cause(group):
+            lines += ["", *_format_group(same_cause, palette)]
     if lines:
         lines.append("")
     return "\n".join([*lines, _summary(result), ""])
 
 
-def as_json(result: Linted) -> str:
+def as_json(result: LintResult) -> str:
     """Format findings as JSON, with counts per severity."""
     return json.dumps(
         {
@@ -82,7 +82,7 @@ def as_json(result: Linted) -> str:
                     "file": finding.file,
                     "line": finding.line,
                     "object": finding.object,
-                    "place": finding.place,
+                    "place": finding.location,
                     "message": finding.message,
                     "detail": finding.detail,
                     "remedy": finding.remedy,
@@ -90,14 +90,14 @@ def as_json(result: Linted) -> str:
                 for finding in result.findings
             ],
             "objects": result.objects,
-            "others": result.others,
-            **{f"{level.value}s": result.count(level) for level in Level},
+            "others": result.skipped,
+            **{f"{level.value}s": result.count(level) for level in LintLevel},
         },
         indent=2,
     )
 
 
-def as_sarif(result: Linted) -> str:
+def as_sarif(result: LintResult) -> str:
     """Format findings as a SARIF 2.1.0 log."""
     used = sorted({finding.check for finding in result.findings})
     results = [
@@ -113,7 +113,7 @@ def as_sarif(result: Linted) -> str:
                         "region": {"startLine": finding.line},
                     },
                     "logicalLocations": [
-                        {"fullyQualifiedName": " ".join(filter(None, [finding.object, finding.place]))}
+                        {"fullyQualifiedName": " ".join(filter(None, [finding.object, finding.location]))}
                     ],
                 }
             ],
@@ -133,66 +133,68 @@ def as_sarif(result: Linted) -> str:
     return json.dumps({"$schema": _SARIF_SCHEMA, "version": "2.1.0", "runs": runs}, indent=2)
 
 
-def _alike(group: Iterable[Finding]) -> list[list[Finding]]:
+def _group_by_cause(group: Iterable[LintFinding]) -> list[list[LintFinding]]:
     """Group findings by cause, sorted by severity and line."""
-    causes: dict[tuple[str, str, str], list[Finding]] = {}
+    causes: dict[tuple[str, str, str], list[LintFinding]] = {}
     for finding in group:
         causes.setdefault((finding.check, finding.message, finding.remedy), []).append(finding)
-    return sorted(causes.values(), key=lambda same_cause: (list(Level).index(same_cause[0].level), same_cause[0].line))
+    return sorted(
+        causes.values(), key=lambda same_cause: (list(LintLevel).index(same_cause[0].level), same_cause[0].line)
+    )
 
 
-def _told(findings: list[Finding], palette: Palette) -> Iterator[str]:
+def _format_group(findings: list[LintFinding], palette: Palette) -> Iterator[str]:
     first = findings[0]
-    location = f"line{'' if len(findings) == 1 else 's'} {listed([finding.line for finding in findings], limit=8)}"
-    headline, *sentences = _sentences(first, _rules(findings))
-    colour = palette.of(first.level)
-    yield f"{_INDENT}{colour}{first.level.value}{palette.end} {palette.dim}{location}{palette.end}"
-    yield from (f"{_INDENT * 2}{palette.strong}{line}{palette.end}" for line in wrap(headline, _WIDTH))
+    location = f"line{'' if len(findings) == 1 else 's'} {format_list([finding.line for finding in findings], limit=8)}"
+    headline, *sentences = _sentences(first, _format_rules(findings))
+    colour = palette.for_level(first.level)
+    yield f"{_INDENT}{colour}{first.level.value}{palette.reset} {palette.dim}{location}{palette.reset}"
+    yield from (f"{_INDENT * 2}{palette.bold}{line}{palette.reset}" for line in wrap(headline, _WIDTH))
     for sentence in sentences:
-        protected = _QUOTED.sub(lambda match: match[0].replace(" ", _HARD_BLANK), sentence)
+        protected = _QUOTED.sub(lambda match: match[0].replace(" ", _NO_BREAK_SPACE), sentence)
         lines = wrap(
             protected, _WIDTH, initial_indent=_INDENT * 2, subsequent_indent=_INDENT * 2, break_on_hyphens=False
         )
-        yield from (line.replace(_HARD_BLANK, " ") for line in lines)
+        yield from (line.replace(_NO_BREAK_SPACE, " ") for line in lines)
 
 
-def _sentences(finding: Finding, rules: str) -> list[str]:
+def _sentences(finding: LintFinding, rules: str) -> list[str]:
     """Return the headline followed by the detail sentences."""
-    if finding.check in _DEAD and " rule " in finding.place:
+    if finding.check in _DEAD and " rule " in finding.location:
         headline, details = f"{rules} can never match", [finding.message, finding.detail, finding.remedy]
     else:
-        headline, details = _capital(finding.message), [finding.detail, finding.remedy]
-    return [headline, *(f"{_capital(text)}{'' if text.endswith('.') else '.'}" for text in details if text)]
+        headline, details = _capitalize(finding.message), [finding.detail, finding.remedy]
+    return [headline, *(f"{_capitalize(text)}{'' if text.endswith('.') else '.'}" for text in details if text)]
 
 
-def _rules(findings: list[Finding]) -> str:
+def _format_rules(findings: list[LintFinding]) -> str:
     """Format rule locations as "Four rules (ingress 1 and 2, egress 1 and 2)"."""
     by_section: dict[str, list[str]] = {}
     for finding in findings:
-        section, _, number = finding.place.partition(" rule ")
+        section, _, number = finding.location.partition(" rule ")
         by_section.setdefault(section, []).append(number)
     if len(findings) == 1:
-        return _capital(findings[0].place)
-    locations = ", ".join(f"{section} {listed(numbers, limit=8)}" for section, numbers in by_section.items())
+        return _capitalize(findings[0].location)
+    locations = ", ".join(f"{section} {format_list(numbers, limit=8)}" for section, numbers in by_section.items())
     amount = _NUMBERS[len(findings)] if len(findings) < len(_NUMBERS) else str(len(findings))
     return f"{amount.capitalize()} rules ({locations})"
 
 
-def _one_line(finding: Finding) -> str:
-    headline, *sentences = _sentences(finding, _rules([finding]))
+def _one_line(finding: LintFinding) -> str:
+    headline, *sentences = _sentences(finding, _format_rules([finding]))
     return " ".join([f"{headline}.", *sentences])
 
 
-def _capital(text: str) -> str:
+def _capitalize(text: str) -> str:
     """Capitalize a sentence unless it starts with an identifier."""
     return text[:1].upper() + text[1:] if _WORD.match(text) else text
 
 
-def _summary(result: Linted) -> str:
+def _summary(result: LintResult) -> str:
     if not result.objects and not result.findings:
-        skipped = f"{count(result.others, 'object')} of other kinds" if result.others else "no objects"
+        skipped = f"{pluralize(result.skipped, 'object')} of other kinds" if result.skipped else "no objects"
         return f"no network policy found: {skipped}"
     if not result.findings:
-        return f"{count(result.objects, 'object')}, no findings"
-    counts = [count(result.count(level), level.value) for level in Level if result.count(level)]
-    return listed(counts) + (f" in {count(result.objects, 'object')}" if result.objects else "")
+        return f"{pluralize(result.objects, 'object')}, no findings"
+    counts = [pluralize(result.count(level), level.value) for level in LintLevel if result.count(level)]
+    return format_list(counts) + (f" in {pluralize(result.objects, 'object')}" if result.objects else "")

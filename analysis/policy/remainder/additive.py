@@ -1,4 +1,4 @@
-"""Translate Kubernetes and Cilium policy rules into flow sets; the symbolic form of `policy.additive.Matcher`."""
+"""Translate Kubernetes and Cilium policy rules into flow sets; the symbolic form of `policy.additive.RuleMatcher`."""
 
 from __future__ import annotations
 
@@ -6,19 +6,30 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from analysis.policy import identity
-from analysis.policy.additive import Peers, PortSpan, Rule
-from analysis.policy.calico.rules import Action
+from analysis.policy.additive import AdditiveRule, PortMatch, RulePeers
+from analysis.policy.calico.rules import CalicoAction
 from analysis.policy.cilium.evaluation import CiliumEngine
 from analysis.policy.kubernetes.network_policy import KubernetesEngine
 from analysis.policy.model import Direction, Endpoint, Protocol, World
 from analysis.policy.remainder import flows
-from analysis.policy.remainder.flows import EVERY, KIND, Chain, Match, all_of, any_of, constant, none_of, over, within
-from analysis.policy.selectors.label_selector import Operator, Requirement
+from analysis.policy.remainder.flows import (
+    ALL_FLOWS,
+    KIND,
+    RuleChain,
+    RuleMatch,
+    all_of,
+    any_of,
+    constant,
+    none_of,
+    with_protocol,
+    within,
+)
+from analysis.policy.selectors.label_selector import LabelOperator, LabelRequirement
 from analysis.policy.selectors.terms import Equal, Has, In, Selector
-from analysis.policy.sets.cidrs import dual_stack
+from analysis.policy.sets.cidrs import dual_stack_set
 from analysis.policy.sets.intervals import IntervalSet
 
-_ACTIONS = {"Accept": Action.ALLOW, "Pass": Action.PASS}
+_ACTIONS = {"Accept": CalicoAction.ALLOW, "Pass": CalicoAction.PASS}
 _ATTRIBUTES = {
     identity.NAMESPACE: flows.NAMESPACE,
     identity.CLUSTER: flows.CLUSTER,
@@ -34,30 +45,34 @@ _RESERVED = {
 """Reserved labels that are not simply the peer's kind."""
 
 
-def kubernetes_chains(world: World, engine: KubernetesEngine, pod: Endpoint, direction: Direction) -> Iterator[Chain]:
+def kubernetes_chains(
+    world: World, engine: KubernetesEngine, pod: Endpoint, direction: Direction
+) -> Iterator[RuleChain]:
     """Yield a pod's chains for the Admin tier, NetworkPolicy and the Baseline tier."""
-    translator = _Translator(world, pod, EVERY)
+    translator = _Translator(world, pod, ALL_FLOWS)
 
-    def tier(name: str) -> Chain:
+    def tier(name: str) -> RuleChain:
         rules = engine.cluster_policies.rules(name, pod, direction)
-        return Chain(tuple(translator.rule(rule, _ACTIONS.get(action, Action.DENY)) for action, rule in rules), False)
+        return RuleChain(
+            tuple(translator.rule(rule, _ACTIONS.get(action, CalicoAction.DENY)) for action, rule in rules), False
+        )
 
-    applied = engine.index.standing(pod, direction)
+    applied = engine.index.effective_rules(pod, direction)
     yield tier("Admin")
-    yield Chain(tuple(translator.rule(rule, Action.ALLOW) for rule in applied.allowances), applied.isolated)
+    yield RuleChain(tuple(translator.rule(rule, CalicoAction.ALLOW) for rule in applied.allow_rules), applied.isolated)
     yield tier("Baseline")
 
 
-def cilium_chains(world: World, engine: CiliumEngine, pod: Endpoint, direction: Direction) -> Iterator[Chain]:
+def cilium_chains(world: World, engine: CiliumEngine, pod: Endpoint, direction: Direction) -> Iterator[RuleChain]:
     """Yield a pod's chain of deny rules, then its chain of allow rules."""
     options = world.options_of(pod.cluster)
     if options.enforcement_mode == "never":
         return
     by_cidr = any_of(_WORLD, _NODES) if "nodes" in options.cidr_match_mode.split(",") else _WORLD
-    translator, applied = _Translator(world, pod, by_cidr), engine.index.standing(pod, direction)
-    yield Chain(tuple(translator.rule(rule, Action.DENY) for rule in applied.denials), drops=False)
+    translator, applied = _Translator(world, pod, by_cidr), engine.index.effective_rules(pod, direction)
+    yield RuleChain(tuple(translator.rule(rule, CalicoAction.DENY) for rule in applied.deny_rules), drops=False)
     isolated = applied.isolated or options.enforcement_mode == "always"
-    yield Chain(tuple(translator.rule(rule, Action.ALLOW) for rule in applied.allowances), isolated)
+    yield RuleChain(tuple(translator.rule(rule, CalicoAction.ALLOW) for rule in applied.allow_rules), isolated)
 
 
 @dataclass(frozen=True)
@@ -68,25 +83,25 @@ class _Translator:
     pod: Endpoint
     by_cidr: Selector
 
-    def rule(self, rule: Rule, action: Action) -> Match:
-        peers = EVERY if rule.peers is None else any_of(*self._peers(rule.peers, action))
-        ports = EVERY if rule.ports is None else any_of(*(self._ports(each, rule.direction) for each in rule.ports))
-        return Match(rule.path, action, all_of(peers, ports))
+    def rule(self, rule: AdditiveRule, action: CalicoAction) -> RuleMatch:
+        peers = ALL_FLOWS if rule.peers is None else any_of(*self._peers(rule.peers, action))
+        ports = ALL_FLOWS if rule.ports is None else any_of(*(self._ports(each, rule.direction) for each in rule.ports))
+        return RuleMatch(rule.path, action, all_of(peers, ports))
 
-    def _peers(self, peers: Peers, action: Action) -> Iterator[Selector]:
+    def _peers(self, peers: RulePeers, action: CalicoAction) -> Iterator[Selector]:
         yield from (all_of(*map(_requirement, selector)) for selector in peers.selectors)
-        blocks = (dual_stack([each.network]) - dual_stack(each.excepted) for each in peers.blocks)
+        blocks = (dual_stack_set([each.cidr]) - dual_stack_set(each.exceptions) for each in peers.blocks)
         addresses = IntervalSet.of(interval for each in blocks for interval in each.intervals)
         yield all_of(self.by_cidr, within(flows.ADDRESS, addresses))
-        for field in filter(None, peers.unknown.split(", ")):
+        for field in filter(None, peers.unresolved.split(", ")):
             kind = _NODES if field.endswith("Nodes") else _WORLD
-            if action is Action.ALLOW and field.endswith(("FQDNs", "Nodes", "Groups")):
+            if action is CalicoAction.ALLOW and field.endswith(("FQDNs", "Nodes", "Groups")):
                 # These never resolve to pods, and the intent lists only pods.
                 yield all_of(kind, In(flows.NAME, frozenset(peers.domains or [f"selected by {field}"])))
             else:
                 yield all_of(kind, flows.unresolved(action))
 
-    def _ports(self, span: PortSpan, direction: Direction) -> Selector:
+    def _ports(self, span: PortMatch, direction: Direction) -> Selector:
         if span.name and direction is Direction.INGRESS:
             ports = flows.own_port(span.name, self.pod)
         elif span.name:
@@ -95,12 +110,12 @@ class _Translator:
             ports = within(flows.ICMP, IntervalSet.of([(span.first * 256, span.last * 256 + 255)]))
         else:
             ports = within(flows.PORT, IntervalSet.of([(span.first, span.last)]))
-        return all_of(over(span.protocol), ports)
+        return all_of(with_protocol(span.protocol), ports)
 
 
-def _requirement(requirement: Requirement) -> Selector:
+def _requirement(requirement: LabelRequirement) -> Selector:
     key = requirement.key
-    if requirement.operator in (Operator.NOT_IN, Operator.ABSENT):
+    if requirement.operator in (LabelOperator.NOT_IN, LabelOperator.DOES_NOT_EXIST):
         return none_of(_requirement(requirement.negation))
     if key.startswith(identity.RESERVED):
         name = key.removeprefix(identity.RESERVED)
@@ -109,4 +124,4 @@ def _requirement(requirement: Requirement) -> Selector:
         key = flows.namespace_label(key.removeprefix(identity.NAMESPACE_LABELS))
     else:
         key = _ATTRIBUTES.get(key, flows.LABEL + key)
-    return Has(key) if requirement.operator is Operator.EXISTS else In(key, requirement.values)
+    return Has(key) if requirement.operator is LabelOperator.EXISTS else In(key, requirement.values)

@@ -7,15 +7,15 @@ from collections.abc import Iterator
 from analysis.policy.calico.evaluation import CalicoEngine
 from analysis.policy.cilium.evaluation import CiliumEngine
 from analysis.policy.decide import Evaluator
-from analysis.policy.field_path import dotted
+from analysis.policy.field_path import format_field_path
 from analysis.policy.model import Direction, Endpoint, EndpointKind, PolicyKind
 from analysis.policy.remainder.additive import cilium_chains, kubernetes_chains
 from analysis.policy.remainder.calico import calico_chains
-from analysis.policy.remainder.flows import Chain
+from analysis.policy.remainder.flows import RuleChain
 from analysis.policy.unmodelled import subject_may_select, unmodelled_fields, unmodelled_kinds
 
 
-def chains_of(evaluator: Evaluator, pod: Endpoint, direction: Direction) -> tuple[Chain, ...]:
+def build_chains(evaluator: Evaluator, pod: Endpoint, direction: Direction) -> tuple[RuleChain, ...]:
     """Return the chains that apply to a pod in one direction; none apply to a hostNetwork pod."""
     world, engine = evaluator.world, evaluator.engine
     if pod.kind is not EndpointKind.POD:
@@ -27,11 +27,13 @@ def chains_of(evaluator: Evaluator, pod: Endpoint, direction: Direction) -> tupl
     return tuple(kubernetes_chains(world, engine, pod, direction))
 
 
-def not_modelled(evaluator: Evaluator, pod: Endpoint, direction: Direction, chains: tuple[Chain, ...]) -> Iterator[str]:
+def describe_unmodelled(
+    evaluator: Evaluator, pod: Endpoint, direction: Direction, chains: tuple[RuleChain, ...]
+) -> Iterator[str]:
     """Describe each kind, field or value that `chains` omit and that may affect the pod."""
     world, engine = evaluator.world, evaluator.engine
     yield from (f"{each} is of a kind that is not modelled" for each in unmodelled_kinds(world, pod, direction))
-    refused = engine.view(pod.cluster).refused if isinstance(engine, CalicoEngine) else engine.refused
+    refused = engine.view(pod.cluster).invalid_policies if isinstance(engine, CalicoEngine) else engine.invalid_policies
     rules = [match.rule for chain in chains for match in chain.matches]
     for policy in world.policies:
         in_scope = policy.cluster == pod.cluster and policy.namespace in ("", pod.namespace)
@@ -45,4 +47,4 @@ def not_modelled(evaluator: Evaluator, pod: Endpoint, direction: Direction, chai
             # A field outside the rules may change which pods the policy selects.
             section = str(path[0]).removesuffix("Deny")
             if section not in ("ingress", "egress") or (applies and section == direction.value):
-                yield f"the field {dotted(path)} of {policy.path} is not modelled"
+                yield f"the field {format_field_path(path)} of {policy.path} is not modelled"

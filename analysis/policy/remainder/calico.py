@@ -5,31 +5,31 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 
-from analysis.policy.additive import WITH_PORTS
-from analysis.policy.calico.cluster_view import ClusterView, Stage
+from analysis.policy.additive import PORT_PROTOCOLS
+from analysis.policy.calico.cluster_view import ClusterView, EnforcementStage
 from analysis.policy.calico.evaluation import VXLAN_PORT
-from analysis.policy.calico.rules import PROTOCOL_NUMBERS, Action, Rule, Side
+from analysis.policy.calico.rules import PROTOCOL_NUMBERS, CalicoAction, CalicoRule, EntityRule
 from analysis.policy.identity import Identities
 from analysis.policy.model import Direction, Endpoint, HostEndpoint, NetworkSet, Protocol, World
 from analysis.policy.remainder import flows
 from analysis.policy.remainder.flows import (
     ADDRESS,
-    EVERY,
-    Chain,
-    Match,
+    ALL_FLOWS,
+    RuleChain,
+    RuleMatch,
     all_of,
     among,
     any_of,
     constant,
     none_of,
-    over,
+    with_protocol,
     within,
 )
 from analysis.policy.selectors import endpoint_labels as labels
-from analysis.policy.selectors.label_index import numbers_of
+from analysis.policy.selectors.label_index import bit_positions
 from analysis.policy.selectors.terms import Equal, Has, In, LabelTest, Selector
-from analysis.policy.sets.cidrs import dual_stack
-from analysis.policy.sets.ports import Ports
+from analysis.policy.sets.cidrs import dual_stack_set
+from analysis.policy.sets.ports import PortSet
 
 _ATTRIBUTES = {
     labels.NAMESPACE: flows.NAMESPACE,
@@ -38,20 +38,24 @@ _ATTRIBUTES = {
     labels.ACCOUNT_PREFIX + labels.NAME: flows.ACCOUNT,
 }
 _FAMILIES = {4: flows.IPV4, 6: flows.IPV6}
-_VXLAN = Match("encapsulated-by-pod", Action.DENY, all_of(over(Protocol.UDP), among(flows.PORT, [VXLAN_PORT])))
+_VXLAN = RuleMatch(
+    "encapsulated-by-pod", CalicoAction.DENY, all_of(with_protocol(Protocol.UDP), among(flows.PORT, [VXLAN_PORT]))
+)
 
 
-def calico_chains(world: World, view: ClusterView, pod: Endpoint, direction: Direction) -> Iterator[Chain]:
+def calico_chains(world: World, view: ClusterView, pod: Endpoint, direction: Direction) -> Iterator[RuleChain]:
     """Yield a chain for each tier that applies to a pod. Host endpoint policies are ignored."""
-    member = view.number(pod)
+    member = view.position_of(pod)
     if member is None:
         return
     if direction is Direction.EGRESS:
-        yield Chain((_VXLAN,), drops=False)
+        yield RuleChain((_VXLAN,), drops=False)
     translator = _Translator(world, view, pod)
-    for tier, policies in view.standing(member, direction, Stage.NORMAL):
-        rules = (rule for policy in policies for rule in policy.rules[direction] if rule.action is not Action.LOG)
-        yield Chain(tuple(Match(rule.name, rule.action, translator.rule(rule)) for rule in rules), tier.drops)
+    for tier, policies in view.applicable_policies(member, direction, EnforcementStage.NORMAL):
+        rules = (rule for policy in policies for rule in policy.rules[direction] if rule.action is not CalicoAction.LOG)
+        yield RuleChain(
+            tuple(RuleMatch(rule.name, rule.action, translator.rule(rule)) for rule in rules), tier.default_deny
+        )
 
 
 @dataclass(frozen=True)
@@ -60,25 +64,25 @@ class _Translator:
     view: ClusterView
     pod: Endpoint
 
-    def rule(self, rule: Rule) -> Selector:
+    def rule(self, rule: CalicoRule) -> Selector:
         sides = [(rule.source, flows.SOURCE_PORT), (rule.destination, flows.PORT)]
         peer, local = sides if rule.direction is Direction.INGRESS else sides[::-1]
         return all_of(
             constant(not rule.ignored),
-            among(flows.PROTOCOL, numbers_of(rule.protocols)),
-            EVERY if len(rule.families) > 1 else any_of(*(_FAMILIES[each] for each in rule.families)),
-            EVERY if rule.icmp is None else within(flows.ICMP, rule.icmp),
-            *self._own(*local),
+            among(flows.PROTOCOL, bit_positions(rule.protocols)),
+            ALL_FLOWS if len(rule.families) > 1 else any_of(*(_FAMILIES[each] for each in rule.families)),
+            ALL_FLOWS if rule.icmp is None else within(flows.ICMP, rule.icmp),
+            *self._selected_pod(*local),
             *self._peer(*peer, rule.action),
         )
 
-    def _own(self, side: Side, port: str) -> Iterator[Selector]:
+    def _selected_pod(self, side: EntityRule, port: str) -> Iterator[Selector]:
         """Yield the conditions on the selected pod. Only its IPv6 address is unknown."""
-        members, select = self.view.at(self.pod.address), self.view.index.select
-        yield constant(side.peer.known is None or members & select(side.peer.known))
-        yield constant(side.peer.excluded is None or not members & select(side.peer.excluded))
+        members, select = self.view.resources_at(self.pod.address), self.view.index.select
+        yield constant(side.selector.included is None or members & select(side.selector.included))
+        yield constant(side.selector.excluded is None or not members & select(side.selector.excluded))
         yield constant(not side.domains)
-        if (side.nets, side.nets_v6) != (Side.nets, Side.nets_v6):
+        if (side.nets, side.nets_v6) != (EntityRule.nets, EntityRule.nets_v6):
             yield any_of(
                 all_of(flows.IPV4, constant(int(self.pod.address) in side.nets)),
                 all_of(flows.IPV6, within(flows.OWN_IPV6, side.nets_v6)),
@@ -87,19 +91,19 @@ class _Translator:
             service = self.view.service(side.service)
             yield any_of(
                 *(
-                    all_of(over(protocol), among(port, [number])) if port == flows.PORT else EVERY
+                    all_of(with_protocol(protocol), among(port, [number])) if port == flows.PORT else ALL_FLOWS
                     for address, protocol, number in (service.backends if service else ())
                     if address == self.pod.address
                 )
             )
         yield _ports(side, port, lambda name: flows.own_port(name, self.pod, port))
 
-    def _peer(self, side: Side, port: str, action: Action) -> Iterator[Selector]:
+    def _peer(self, side: EntityRule, port: str, action: CalicoAction) -> Iterator[Selector]:
         yield within(ADDRESS, side.nets | side.nets_v6)
-        if side.peer.known is not None:
-            yield self._selected(side.peer.known, by_domain=port == flows.PORT and action is Action.ALLOW)
-        if side.peer.excluded is not None:
-            yield none_of(self._selected(side.peer.excluded))
+        if side.selector.included is not None:
+            yield self._selected(side.selector.included, by_domain=port == flows.PORT and action is CalicoAction.ALLOW)
+        if side.selector.excluded is not None:
+            yield none_of(self._selected(side.selector.excluded))
         if side.domains:
             yield _domains(side.domains)
         if side.service is not None:
@@ -116,19 +120,19 @@ class _Translator:
 
     def _selected(self, selector: Selector, *, by_domain: bool = False) -> Selector:
         """Match pods by label, and network sets and host endpoints by address."""
-        known = [self.view.known[number] for number in numbers_of(self.view.index.select(selector))]
+        known = [self.view.resources[number] for number in bit_positions(self.view.index.select(selector))]
         sets = [each for each in known if isinstance(each, NetworkSet)]
         return any_of(
-            all_of(self._known_pods, selector.rewritten(_of_peer)),
-            within(ADDRESS, dual_stack(net for each in sets for net in each.nets)),
+            all_of(self._known_pods, selector.map_leaves(_to_peer_test)),
+            within(ADDRESS, dual_stack_set(net for each in sets for net in each.nets)),
             among(ADDRESS, (address for each in known if isinstance(each, HostEndpoint) for address in each.addresses)),
             *(_domains(frozenset(each.domains)) for each in sets if each.domains and by_domain),
         )
 
-    def _named_port(self, name: str, port: str, side: Side) -> Selector:
+    def _named_port(self, name: str, port: str, side: EntityRule) -> Selector:
         """Resolve a port name on the selected endpoints; network sets have no named ports."""
-        selector = side.peer.known or EVERY
-        known = [self.view.known[number] for number in numbers_of(self.view.index.select(selector))]
+        selector = side.selector.included or ALL_FLOWS
+        known = [self.view.resources[number] for number in bit_positions(self.view.index.select(selector))]
         on_pods = flows.peer_port(name, (each for each in known if isinstance(each, Endpoint)), port)
         on_hosts = (
             (address, protocol, number)
@@ -138,9 +142,11 @@ class _Translator:
             for port_name, protocol, number in host.ports
             if port_name == name
         )
-        return any_of(all_of(self._known_pods, selector.rewritten(_of_peer), on_pods), flows.sockets(on_hosts, port))
+        return any_of(
+            all_of(self._known_pods, selector.map_leaves(_to_peer_test), on_pods), flows.sockets(on_hosts, port)
+        )
 
-    def _backends(self, name: tuple[str, str], port: str, action: Action) -> Selector:
+    def _backends(self, name: tuple[str, str], port: str, action: CalicoAction) -> Selector:
         """Match the current backends of a Service and the pods that its selector would add."""
         service = self.view.service(name)
         if service is None or not (service.selector or service.backends):
@@ -149,24 +155,24 @@ class _Translator:
             Has(flows.HYPOTHETICAL),
             self._local,
             Equal(flows.NAMESPACE, service.namespace),
-            flows.labelled(service.selector) if service.selector else flows.NONE,
+            flows.with_labels(service.selector) if service.selector else flows.NO_FLOWS,
         )
         if port == flows.SOURCE_PORT:
             return any_of(among(ADDRESS, (address for address, *_ in service.backends)), future)
         targets = sorted({(protocol, number) for _, protocol, number in service.backends})
-        ports = [all_of(over(protocol), among(port, [number])) for protocol, number in targets]
+        ports = [all_of(with_protocol(protocol), among(port, [number])) for protocol, number in targets]
         return any_of(flows.sockets(service.backends), all_of(future, any_of(*ports or [flows.unresolved(action)])))
 
 
-def _ports(side: Side, key: str, named: Callable[[str], Selector]) -> Selector:
-    def matching(ports: Ports) -> Selector:
+def _ports(side: EntityRule, key: str, named: Callable[[str], Selector]) -> Selector:
+    def matching(ports: PortSet) -> Selector:
         return any_of(within(key, ports.numbers), *map(named, sorted(ports.names)))
 
     if side.ports is None and not side.not_ports:
-        return EVERY
+        return ALL_FLOWS
     return all_of(
-        any_of(over(*WITH_PORTS), among(flows.PROTOCOL, [PROTOCOL_NUMBERS["UDPLite"]])),
-        EVERY if side.ports is None else matching(side.ports),
+        any_of(with_protocol(*PORT_PROTOCOLS), among(flows.PROTOCOL, [PROTOCOL_NUMBERS["UDPLite"]])),
+        ALL_FLOWS if side.ports is None else matching(side.ports),
         none_of(matching(side.not_ports)),
     )
 
@@ -175,7 +181,7 @@ def _domains(names: frozenset[str]) -> Selector:
     return all_of(Equal(flows.KIND, flows.WORLD), In(flows.NAME, names))
 
 
-def _of_peer(test: Selector) -> Selector:
+def _to_peer_test(test: Selector) -> Selector:
     """Rewrite a test of a Calico label as a test of the peer pod's attribute."""
     if not isinstance(test, LabelTest):
         return test

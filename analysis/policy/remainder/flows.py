@@ -7,11 +7,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
-from analysis.policy.additive import WITH_PORTS
-from analysis.policy.calico.rules import Action
+from analysis.policy.additive import PORT_PROTOCOLS
+from analysis.policy.calico.rules import CalicoAction
 from analysis.policy.model import Endpoint, Protocol
-from analysis.policy.selectors.terms import All, And, Equal, Has, Not, Or, Selector, Within, both
-from analysis.policy.sets.cidrs import ALL_ADDRESSES, ALL_IPV6
+from analysis.policy.selectors.terms import All, And, Equal, Has, Not, Or, Selector, Within, conjoin
+from analysis.policy.sets.cidrs import ALL_IPV4, ALL_IPV6
 from analysis.policy.sets.intervals import IntervalSet
 
 # Numeric attributes. ADDRESS is the peer's; ICMP messages are numbered type * 256 + code.
@@ -41,67 +41,67 @@ API_SERVER = "kube-apiserver"
 UNRESOLVED = Has("unresolved")
 """True if unresolved references are assumed to allow the flow."""
 
-EVERY: Selector = All()
-NONE: Selector = Or(())
-IPV4, IPV6 = Within(ADDRESS, ALL_ADDRESSES), Within(ADDRESS, ALL_IPV6)
+ALL_FLOWS: Selector = All()
+NO_FLOWS: Selector = Or(())
+IPV4, IPV6 = Within(ADDRESS, ALL_IPV4), Within(ADDRESS, ALL_IPV6)
 
 DEFAULT_ALLOW = "default-allow"
 """The rule name for flows that are allowed because no policy applies."""
 
 
 @dataclass(frozen=True)
-class Match:
+class RuleMatch:
     """A rule ("gnp/name/ingress/0"), its action and the flows that it matches."""
 
     rule: str
-    action: Action
+    action: CalicoAction
     flows: Selector
 
 
 @dataclass(frozen=True)
-class Chain:
+class RuleChain:
     """A first-match rule list. Unmatched flows are dropped if `drops`; otherwise they enter the next chain."""
 
-    matches: tuple[Match, ...]
+    matches: tuple[RuleMatch, ...]
     drops: bool
 
 
-def allowed_by_rule(chains: Iterable[Chain]) -> dict[str, Selector]:
+def allowed_by_rule(chains: Iterable[RuleChain]) -> dict[str, Selector]:
     """Return the flows that each Allow rule and `DEFAULT_ALLOW` admit. Their union is the exact allowed set.
 
     An earlier Allow is not subtracted from a later one: both have to be corrected to close a flow that both match.
     """
     allowed: defaultdict[str, list[Selector]] = defaultdict(list)
-    entering = EVERY
+    entering = ALL_FLOWS
     for chain in chains:
-        remaining, passed = EVERY, []
+        remaining, passed = ALL_FLOWS, []
         for match in chain.matches:
-            if match.action is Action.ALLOW:
+            if match.action is CalicoAction.ALLOW:
                 allowed[match.rule].append(all_of(match.flows, remaining, entering))
                 continue
-            if match.action is Action.PASS:
+            if match.action is CalicoAction.PASS:
                 passed.append(all_of(match.flows, remaining))
             remaining = all_of(remaining, none_of(match.flows))
-        entering = all_of(entering, any_of(*passed, NONE if chain.drops else remaining))
+        entering = all_of(entering, any_of(*passed, NO_FLOWS if chain.drops else remaining))
     return {rule: any_of(*parts) for rule, parts in allowed.items()} | {DEFAULT_ALLOW: entering}
 
 
 def all_of(*sets: Selector) -> Selector:
     """Return the intersection."""
-    terms = [term for term in _flat(sets, And) if term != EVERY]
-    return NONE if NONE in terms else both(*terms)
+    terms = [term for term in _flat(sets, And) if term != ALL_FLOWS]
+    return NO_FLOWS if NO_FLOWS in terms else conjoin(*terms)
 
 
 def any_of(*sets: Selector) -> Selector:
     """Return the union."""
     terms = tuple(_flat(sets, Or))
-    return EVERY if EVERY in terms else terms[0] if len(terms) == 1 else Or(terms)
+    return ALL_FLOWS if ALL_FLOWS in terms else terms[0] if len(terms) == 1 else Or(terms)
 
 
 def none_of(*sets: Selector) -> Selector:
     """Return the complement of the union."""
     union = any_of(*sets)
-    return constant(union == NONE) if union in (NONE, EVERY) else Not(union)
+    return constant(union == NO_FLOWS) if union in (NO_FLOWS, ALL_FLOWS) else Not(union)
 
 
 def _flat(sets: Iterable[Selector], group: type[And | Or]) -> Iterator[Selector]:
@@ -111,12 +111,12 @@ def _flat(sets: Iterable[Selector], group: type[And | Or]) -> Iterator[Selector]
 
 def constant(holds: object) -> Selector:
     """Match all flows if the argument is true, and none otherwise."""
-    return EVERY if holds else NONE
+    return ALL_FLOWS if holds else NO_FLOWS
 
 
 def within(key: str, numbers: IntervalSet) -> Selector:
     """Match flows whose numeric attribute is in the set."""
-    return Within(key, numbers) if numbers else NONE
+    return Within(key, numbers) if numbers else NO_FLOWS
 
 
 def among(key: str, values: Iterable[int | IPv4Address]) -> Selector:
@@ -124,12 +124,12 @@ def among(key: str, values: Iterable[int | IPv4Address]) -> Selector:
     return within(key, IntervalSet.of((int(each), int(each)) for each in values))
 
 
-def over(*protocols: Protocol) -> Selector:
+def with_protocol(*protocols: Protocol) -> Selector:
     """Match flows of these protocols."""
     return among(PROTOCOL, (each.number for each in protocols))
 
 
-def labelled(labels: Mapping[str, str]) -> Selector:
+def with_labels(labels: Mapping[str, str]) -> Selector:
     """Match flows whose peer is a pod with these labels."""
     return all_of(*(Equal(LABEL + key, value) for key, value in labels.items()))
 
@@ -139,15 +139,19 @@ def namespace_label(key: str) -> str:
     return NAMESPACE if key == "kubernetes.io/metadata.name" else NAMESPACE_LABEL + key
 
 
-def unresolved(action: Action) -> Selector:
+def unresolved(action: CalicoAction) -> Selector:
     """Return the condition under which an unresolved reference matches in a rule with this action."""
-    return Not(UNRESOLVED) if action is Action.DENY else UNRESOLVED
+    return Not(UNRESOLVED) if action is CalicoAction.DENY else UNRESOLVED
 
 
 def own_port(name: str, pod: Endpoint, key: str = PORT) -> Selector:
     """Match flows on a named port of the selected pod."""
     return any_of(
-        *(all_of(over(protocol), among(key, [port])) for port_name, protocol, port in pod.ports if port_name == name)
+        *(
+            all_of(with_protocol(protocol), among(key, [port]))
+            for port_name, protocol, port in pod.ports
+            if port_name == name
+        )
     )
 
 
@@ -159,7 +163,7 @@ def peer_port(name: str, peers: Iterable[Endpoint], key: str = PORT) -> Selector
         for port_name, protocol, port in peer.ports
         if port_name == name
     )
-    return any_of(sockets(declared, key), all_of(Equal(PORT_NAME[key], name), over(*WITH_PORTS)))
+    return any_of(sockets(declared, key), all_of(Equal(PORT_NAME[key], name), with_protocol(*PORT_PROTOCOLS)))
 
 
 def sockets(peers: Iterable[tuple[IPv4Address, Protocol, int]], key: str = PORT) -> Selector:
@@ -169,7 +173,7 @@ def sockets(peers: Iterable[tuple[IPv4Address, Protocol, int]], key: str = PORT)
         by_port[protocol, port].append(address)
     return any_of(
         *(
-            all_of(over(protocol), among(key, [port]), among(ADDRESS, addresses))
+            all_of(with_protocol(protocol), among(key, [port]), among(ADDRESS, addresses))
             for (protocol, port), addresses in by_port.items()
         )
     )

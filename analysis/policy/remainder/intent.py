@@ -10,7 +10,7 @@ from analysis.policy.calico.effects import DNS_LABEL, DNS_PORT
 from analysis.policy.identity import Identities, same_node
 from analysis.policy.model import Direction, Endpoint, EndpointKind, Protocol, World
 from analysis.policy.remainder import flows
-from analysis.policy.remainder.flows import ADDRESS, PORT, all_of, among, any_of, labelled, over
+from analysis.policy.remainder.flows import ADDRESS, PORT, all_of, among, any_of, with_labels, with_protocol
 from analysis.policy.selectors.terms import Equal, Has, NotIn, Selector
 
 NODE_LOCAL_DNS = IPv4Address("169.254.20.10")
@@ -20,7 +20,7 @@ _NAMED_PORT = Has(flows.PORT_NAME[PORT])
 """Named ports of declared peers are judged on the pods that exist: a future pod could give a name any number."""
 
 
-def intended(plan: Plan, intent: PolicyPlan, world: World, pod: Endpoint, direction: Direction) -> Selector:
+def intended_flows(plan: Plan, intent: PolicyPlan, world: World, pod: Endpoint, direction: Direction) -> Selector:
     """Return the flows permitted for a database pod: `intent.allow`, DNS queries and ingress from its own node."""
     names = {region.name: Identities(world).cluster_name(region.name) for region in plan.regions}
     clusters: dict[str, Selector] = {region: Equal(flows.CLUSTER, name) for region, name in names.items()}
@@ -40,9 +40,9 @@ def _declared(
                 by_ports.setdefault(ports, []).append(cluster)
         for ports, peer_clusters in by_ports.items():
             yield all_of(
-                labelled({role.key: role.value}),
-                flows.EVERY if len(peer_clusters) == len(clusters) else any_of(*peer_clusters),
-                any_of(all_of(over(Protocol.TCP), among(PORT, ports)), _NAMED_PORT),
+                with_labels({role.key: role.value}),
+                flows.ALL_FLOWS if len(peer_clusters) == len(clusters) else any_of(*peer_clusters),
+                any_of(all_of(with_protocol(Protocol.TCP), among(PORT, ports)), _NAMED_PORT),
             )
 
 
@@ -52,5 +52,7 @@ def _own_node(world: World, pod: Endpoint) -> Selector:
 
 
 def _dns(service: IPv4Address) -> Selector:
-    servers = any_of(labelled(dict([DNS_LABEL])), among(ADDRESS, (service, NODE_LOCAL_DNS)))
-    return all_of(servers, any_of(all_of(over(Protocol.UDP, Protocol.TCP), among(PORT, [DNS_PORT])), _NAMED_PORT))
+    servers = any_of(with_labels(dict([DNS_LABEL])), among(ADDRESS, (service, NODE_LOCAL_DNS)))
+    return all_of(
+        servers, any_of(all_of(with_protocol(Protocol.UDP, Protocol.TCP), among(PORT, [DNS_PORT])), _NAMED_PORT)
+    )

@@ -12,13 +12,13 @@ from analysis.policy.model import Endpoint, EndpointKind, Engine, World
 from analysis.policy.remainder import flows
 from analysis.policy.remainder.flows import ADDRESS, KIND, all_of, among, any_of, within
 from analysis.policy.selectors.terms import Equal, Has, In, Not, NotIn, Selector
-from analysis.policy.sets.cidrs import ALL_ADDRESSES, ALL_IPV6, dual_stack
+from analysis.policy.sets.cidrs import ALL_IPV4, ALL_IPV6, dual_stack_set
 
 _KINDS = {EndpointKind.POD: flows.POD, EndpointKind.EXTERNAL: flows.WORLD}
 _ANY_POD = all_of(Equal(KIND, flows.POD), Has(flows.HYPOTHETICAL), Has(flows.NAMESPACE), Has(flows.ACCOUNT))
 
 
-class Peers:
+class PeerClasses:
     """Equivalence classes of peers, as conditions. In each method, `keys` are the attributes that the query tests.
 
     An address in use belongs to its current pod. A new pod can get any free address of its cluster's pod CIDR.
@@ -32,18 +32,18 @@ class Peers:
     def __init__(self, plan: Plan, world: World, transient: Iterable[IPv4Address] = ()) -> None:
         self._plan, self._world, self._cluster_name = plan, world, Identities(world).cluster_name
         self.pods = [each for each in world.endpoints if each.kind is EndpointKind.POD]
-        self._nodes = dual_stack({each.address for each in world.endpoints if each.kind not in _KINDS})
-        self._taken = dual_stack({*transient, *(each.address for each in self.pods)})
+        self._nodes = dual_stack_set({each.address for each in world.endpoints if each.kind not in _KINDS})
+        self._taken = dual_stack_set({*transient, *(each.address for each in self.pods)})
 
     def classes(self, keys: Collection[str], local_region: str) -> Iterator[Selector]:
         """Yield all classes. Existing and local peers come first, since they make better witnesses."""
         yield from self.existing(sorted(self.pods, key=lambda pod: pod.cluster != local_region), keys)
         regions = sorted(self._plan.regions, key=lambda region: region.name != local_region)
         yield from (all_of(self.hypothetical(region.name, keys), flows.IPV4) for region in regions)
-        no_pod = pinned({}, _of_pods(keys))
-        outside = (ALL_ADDRESSES | ALL_IPV6) - dual_stack(each.pod_cidr for each in regions) - self._taken - self._nodes
+        no_pod = with_attributes({}, _pod_keys(keys))
+        outside = (ALL_IPV4 | ALL_IPV6) - dual_stack_set(each.pod_cidr for each in regions) - self._taken - self._nodes
         yield all_of(Equal(KIND, flows.WORLD), within(ADDRESS, outside), no_pod)
-        for nodes in (self._nodes, (dual_stack(each.node_cidr for each in regions) | ALL_IPV6) - self._taken):
+        for nodes in (self._nodes, (dual_stack_set(each.node_cidr for each in regions) | ALL_IPV6) - self._taken):
             yield from (all_of(Equal(KIND, kind), within(ADDRESS, nodes), no_pod) for kind in (flows.NODE, flows.HOST))
         yield from (all_of(self.hypothetical(region.name, keys), flows.IPV6) for region in regions)
         if self._world.engine is Engine.CILIUM:
@@ -53,12 +53,12 @@ class Peers:
 
     def existing(self, endpoints: Iterable[Endpoint], keys: Collection[str]) -> Iterator[Selector]:
         """Yield a class for each group of endpoints that agree in `keys`."""
-        tested = sorted({KIND, flows.CLUSTER, flows.NAME, flows.API_SERVER, *_of_pods(keys)})
+        tested = sorted({KIND, flows.CLUSTER, flows.NAME, flows.API_SERVER, *_pod_keys(keys)})
         groups: defaultdict[tuple[str | None, ...], list[IPv4Address]] = defaultdict(list)
         for each in endpoints:
             groups[tuple(map(self._attributes(each).get, tested))].append(each.address)
         for values, addresses in groups.items():
-            yield all_of(pinned(dict(zip(tested, values, strict=True)), tested), among(ADDRESS, addresses))
+            yield all_of(with_attributes(dict(zip(tested, values, strict=True)), tested), among(ADDRESS, addresses))
 
     def hypothetical(self, region: str, keys: Collection[str]) -> Selector:
         """Match any pod that could be created in a region. Existing namespaces keep their labels."""
@@ -66,11 +66,13 @@ class Peers:
         groups: defaultdict[Selector, set[str]] = defaultdict(set)
         for cluster, name in self._world.namespaces:
             if cluster == region:
-                groups[pinned(self._of_namespace(cluster, name), tested)].add(name)
+                groups[with_attributes(self._namespace_attributes(cluster, name), tested)].add(name)
         return all_of(
             _ANY_POD,
             Equal(flows.CLUSTER, self._cluster_name(region)),
-            within(ADDRESS, (dual_stack([self._plan.region(region).pod_cidr]) - self._taken - self._nodes) | ALL_IPV6),
+            within(
+                ADDRESS, (dual_stack_set([self._plan.region(region).pod_cidr]) - self._taken - self._nodes) | ALL_IPV6
+            ),
             *(any_of(NotIn(flows.NAMESPACE, frozenset(names)), labels) for labels, names in groups.items()),
         )
 
@@ -81,7 +83,7 @@ class Peers:
         account = self._world.service_accounts.get((endpoint.cluster, endpoint.namespace, endpoint.service_account), {})
         return {
             **kind,
-            **self._of_namespace(endpoint.cluster, endpoint.namespace),
+            **self._namespace_attributes(endpoint.cluster, endpoint.namespace),
             **{flows.LABEL + key: value for key, value in endpoint.labels.items()},
             **{flows.ACCOUNT_LABEL + key: value for key, value in account.items()},
             flows.CLUSTER: self._cluster_name(endpoint.cluster),
@@ -89,15 +91,15 @@ class Peers:
             flows.ACCOUNT: endpoint.service_account or "default",
         }
 
-    def _of_namespace(self, cluster: str, name: str) -> dict[str, str]:
+    def _namespace_attributes(self, cluster: str, name: str) -> dict[str, str]:
         labels = self._world.namespaces.get((cluster, name), {})
         return {flows.namespace_label(key): value for key, value in labels.items()}
 
 
-def pinned(values: Mapping[str, str | None], keys: Iterable[str]) -> Selector:
+def with_attributes(values: Mapping[str, str | None], keys: Iterable[str]) -> Selector:
     """Require each attribute in `keys` to have the given value, or to be absent if none is given."""
     return all_of(*(Not(Has(key)) if (value := values.get(key)) is None else Equal(key, value) for key in sorted(keys)))
 
 
-def _of_pods(keys: Iterable[str]) -> list[str]:
+def _pod_keys(keys: Iterable[str]) -> list[str]:
     return [key for key in keys if key.startswith("pod.")]

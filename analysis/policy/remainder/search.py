@@ -10,17 +10,17 @@ from analysis.core.plan import DATABASE, Plan
 from analysis.formation.members import database_of
 from analysis.policy.decide import Evaluator
 from analysis.policy.model import Direction, Endpoint, World
-from analysis.policy.remainder.allowed import chains_of, not_modelled
-from analysis.policy.remainder.flows import UNRESOLVED, all_of, allowed_by_rule, labelled, none_of
-from analysis.policy.remainder.intent import intended
-from analysis.policy.remainder.peers import Peers
+from analysis.policy.remainder.allowed import build_chains, describe_unmodelled
+from analysis.policy.remainder.flows import UNRESOLVED, all_of, allowed_by_rule, none_of, with_labels
+from analysis.policy.remainder.intent import intended_flows
+from analysis.policy.remainder.peers import PeerClasses
 from analysis.policy.remainder.witness import PACKETS, Witness, find_witness
-from analysis.policy.selectors.satisfiable import UndecidedError, keys_of, solve
+from analysis.policy.selectors.satisfiable import UndecidedError, selector_keys, solve
 from analysis.policy.selectors.terms import Selector
 
 
 @dataclass(frozen=True)
-class Excess:
+class ExcessFlows:
     """Flows that one rule allows and the intent does not list.
 
     Attributes:
@@ -40,7 +40,7 @@ class Excess:
 
 
 @dataclass(frozen=True)
-class Unknown:
+class RemainderGap:
     """A reason why a cluster's remainder is inexact in one direction.
 
     Attributes:
@@ -57,11 +57,11 @@ class Unknown:
 class Remainder:
     """The undeclared flows. If both fields are empty, the policies allow nothing beyond the intent."""
 
-    excess: tuple[Excess, ...] = ()
-    unknown: tuple[Unknown, ...] = ()
+    excess: tuple[ExcessFlows, ...] = ()
+    unknown: tuple[RemainderGap, ...] = ()
 
 
-def remainder(
+def compute_remainder(
     plan: Plan, world: World, database: Sequence[Endpoint], transient: Iterable[IPv4Address] = ()
 ) -> Remainder:
     """Return the flows to and from the database that the policies allow beyond `plan.policy`.
@@ -73,27 +73,27 @@ def remainder(
         transient: addresses of test pods and terminating pods, which a network set may still list.
     """
     assert plan.policy is not None
-    evaluator, search = Evaluator(world), _Search(plan, Peers(plan, world, transient), database)
+    evaluator, search = Evaluator(world), _Search(plan, PeerClasses(plan, world, transient), database)
     for pod in database:
         for direction in Direction:
-            chains = chains_of(evaluator, pod, direction)
-            for reason in not_modelled(evaluator, pod, direction, chains):
-                search.unknown.append(Unknown(pod.cluster, direction, reason, may_deny=True))
-            undeclared = none_of(intended(plan, plan.policy, world, pod, direction))
+            chains = build_chains(evaluator, pod, direction)
+            for reason in describe_unmodelled(evaluator, pod, direction, chains):
+                search.unknown.append(RemainderGap(pod.cluster, direction, reason, may_deny=True))
+            undeclared = none_of(intended_flows(plan, plan.policy, world, pod, direction))
             for rule, allowed in allowed_by_rule(chains).items():
                 search.examine(pod, direction, rule, all_of(undeclared, allowed))
     return Remainder(tuple(search.excess.values()), tuple(dict.fromkeys(search.unknown)))
 
 
 class _Search:
-    def __init__(self, plan: Plan, peers: Peers, database: Sequence[Endpoint]) -> None:
+    def __init__(self, plan: Plan, peers: PeerClasses, database: Sequence[Endpoint]) -> None:
         assert plan.policy is not None
         role = plan.policy.role(DATABASE)
-        self._role, self._ports = labelled({role.key: role.value}), database_of(plan).ports
+        self._role, self._ports = with_labels({role.key: role.value}), database_of(plan).ports
         self._peers, self._database = peers, database
         self._examined: set[tuple[str, Direction, str, Selector]] = set()
-        self.excess: dict[tuple[str, Direction, str, bool], Excess] = {}
-        self.unknown: list[Unknown] = []
+        self.excess: dict[tuple[str, Direction, str, bool], ExcessFlows] = {}
+        self.unknown: list[RemainderGap] = []
 
     def examine(self, pod: Endpoint, direction: Direction, rule: str, flows: Selector) -> None:
         """Record a witness of a rule's undeclared flows, if it has any."""
@@ -103,22 +103,24 @@ class _Search:
         self._examined.add((*key, flows))
         try:
             witnesses = list(self._witnesses(pod, all_of(none_of(UNRESOLVED), flows)))
-            if not witnesses and UNRESOLVED.key in keys_of(flows) and any(self._witnesses(pod, flows)):
+            if not witnesses and UNRESOLVED.key in selector_keys(flows) and any(self._witnesses(pod, flows)):
                 reason = f"{rule} depends on a Service, group or node selector that is not resolved"
-                self.unknown.append(Unknown(pod.cluster, direction, reason))
+                self.unknown.append(RemainderGap(pod.cluster, direction, reason))
         except UndecidedError:
-            self.unknown.append(Unknown(pod.cluster, direction, f"the conditions of {rule} exceed the solver's limits"))
+            self.unknown.append(
+                RemainderGap(pod.cluster, direction, f"the conditions of {rule} exceed the solver's limits")
+            )
             return
         for internal, part, witness in witnesses:
             peer = witness.describe_peer(self._peers.pods)
-            self.excess.setdefault((*key, internal), Excess(pod, direction, rule, internal, part, witness, peer))
+            self.excess.setdefault((*key, internal), ExcessFlows(pod, direction, rule, internal, part, witness, peer))
 
     def _witnesses(self, pod: Endpoint, flows: Selector) -> Iterator[tuple[bool, Selector, Witness]]:
         """Yield at most one witness with a non-database peer and one with a database peer."""
         if not solve(flows, PACKETS):
             return
         outside, inside = all_of(none_of(self._role), flows), all_of(self._role, flows)
-        keys = keys_of(inside)
+        keys = selector_keys(inside)
         replicas = [*self._peers.existing((each for each in self._database if each is not pod), keys)]
         if witness := find_witness(outside, self._peers.classes(keys, pod.cluster), self._ports):
             yield False, outside, witness

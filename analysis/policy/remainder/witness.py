@@ -6,22 +6,22 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address
 
-from analysis.core.formatting import listed
-from analysis.policy.additive import WITH_PORTS
+from analysis.core.formatting import format_list
+from analysis.policy.additive import PORT_PROTOCOLS
 from analysis.policy.calico.rules import ALL_ICMP
 from analysis.policy.model import Endpoint, Protocol
 from analysis.policy.remainder import flows
-from analysis.policy.remainder.flows import ADDRESS, PORT, PROTOCOL, all_of, among, none_of, over, within
-from analysis.policy.remainder.peers import pinned
-from analysis.policy.selectors.satisfiable import keys_of, solve
+from analysis.policy.remainder.flows import ADDRESS, PORT, PROTOCOL, all_of, among, none_of, with_protocol, within
+from analysis.policy.remainder.peers import with_attributes
+from analysis.policy.selectors.satisfiable import selector_keys, solve
 from analysis.policy.selectors.terms import Selector
-from analysis.policy.sets.cidrs import ALL_ADDRESSES, ALL_IPV6, address_at, dual_stack
+from analysis.policy.sets.cidrs import ALL_IPV4, ALL_IPV6, address_at, dual_stack_set
 from analysis.policy.sets.intervals import IntervalSet
 from analysis.policy.sets.ports import LAST_PORT
 
 _PORTS = IntervalSet(((1, LAST_PORT),))
 _DOMAINS = {
-    ADDRESS: ALL_ADDRESSES | ALL_IPV6,
+    ADDRESS: ALL_IPV4 | ALL_IPV6,
     flows.OWN_IPV6: ALL_IPV6,
     PROTOCOL: IntervalSet(((1, 255),)),
     PORT: _PORTS,
@@ -30,14 +30,14 @@ _DOMAINS = {
 }
 PACKETS = all_of(
     *(within(key, numbers) for key, numbers in _DOMAINS.items()),
-    none_of(all_of(over(Protocol.ICMP), flows.IPV6), all_of(over(Protocol.ICMPV6), flows.IPV4)),
+    none_of(all_of(with_protocol(Protocol.ICMP), flows.IPV6), all_of(with_protocol(Protocol.ICMPV6), flows.IPV4)),
 )
 """All well-formed first packets."""
 
-_EXAMPLES = dual_stack(["192.0.2.1", "2001:db8::1"])
-_NAMES = {each.number: each.value for each in Protocol}
-_KIND_WORDS = {flows.WORLD: "host", flows.NODE: "node", flows.HOST: "the pod's own node"}
-_SHOWN = 6
+_EXAMPLES = dual_stack_set(["192.0.2.1", "2001:db8::1"])
+_PROTOCOL_NAMES = {each.number: each.value for each in Protocol}
+_KIND_NAMES = {flows.WORLD: "host", flows.NODE: "node", flows.HOST: "the pod's own node"}
+_MAX_LISTED = 6
 
 
 @dataclass(frozen=True)
@@ -66,9 +66,9 @@ class Witness:
     @property
     def packet(self) -> str:
         """Protocol and ports: "TCP 26257", "ICMP"."""
-        name = _NAMES.get(self.protocol, f"IP protocol {self.protocol}")
+        name = _PROTOCOL_NAMES.get(self.protocol, f"IP protocol {self.protocol}")
         source = f" (source port {self.source_port})" if self.source_port else ""
-        return f"{name} {self.port}{source}" if name in WITH_PORTS else name
+        return f"{name} {self.port}{source}" if name in PORT_PROTOCOLS else name
 
     def describe_peer(self, pods: Iterable[Endpoint]) -> str:
         """Describe the peer for a finding, by name if it is one of the existing `pods`."""
@@ -76,9 +76,9 @@ class Witness:
         if flows.API_SERVER in peer:
             return "the Kubernetes API server"
         if kind == flows.HOST:
-            return _KIND_WORDS[kind]
-        if kind in _KIND_WORDS:
-            return f"{_KIND_WORDS[kind]} {peer.get(flows.NAME, self.address)}"
+            return _KIND_NAMES[kind]
+        if kind in _KIND_NAMES:
+            return f"{_KIND_NAMES[kind]} {peer.get(flows.NAME, self.address)}"
         if kind != flows.POD:
             return f"entity {kind}"
         if flows.HYPOTHETICAL not in peer:
@@ -106,34 +106,40 @@ def find_witness(flow_set: Selector, peers: Iterable[Selector], ports: Sequence[
     if peer is None:
         return None
     narrowed = all_of(peer, flow_set)
-    for preference in (over(Protocol.TCP), over(Protocol.UDP), *(among(PORT, [port]) for port in ports)):
+    for preference in (
+        with_protocol(Protocol.TCP),
+        with_protocol(Protocol.UDP),
+        *(among(PORT, [port]) for port in ports),
+    ):
         if solve(preference, narrowed):
             narrowed = all_of(preference, narrowed)
     solution = solve(narrowed)
     assert solution is not None
     lowest = {key: numbers.intervals[0][0] for key, numbers in solution.numbers.items()}
     address = (solution.numbers[ADDRESS] & _EXAMPLES or solution.numbers[ADDRESS]).intervals[0][0]
-    same_peer = all_of(pinned(solution.texts, keys_of(flow_set) - _DOMAINS.keys()), among(ADDRESS, [address]), flow_set)
+    same_peer = all_of(
+        with_attributes(solution.labels, selector_keys(flow_set) - _DOMAINS.keys()), among(ADDRESS, [address]), flow_set
+    )
     return Witness(
-        solution.texts,
+        solution.labels,
         address_at(address),
         lowest[PROTOCOL],
         lowest[PORT],
         0 if solution.numbers[flows.SOURCE_PORT] == _PORTS else lowest[flows.SOURCE_PORT],
-        listed(_extent(same_peer)),
+        format_list(_extent(same_peer)),
     )
 
 
 def _extent(flow_set: Selector) -> Iterator[str]:
-    for protocol in WITH_PORTS:
-        if ports := _values(all_of(over(protocol), flow_set), PORT):
+    for protocol in PORT_PROTOCOLS:
+        if ports := _values(all_of(with_protocol(protocol), flow_set), PORT):
             ranges = (str(first) if first == last else f"{first}-{last}" for first, last in ports.intervals)
-            yield f"{protocol.value} {listed(ranges, _SHOWN)}"
-    others = _values(all_of(none_of(over(*WITH_PORTS)), flow_set), PROTOCOL)
-    if len(others) > _SHOWN:
+            yield f"{protocol.value} {format_list(ranges, _MAX_LISTED)}"
+    others = _values(all_of(none_of(with_protocol(*PORT_PROTOCOLS)), flow_set), PROTOCOL)
+    if len(others) > _MAX_LISTED:
         yield f"{len(others)} other IP protocols"
     else:
-        yield from (_NAMES.get(each, f"IP protocol {each}") for each in range(256) if each in others)
+        yield from (_PROTOCOL_NAMES.get(each, f"IP protocol {each}") for each in range(256) if each in others)
 
 
 def _values(flow_set: Selector, key: str) -> IntervalSet:

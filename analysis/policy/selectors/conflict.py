@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from itertools import combinations
 
-from analysis.core.formatting import listed
-from analysis.policy.selectors.satisfiable import pushed, satisfiable
+from analysis.core.formatting import format_list
+from analysis.policy.selectors.satisfiable import push_negation, satisfiable
 from analysis.policy.selectors.terms import (
     And,
     Contains,
@@ -15,32 +15,32 @@ from analysis.policy.selectors.terms import (
     In,
     LabelTest,
     Not,
+    NotEqual,
     NotIn,
     Or,
     Selector,
     StartsWith,
-    Unequal,
-    both,
+    conjoin,
 )
 
 
-def conflict(selector: Selector) -> str:
+def explain_conflict(selector: Selector) -> str:
     """Describe the smallest contradiction, of up to three terms, in an unsatisfiable selector."""
-    literals = _together(selector)
+    literals = _conjuncts(selector)
     if literals is None:
         return f"no label set satisfies {selector.canonical}"
     for size in (1, 2, 3):
         for subset in combinations(literals, size):
-            if satisfiable(both(*subset)) is False:
-                return _told(subset)
+            if satisfiable(conjoin(*subset)) is False:
+                return _describe_conflict(subset)
     return f"no label set satisfies {selector.canonical}"
 
 
-def _together(selector: Selector) -> list[Selector] | None:
+def _conjuncts(selector: Selector) -> list[Selector] | None:
     """Flatten a conjunction into literals; None if it contains a disjunction."""
-    match pushed(selector):
+    match push_negation(selector):
         case And(terms):
-            parts = [_together(term) for term in terms]
+            parts = [_conjuncts(term) for term in terms]
             return None if None in parts else [literal for part in parts if part for literal in part]
         case Or():
             return None
@@ -48,24 +48,24 @@ def _together(selector: Selector) -> list[Selector] | None:
             return [literal]
 
 
-def _told(literals: tuple[Selector, ...]) -> str:
+def _describe_conflict(literals: tuple[Selector, ...]) -> str:
     match literals:
         case (Equal(key, first), Equal(_, second)):
             return f'the label {key} cannot be both "{first}" and "{second}": a label has one value'
         case (In(key, _),):
             return f"the label {key} is compared with an empty set"
         case (LabelTest(key), *_) | (Not(LabelTest(key)), *_):
-            constraints = [_wish(literal) for literal in literals]
+            constraints = [_describe_literal(literal) for literal in literals]
             return f"the label {key} cannot simultaneously {' and '.join(constraints)}"
-    return f"{both(*literals).canonical} matches nothing"
+    return f"{conjoin(*literals).canonical} matches nothing"
 
 
-def _wish(literal: Selector) -> str:
+def _describe_literal(literal: Selector) -> str:
     """Describe a literal as a verb phrase."""
     match literal:
-        case Equal(_, value) | Not(Unequal(_, value)):
+        case Equal(_, value) | Not(NotEqual(_, value)):
             return f'be "{value}"'
-        case Unequal(_, value) | Not(Equal(_, value)):
+        case NotEqual(_, value) | Not(Equal(_, value)):
             return f'differ from "{value}"'
         case In(_, values) | Not(NotIn(_, values)):
             return f"be one of {_quoted(values)}"
@@ -91,4 +91,4 @@ def _wish(literal: Selector) -> str:
 
 
 def _quoted(values: frozenset[str]) -> str:
-    return listed([f'"{value}"' for value in sorted(values)]) or "no values"
+    return format_list([f'"{value}"' for value in sorted(values)]) or "no values"

@@ -26,7 +26,7 @@ def is_selectable(endpoint: Endpoint) -> bool:
 
 def pod_labels(pod: Endpoint, world: World) -> dict[str, str]:
     """Return the explicit, inherited and implicit labels of a pod."""
-    labels = _of_namespace(pod.cluster, pod.namespace, world)
+    labels = _namespace_labels(pod.cluster, pod.namespace, world)
     if pod.service_account:
         account = world.service_accounts.get((pod.cluster, pod.namespace, pod.service_account), {})
         labels |= {f"{ACCOUNT_PREFIX}{key}": value for key, value in account.items()}
@@ -42,11 +42,11 @@ def network_set_labels(network_set: NetworkSet, world: World) -> dict[str, str]:
     """Return the labels of a network set and its namespace. Network sets have no orchestrator label."""
     if not network_set.namespace:
         return dict(network_set.labels)
-    inherited = _of_namespace(network_set.cluster, network_set.namespace, world)
+    inherited = _namespace_labels(network_set.cluster, network_set.namespace, world)
     return inherited | dict(network_set.labels) | {NAMESPACE: network_set.namespace}
 
 
-def _of_namespace(cluster: str, namespace: str, world: World) -> dict[str, str]:
+def _namespace_labels(cluster: str, namespace: str, world: World) -> dict[str, str]:
     labels = world.namespaces.get((cluster, namespace), {})
     return {f"{NAMESPACE_PREFIX}{key}": value for key, value in labels.items()} | {
         f"{NAMESPACE_PREFIX}{NAME}": namespace

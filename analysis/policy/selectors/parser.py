@@ -21,11 +21,11 @@ from analysis.policy.selectors.terms import (
     Has,
     In,
     Not,
+    NotEqual,
     NotIn,
     Or,
     Selector,
     StartsWith,
-    Unequal,
 )
 
 _GRAMMAR = r"""
@@ -61,7 +61,7 @@ TEXT: /'[^']*'|"[^"]*"/
 %ignore /[ \t]+/
 """
 
-_WORDS = {
+_TERMINAL_NAMES = {
     "NAME": "a label key",
     "TEXT": "a quoted string",
     "HAS": "has(",
@@ -114,11 +114,11 @@ def parse_selector(text: str) -> Selector:
     try:
         selector: Selector = _parser().parse(text)  # type: ignore[assignment]  # the transformer makes a Selector
     except UnexpectedInput as error:
-        raise SelectorError(text, _place(error, text), _expected(error)) from error
+        raise SelectorError(text, _error_column(error, text), _expected(error)) from error
     return selector
 
 
-def _place(error: UnexpectedInput, text: str) -> int:
+def _error_column(error: UnexpectedInput, text: str) -> int:
     at_end = isinstance(error, UnexpectedToken) and error.token.type == "$END"
     return len(text) + 1 if at_end or error.pos_in_stream is None else error.pos_in_stream + 1
 
@@ -129,23 +129,23 @@ def _expected(error: UnexpectedInput) -> tuple[str, ...]:
         names = set(error.allowed or ())
     elif isinstance(error, UnexpectedToken):
         names = set(error.accepts or error.expected)
-    return tuple(sorted({_sign(name) for name in names - {"__IGNORE_0"}}))
+    return tuple(sorted({_terminal_name(name) for name in names - {"__IGNORE_0"}}))
 
 
 @lru_cache(maxsize=1)
 def _parser() -> Lark:
-    return Lark(_GRAMMAR, parser="lalr", transformer=_Reader())
+    return Lark(_GRAMMAR, parser="lalr", transformer=_SelectorBuilder())
 
 
-def _sign(name: str) -> str:
+def _terminal_name(name: str) -> str:
     """Return the display name of a terminal; for Lark's anonymous terminals, the pattern."""
-    if name in _WORDS:
-        return _WORDS[name]
+    if name in _TERMINAL_NAMES:
+        return _TERMINAL_NAMES[name]
     return next(str(each.pattern.value) for each in _parser().terminals if each.name == name)
 
 
 @v_args(inline=True)
-class _Reader(Transformer):  # type: ignore[type-arg]
+class _SelectorBuilder(Transformer):  # type: ignore[type-arg]
     """Builds `Selector` nodes from grammar rules."""
 
     def TEXT(self, token: Token) -> str:  # noqa: N802  lark calls it by the terminal's name
@@ -182,7 +182,7 @@ class _Reader(Transformer):  # type: ignore[type-arg]
         return Equal(key, text)
 
     def not_equal(self, key: str, text: str) -> Selector:
-        return Unequal(key, text)
+        return NotEqual(key, text)
 
     def contains(self, key: str, token: Token, text: str) -> Selector:
         return Contains(key, text)

@@ -34,23 +34,23 @@ from analysis.policy.selectors.terms import (
     LabelTest,
     Membership,
     Not,
+    NotEqual,
     NotIn,
     Or,
     Selector,
     StartsWith,
-    Unequal,
     Within,
 )
 from analysis.policy.sets.intervals import IntervalSet
 
-BRANCHES = 4096
+MAX_BRANCHES = 4096
 """The limit on DPLL branches per query."""
 
-STATES = 5_000
+MAX_STATES = 5_000
 """The limit on product automaton states per label."""
 
 _ALL_NUMBERS = IntervalSet(((0, 2**129),))
-_ANY_TEXT = "other"
+_DEFAULT_VALUE = "other"
 
 Literals: TypeAlias = frozenset[Selector]
 
@@ -64,11 +64,11 @@ class Solution:
     """Values that satisfy a condition. Keys that are not listed are absent or, if numeric, unconstrained.
 
     Attributes:
-        texts: one value for each label that has to be present.
+        labels: one value for each label that has to be present.
         numbers: values of each numeric key; every combination of them satisfies the condition.
     """
 
-    texts: Mapping[str, str]
+    labels: Mapping[str, str]
     numbers: Mapping[str, IntervalSet]
 
 
@@ -78,12 +78,12 @@ def solve(*conditions: Selector) -> Solution | None:
     Raises:
         UndecidedError: the search exceeded `MAX_BRANCHES` or `MAX_STATES`.
     """
-    assignment = _choose(conditions)
+    assignment = _search(conditions)
     if assignment is None:
         return None
     numbers = {key: allowed for key, literals in assignment.items() if (allowed := _numbers(literals))}
     labels = {
-        key: _text(key, literals) or ""
+        key: _find_value(key, literals) or ""
         for key, literals in assignment.items()
         if key not in numbers and not all(each.matches({}) for each in literals)
     }
@@ -93,7 +93,7 @@ def solve(*conditions: Selector) -> Solution | None:
 def satisfiable(selector: Selector) -> bool | None:
     """Return whether any label set matches; None if undecided."""
     try:
-        return _choose((selector,)) is not None
+        return _search((selector,)) is not None
     except UndecidedError:
         return None
 
@@ -122,28 +122,32 @@ def _as_pod(selector: Selector) -> Selector:
     """Add the implicit labels of a pod, and unify the two keys for its namespace and service account names."""
     aliases = {f"{NAMESPACE_PREFIX}{NAME}": NAMESPACE, f"{ACCOUNT_PREFIX}{NAME}": SERVICE_ACCOUNT}
     return And(
-        (selector.rewritten(lambda test: _renamed(test, aliases)), Has(NAMESPACE), Equal(ORCHESTRATOR, KUBERNETES))
+        (selector.map_leaves(lambda test: _rename_key(test, aliases)), Has(NAMESPACE), Equal(ORCHESTRATOR, KUBERNETES))
     )
 
 
 def _as_network_set(selector: Selector) -> Selector:
-    unified = selector.rewritten(lambda test: _renamed(test, {f"{NAMESPACE_PREFIX}{NAME}": NAMESPACE}))
-    absent = [Not(Has(key)) for key in keys_of(unified) if key in _OF_PODS or key.startswith(ACCOUNT_PREFIX)]
+    unified = selector.map_leaves(lambda test: _rename_key(test, {f"{NAMESPACE_PREFIX}{NAME}": NAMESPACE}))
+    absent = [
+        Not(Has(key)) for key in selector_keys(unified) if key in _POD_ONLY_KEYS or key.startswith(ACCOUNT_PREFIX)
+    ]
     return And((unified, Has(NAMESPACE), *absent))
 
 
 def _as_global(selector: Selector) -> Selector:
     reserved = (NAMESPACE_PREFIX, ACCOUNT_PREFIX)
     absent = [
-        Not(Has(key)) for key in keys_of(selector) if key in _OF_PODS or key == NAMESPACE or key.startswith(reserved)
+        Not(Has(key))
+        for key in selector_keys(selector)
+        if key in _POD_ONLY_KEYS or key == NAMESPACE or key.startswith(reserved)
     ]
     return And((selector, *absent))
 
 
-_OF_PODS = (ORCHESTRATOR, SERVICE_ACCOUNT)
+_POD_ONLY_KEYS = (ORCHESTRATOR, SERVICE_ACCOUNT)
 
 
-def _renamed(test: Selector, names: dict[str, str]) -> Selector:
+def _rename_key(test: Selector, names: dict[str, str]) -> Selector:
     match test:
         case Comparison(key, text) if key in names:
             return type(test)(names[key], text)
@@ -154,43 +158,43 @@ def _renamed(test: Selector, names: dict[str, str]) -> Selector:
     return test
 
 
-def keys_of(selector: Selector) -> set[str]:
+def selector_keys(selector: Selector) -> set[str]:
     """Return the keys that a selector tests."""
     match selector:
         case LabelTest(key):
             return {key}
         case Not(term):
-            return keys_of(term)
+            return selector_keys(term)
         case Group(terms):
-            return set().union(*map(keys_of, terms))
+            return set().union(*map(selector_keys, terms))
     return set()
 
 
-def _choose(conditions: Sequence[Selector]) -> dict[str, Literals] | None:
+def _search(conditions: Sequence[Selector]) -> dict[str, Literals] | None:
     """Find consistent literals, by key, that imply all conditions: DPLL search with unit propagation."""
     stack: list[tuple[Sequence[Selector], dict[str, Literals]]] = [(conditions, {})]
-    for _ in range(BRANCHES):
+    for _ in range(MAX_BRANCHES):
         if not stack:
             return None
         pending, assignment = stack.pop()
-        clauses = _assume(pending, assignment)
+        clauses = _propagate(pending, assignment)
         if clauses is None:
             continue
         if not clauses:
             return assignment
         shortest, *rest = sorted(clauses, key=lambda clause: len(clause.terms))
         for index, term in reversed(list(enumerate(shortest.terms))):
-            refuted = (Not(each) for each in shortest.terms[:index] if not isinstance(pushed(each), Group))
+            refuted = (Not(each) for each in shortest.terms[:index] if not isinstance(push_negation(each), Group))
             stack.append(((term, *refuted, *rest), dict(assignment)))
     raise UndecidedError
 
 
-def _assume(pending: Sequence[Selector], assignment: dict[str, Literals]) -> list[Or] | None:
+def _propagate(pending: Sequence[Selector], assignment: dict[str, Literals]) -> list[Or] | None:
     """Add the literals that `pending` forces to `assignment`. Return the open disjunctions, or None on a conflict."""
     clauses: list[Or] = []
     queue = deque(pending)
     while queue:
-        term = pushed(queue.popleft())
+        term = push_negation(queue.popleft())
         match term:
             case And(terms) | Or((_,) as terms):
                 queue.extendleft(reversed(terms))
@@ -198,7 +202,7 @@ def _assume(pending: Sequence[Selector], assignment: dict[str, Literals]) -> lis
                 clauses.append(term)
             case LabelTest(key) | Not(LabelTest(key)):
                 assignment[key] = assignment.get(key, frozenset()) | {term}
-                if not _possible(key, assignment[key]):
+                if not _is_consistent(key, assignment[key]):
                     return None
             case Not():  # of all() or global()
                 return None
@@ -211,21 +215,21 @@ def _assume(pending: Sequence[Selector], assignment: dict[str, Literals]) -> lis
 
 def _may_hold(condition: Selector, assignment: Mapping[str, Literals]) -> bool:
     """Return False if the assignment refutes the condition. True does not prove that it is satisfiable."""
-    match term := pushed(condition):
+    match term := push_negation(condition):
         case And(terms):
             return all(_may_hold(each, assignment) for each in terms)
         case Or(terms):
             return any(_may_hold(each, assignment) for each in terms)
         case LabelTest(key) | Not(LabelTest(key)):
-            return key not in assignment or _possible(key, assignment[key] | {term})
+            return key not in assignment or _is_consistent(key, assignment[key] | {term})
     return not isinstance(term, Not)
 
 
-def pushed(term: Selector) -> Selector:
+def push_negation(term: Selector) -> Selector:
     """Push a negation down one level (De Morgan's laws)."""
     match term:
         case Not(Not(inner)):
-            return pushed(inner)
+            return push_negation(inner)
         case Not(And(terms)):
             return Or(tuple(map(Not, terms)))
         case Not(Or(terms)):
@@ -234,11 +238,11 @@ def pushed(term: Selector) -> Selector:
 
 
 @lru_cache(maxsize=65536)
-def _possible(key: str, literals: Literals) -> bool:
+def _is_consistent(key: str, literals: Literals) -> bool:
     """Return whether the literals of one key are satisfiable together."""
     if (numbers := _numbers(literals)) is not None:
         return bool(numbers)
-    return all(each.matches({}) for each in literals) or _text(key, literals) is not None
+    return all(each.matches({}) for each in literals) or _find_value(key, literals) is not None
 
 
 def _numbers(literals: Literals) -> IntervalSet | None:
@@ -255,21 +259,21 @@ def _numbers(literals: Literals) -> IntervalSet | None:
     return remaining
 
 
-def _text(key: str, literals: Literals) -> str | None:
+def _find_value(key: str, literals: Literals) -> str | None:
     """Return a label value that satisfies all literals, or None."""
     if Not(Has(key)) in literals:
         return None
-    finite = [values for values in map(_exact_texts, literals) if values is not None]
-    for text in sorted(min(finite, key=len, default={_ANY_TEXT})):
+    finite = [values for values in map(_exact_values, literals) if values is not None]
+    for text in sorted(min(finite, key=len, default={_DEFAULT_VALUE})):
         if all(each.matches({key: text}) for each in literals):
             return text
-    return None if finite else _some_text([automaton for each in literals for automaton in _automata(each)])
+    return None if finite else _shortest_accepted([automaton for each in literals for automaton in _automata(each)])
 
 
-def _exact_texts(literal: Selector) -> frozenset[str] | None:
+def _exact_values(literal: Selector) -> frozenset[str] | None:
     """Return the values that satisfy a literal; None if there are infinitely many."""
     match literal:
-        case Equal(_, text) | Not(Unequal(_, text)):
+        case Equal(_, text) | Not(NotEqual(_, text)):
             return frozenset({text})
         case In(_, values) | Not(NotIn(_, values)):
             return values
@@ -280,19 +284,19 @@ def _exact_texts(literal: Selector) -> frozenset[str] | None:
 class _Automaton:
     """A DFA for one string comparison. The state is the matched length of the pattern, or -1 after a mismatch."""
 
-    test: type[Selector]
-    text: str
-    wanted: bool
+    operator: type[Selector]
+    pattern: str
+    positive: bool
 
     def step(self, state: int, char: str) -> int:
-        if state < 0 or (state == len(self.text) and self.test in (StartsWith, Contains)):
+        if state < 0 or (state == len(self.pattern) and self.operator in (StartsWith, Contains)):
             return state
-        if self.test in (Equal, StartsWith):
-            return state + 1 if self.text[state : state + 1] == char else -1
-        return _overlap(self.text, state, char)
+        if self.operator in (Equal, StartsWith):
+            return state + 1 if self.pattern[state : state + 1] == char else -1
+        return _overlap(self.pattern, state, char)
 
     def accepts(self, state: int) -> bool:
-        return (state == len(self.text)) is self.wanted
+        return (state == len(self.pattern)) is self.positive
 
 
 def _automata(literal: Selector) -> Iterator[_Automaton]:
@@ -300,7 +304,7 @@ def _automata(literal: Selector) -> Iterator[_Automaton]:
     match literal.term if isinstance(literal, Not) else literal:
         case Equal(_, text):
             yield _Automaton(Equal, text, positive)
-        case Unequal(_, text):
+        case NotEqual(_, text):
             yield _Automaton(Equal, text, not positive)
         case In(_, values) | NotIn(_, values):
             yield from (_Automaton(Equal, text, False) for text in values)  # finite sets never get here
@@ -308,9 +312,9 @@ def _automata(literal: Selector) -> Iterator[_Automaton]:
             yield _Automaton(type(test), text, positive)
 
 
-def _some_text(automata: Sequence[_Automaton]) -> str | None:
+def _shortest_accepted(automata: Sequence[_Automaton]) -> str | None:
     """Return the shortest string that all automata accept, or None, by breadth-first search of their product."""
-    alphabet = {char for each in automata for char in each.text}
+    alphabet = {char for each in automata for char in each.pattern}
     fresh = next(char for char in map(chr, count(ord("a"))) if char not in alphabet)
     start = (0,) * len(automata)
     seen = {start: ""}
@@ -324,7 +328,7 @@ def _some_text(automata: Sequence[_Automaton]) -> str | None:
             if successor not in seen:
                 seen[successor] = seen[states] + char
                 queue.append(successor)
-        if len(seen) > STATES:
+        if len(seen) > MAX_STATES:
             raise UndecidedError
     return None
 

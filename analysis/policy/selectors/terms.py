@@ -20,14 +20,14 @@ class Selector:
     @cached_property
     def matches(self) -> Predicate:
         """The compiled predicate over a label set."""
-        return _predicate(self)
+        return _compile(self)
 
     @cached_property
     def canonical(self) -> str:
         """Calico's canonical form: double quotes, sorted sets, every group in parentheses."""
         return _canonical(self)
 
-    def rewritten(self, transform: Callable[[Selector], Selector]) -> Selector:
+    def map_leaves(self, transform: Callable[[Selector], Selector]) -> Selector:
         """Return a copy with `transform` applied to every leaf."""
         return transform(self)
 
@@ -65,7 +65,7 @@ class Equal(Comparison):
     """`key == "text"`."""
 
 
-class Unequal(Comparison):
+class NotEqual(Comparison):
     """`key != "text"`; also matches if the label is absent."""
 
 
@@ -85,7 +85,7 @@ class EndsWith(Comparison):
 class Membership(LabelTest):
     """A set membership test of a label value."""
 
-    texts: frozenset[str]
+    values: frozenset[str]
 
 
 class In(Membership):
@@ -109,9 +109,9 @@ class Not(Selector):
 
     term: Selector
 
-    def rewritten(self, transform: Callable[[Selector], Selector]) -> Selector:
+    def map_leaves(self, transform: Callable[[Selector], Selector]) -> Selector:
         """Return a copy with `transform` applied to every leaf."""
-        return Not(self.term.rewritten(transform))
+        return Not(self.term.map_leaves(transform))
 
 
 @dataclass(frozen=True)
@@ -120,9 +120,9 @@ class Group(Selector):
 
     terms: tuple[Selector, ...]
 
-    def rewritten(self, transform: Callable[[Selector], Selector]) -> Selector:
+    def map_leaves(self, transform: Callable[[Selector], Selector]) -> Selector:
         """Return a copy with `transform` applied to every leaf."""
-        return type(self)(tuple(term.rewritten(transform) for term in self.terms))
+        return type(self)(tuple(term.map_leaves(transform) for term in self.terms))
 
 
 class And(Group):
@@ -135,7 +135,7 @@ class Or(Group):
 
 _OPERATORS = {
     Equal: "==",
-    Unequal: "!=",
+    NotEqual: "!=",
     Contains: "contains",
     StartsWith: "starts with",
     EndsWith: "ends with",
@@ -146,13 +146,13 @@ _OPERATORS = {
 }
 
 
-def _predicate(selector: Selector) -> Predicate:
+def _compile(selector: Selector) -> Predicate:
     match selector:
         case Has(key):
             return lambda labels: key in labels
         case Equal(key, text):
             return lambda labels: labels.get(key) == text
-        case Unequal(key, text):
+        case NotEqual(key, text):
             return lambda labels: labels.get(key) != text
         case Contains(key, text):
             return lambda labels: (value := labels.get(key)) is not None and text in value
@@ -195,7 +195,7 @@ def _canonical(selector: Selector) -> str:
     return "all()"
 
 
-def both(*terms: Selector) -> Selector:
+def conjoin(*terms: Selector) -> Selector:
     """Return the conjunction of the terms; `all()` if there are none."""
     return terms[0] if len(terms) == 1 else And(terms) if terms else All()
 

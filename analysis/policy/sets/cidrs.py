@@ -7,25 +7,25 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_net
 
 from analysis.policy.sets.intervals import IntervalSet
 
-ALL_ADDRESSES = IntervalSet(((0, 2**32 - 1),))
+ALL_IPV4 = IntervalSet(((0, 2**32 - 1),))
 _IPV6_OFFSET = 2**32
 ALL_IPV6 = IntervalSet(((_IPV6_OFFSET, _IPV6_OFFSET + 2**128 - 1),))
 """IPv6 addresses are numbered after those of IPv4, so that one set can hold both families."""
 
 
-def addresses(cidrs: Iterable[str | IPv4Network]) -> IntervalSet:
+def ipv4_set(cidrs: Iterable[str | IPv4Network]) -> IntervalSet:
     """Return the IPv4 addresses in the CIDRs, ignoring host bits and IPv6 CIDRs.
 
     Raises:
         ValueError: a CIDR is invalid.
     """
-    parsed = (cidr if isinstance(cidr, IPv4Network) else any_network(cidr) for cidr in cidrs)
+    parsed = (cidr if isinstance(cidr, IPv4Network) else parse_cidr(cidr) for cidr in cidrs)
     return IntervalSet.of(
         (int(each.network_address), int(each.broadcast_address)) for each in parsed if isinstance(each, IPv4Network)
     )
 
 
-def dual_stack(cidrs: Iterable[str | IPv4Address | IPv4Network | IPv6Network]) -> IntervalSet:
+def dual_stack_set(cidrs: Iterable[str | IPv4Address | IPv4Network | IPv6Network]) -> IntervalSet:
     """Return the addresses in CIDRs of both families, numbered as in `ALL_IPV4` and `ALL_IPV6`.
 
     Raises:
@@ -43,7 +43,7 @@ def address_at(number: int) -> IPv4Address | IPv6Address:
     return IPv4Address(number) if number < _IPV6_OFFSET else IPv6Address(number - _IPV6_OFFSET)
 
 
-def any_network(text: str) -> IPv4Network | IPv6Network:
+def parse_cidr(text: str) -> IPv4Network | IPv6Network:
     """Parse an IPv4 or IPv6 CIDR; a bare address becomes a /32 or /128.
 
     Raises:

@@ -13,7 +13,7 @@ NO_PORTS = IntervalSet()
 
 
 @dataclass(frozen=True)
-class Ports:
+class PortSet:
     """A set of numeric and named ports."""
 
     numbers: IntervalSet = NO_PORTS
@@ -23,10 +23,10 @@ class Ports:
         return bool(self.numbers or self.names)
 
 
-EVERY_PORT = Ports(ALL_PORTS)
+EVERY_PORT = PortSet(ALL_PORTS)
 
 
-def calico_ports(entries: Iterable[int | str]) -> Ports:
+def parse_calico_ports(entries: Iterable[int | str]) -> PortSet:
     """Parse a rule's `ports`: integers, inclusive "min:max" ranges and names. As in Calico, "80" is a number."""
     numbers: list[tuple[int, int]] = []
     names: set[str] = set()
@@ -36,4 +36,4 @@ def calico_ports(entries: Iterable[int | str]) -> Ports:
             numbers.append((int(first), int(last if colon else first)))
         else:
             names.add(entry)
-    return Ports(IntervalSet.of(numbers), frozenset(names))
+    return PortSet(IntervalSet.of(numbers), frozenset(names))

@@ -11,23 +11,23 @@ from dataclasses import dataclass
 from ipaddress import IPv4Network
 from itertools import chain
 
-from analysis.core.formatting import listed
+from analysis.core.formatting import format_list
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni, Encapsulation, Plan, RegionPlan
 from analysis.core.verdict import Finding
-from analysis.facts import Door, Instance, Networks, SecurityGroup, SecurityRule
+from analysis.facts import CloudNetworks, Instance, PortRole, SecurityGroup, SecurityRule
 from analysis.facts.findings import gap_findings
-from analysis.underlay.ports import CLOSED_TO_THE_INTERNET, PORTS, Doors
+from analysis.underlay.ports import INTERNAL_PORT_ROLES, PORTS, PortPlan
 from analysis.underlay.security_groups.flow_sets import (
+    ANY_DETAIL,
     ANYWHERE,
-    EVERY_DETAIL,
     ICMP,
     IPIP,
-    NOTHING,
+    NO_FLOWS,
     TCP,
     UDP,
     WITH_PORTS,
-    Flows,
+    FlowSet,
     Interval,
     flows,
     icmp_detail,
@@ -39,7 +39,7 @@ FRAGMENTATION_NEEDED = icmp_detail(3, 4)
 VXLAN_PORT, CILIUM_VXLAN_PORT, GENEVE_PORT = 4789, 8472, 6081
 TUNNEL_PORTS = (VXLAN_PORT, CILIUM_VXLAN_PORT, GENEVE_PORT)
 
-NOT_THE_INTERNET = tuple(
+NON_PUBLIC_CIDRS = tuple(
     IPv4Network(text)
     for text in (
         "0.0.0.0/8",
@@ -54,36 +54,36 @@ NOT_THE_INTERNET = tuple(
 )
 """Special-purpose (RFC 6890), multicast and reserved CIDRs that are not routed on the internet."""
 
-CLOUDS_OWN = IPv4Network("168.63.129.16/32")
+AZURE_PLATFORM_CIDR = IPv4Network("168.63.129.16/32")
 """The source of Azure's load balancer health probes. Customers cannot send from it."""
 
-WIDE = 8
+MIN_ADMIN_PREFIXLEN = 8
 """A source with a shorter prefix is too large to be an administrator's network."""
 
-_DOOR_NAMES = {
-    Door.SSH: "SSH",
-    Door.API_SERVER: "the Kubernetes API",
-    Door.KUBELET: "kubelet",
-    Door.ETCD: "etcd",
-    Door.BGP: "BGP",
-    Door.TYPHA: "Typha",
-    Door.HEALTH: "health probes",
-    Door.MESH_STORE: "the mesh control plane",
-    Door.DATABASE: "the database",
+_ROLE_NAMES = {
+    PortRole.SSH: "SSH",
+    PortRole.API_SERVER: "the Kubernetes API",
+    PortRole.KUBELET: "kubelet",
+    PortRole.ETCD: "etcd",
+    PortRole.BGP: "BGP",
+    PortRole.TYPHA: "Typha",
+    PortRole.HEALTH: "health probes",
+    PortRole.MESH_CONTROL_PLANE: "the mesh control plane",
+    PortRole.DATABASE: "the database",
 }
 
 
 @dataclass(frozen=True)
-class Part:
+class RuleDecision:
     """The flows that one rule allows or denies. `rule` is None for the implicit deny."""
 
-    flows: Flows
+    flows: FlowSet
     allowed: bool
     rule: SecurityRule | None
 
 
 @dataclass(frozen=True)
-class Guard:
+class AttachedGroups:
     """A set of security groups and the instances that have exactly this set attached."""
 
     region: str
@@ -100,21 +100,21 @@ class Guard:
         """The rules of all the groups."""
         return chain.from_iterable(group.rules for group in self.groups)
 
-    def decide(self, traffic: Flows) -> list[Part]:
+    def decide(self, traffic: FlowSet) -> list[RuleDecision]:
         """Partition the flows by the rule that decides them."""
         return decide(self.groups, traffic)
 
 
 @dataclass(frozen=True)
-class Need:
+class RequiredIngress:
     """Flows that a region's nodes must receive. `purpose` is a label such as "BGP"."""
 
     region: str
-    what: str
-    flows: Flows
+    purpose: str
+    flows: FlowSet
 
 
-def flows_of(rule: SecurityRule) -> Flows:
+def flows_of(rule: SecurityRule) -> FlowSet:
     """Return the flows that a rule matches. Ports without a protocol apply to TCP and UDP."""
     if rule.icmp is not None:
         return flows(rule.sources, ICMP, icmp_detail(*rule.icmp))
@@ -124,9 +124,9 @@ def flows_of(rule: SecurityRule) -> Flows:
     return flows(rule.sources, rule.protocol)
 
 
-def decide(groups: Sequence[SecurityGroup], traffic: Flows) -> list[Part]:
+def decide(groups: Sequence[SecurityGroup], traffic: FlowSet) -> list[RuleDecision]:
     """Partition the flows into disjoint sets by the rule that decides them."""
-    decisions, passed = [], [Part(traffic, True, None)]
+    decisions, passed = [], [RuleDecision(traffic, True, None)]
     for rules in _chains(groups):
         decided = [decision for previous in passed for decision in _first_match(rules, previous.flows)]
         decisions += [decision for decision in decided if not decision.allowed]
@@ -143,19 +143,19 @@ def _chains(groups: Sequence[SecurityGroup]) -> Iterator[Sequence[SecurityRule]]
         yield [rule for group in groups if group not in ordered for rule in group.rules]
 
 
-def _first_match(rules: Sequence[SecurityRule], traffic: Flows) -> Iterator[Part]:
+def _first_match(rules: Sequence[SecurityRule], traffic: FlowSet) -> Iterator[RuleDecision]:
     for rule in rules:
         if not traffic:
             return
         rule_flows = flows_of(rule)
         if matched := traffic & rule_flows:
-            yield Part(matched, rule.allow, rule)
+            yield RuleDecision(matched, rule.allow, rule)
             traffic -= rule_flows
     if traffic:
-        yield Part(traffic, False, None)
+        yield RuleDecision(traffic, False, None)
 
 
-def guards(plan: Plan, networks: Networks) -> tuple[list[Guard], list[Finding]]:
+def group_attachments(plan: Plan, networks: CloudNetworks) -> tuple[list[AttachedGroups], list[Finding]]:
     """Group the instances of planned regions by their security groups. Also return gaps for missing facts."""
     known = {(group.region, group.name): group for group in networks.security_groups}
     by_groups: dict[tuple[str, tuple[str, ...]], list[Instance]] = {}
@@ -173,75 +173,83 @@ def guards(plan: Plan, networks: Networks) -> tuple[list[Guard], list[Finding]]:
                     Finding(
                         f"{region.name}: instance {instance.node or instance.address}",
                         "the rules of its security groups to be observed",
-                        f"no facts for {listed(missing)}" if missing else "no security group reported",
+                        f"no facts for {format_list(missing)}" if missing else "no security group reported",
                     )
                 )
             else:
                 by_groups.setdefault((region.name, tuple(sorted(instance.groups))), []).append(instance)
     return [
-        Guard(region, tuple(known[region, name] for name in names), tuple(instances))
+        AttachedGroups(region, tuple(known[region, name] for name in names), tuple(instances))
         for (region, names), instances in by_groups.items()
     ], gaps
 
 
-def tunnel_needs(plan: Plan) -> list[Need]:
+def tunnel_ingress(plan: Plan) -> list[RequiredIngress]:
     """Require the planned tunnel protocol from all node CIDRs."""
     match plan.encapsulation:
         case Encapsulation.NONE:
             return []
         case Encapsulation.IPIP:
-            purpose, protocol, port = "IP-in-IP", IPIP, EVERY_DETAIL
+            purpose, protocol, port = "IP-in-IP", IPIP, ANY_DETAIL
         case Encapsulation.VXLAN:
             number = CILIUM_VXLAN_PORT if plan.cni is Cni.CILIUM_CLUSTERMESH else VXLAN_PORT
             purpose, protocol, port = "VXLAN", UDP, (number, number)
         case Encapsulation.GENEVE:
             purpose, protocol, port = "Geneve", UDP, (GENEVE_PORT, GENEVE_PORT)
     nodes = [region.node_cidr for region in plan.regions]
-    return [Need(region.name, f"the tunnel ({purpose})", flows(nodes, protocol, port)) for region in plan.regions]
+    return [
+        RequiredIngress(region.name, f"the tunnel ({purpose})", flows(nodes, protocol, port)) for region in plan.regions
+    ]
 
 
-def pod_needs(plan: Plan) -> list[Need]:
+def pod_ingress(plan: Plan) -> list[RequiredIngress]:
     """Require TCP and UDP from all pod CIDRs: without encapsulation, security groups filter on pod addresses."""
     pods = [region.pod_cidr for region in plan.regions]
     needed = union(flows(pods, protocol, (1, 65535)) for protocol in (TCP, UDP))
-    return [Need(region.name, "pod traffic", needed) for region in plan.regions]
+    return [RequiredIngress(region.name, "pod traffic", needed) for region in plan.regions]
 
 
-def icmp_needs(plan: Plan, purpose: str, detail: Interval) -> list[Need]:
+def icmp_ingress(plan: Plan, purpose: str, detail: Interval) -> list[RequiredIngress]:
     """Require an ICMP type and code (see `icmp_detail`) from remote node CIDRs."""
     return [
-        Need(region.name, purpose, flows([other.node_cidr for other in plan.others(region.name)], ICMP, detail))
+        RequiredIngress(
+            region.name, purpose, flows([other.node_cidr for other in plan.others(region.name)], ICMP, detail)
+        )
         for region in plan.regions
     ]
 
 
-def door_needs(plan: Plan, port_plan: Doors, roles: Iterable[Door], *, across: bool) -> list[Need]:
+def port_ingress(
+    plan: Plan, port_plan: PortPlan, roles: Iterable[PortRole], *, cross_region: bool
+) -> list[RequiredIngress]:
     """Require the TCP ports of these roles, from remote node CIDRs if `cross_region`, else from the local one."""
     selected = frozenset(roles)
-    required: dict[tuple[str, Door], Flows] = {}
+    required: dict[tuple[str, PortRole], FlowSet] = {}
     for source, target, role, port in sorted(
         {
             (spec.source.region, spec.target.region, spec.role, spec.port)
-            for spec in port_plan.knockers
-            if spec.role in selected and not spec.balanced and (spec.source.region != spec.target.region) is across
+            for spec in port_plan.probe_specs
+            if spec.role in selected
+            and not spec.via_load_balancer
+            and (spec.source.region != spec.target.region) is cross_region
         }
     ):
         needed = flows([plan.region(source).node_cidr], TCP, (port, port))
-        required[target, role] = required.get((target, role), NOTHING) | needed
-    return [Need(region, _DOOR_NAMES[role], needed) for (region, role), needed in required.items()]
+        required[target, role] = required.get((target, role), NO_FLOWS) | needed
+    return [RequiredIngress(region, _ROLE_NAMES[role], needed) for (region, role), needed in required.items()]
 
 
-def inner_bgp_needs(plan: Plan) -> list[Need]:
+def local_bgp_ingress(plan: Plan) -> list[RequiredIngress]:
     """Require BGP from the local node CIDR in each region that has an ASN."""
     return [
-        Need(region.name, _DOOR_NAMES[Door.BGP], flows([region.node_cidr], TCP, (port, port)))
+        RequiredIngress(region.name, _ROLE_NAMES[PortRole.BGP], flows([region.node_cidr], TCP, (port, port)))
         for region in plan.regions
-        for port in PORTS[Door.BGP]
+        for port in PORTS[PortRole.BGP]
         if region.as_number is not None
     ]
 
 
-def blocked_flows(attachments: Sequence[Guard], required: Sequence[Need]) -> list[Finding]:
+def blocked_flows(attachments: Sequence[AttachedGroups], required: Sequence[RequiredIngress]) -> list[Finding]:
     """Return a finding for each required ingress that is partly or fully denied."""
     findings = []
     for attached in attachments:
@@ -252,31 +260,31 @@ def blocked_flows(attachments: Sequence[Guard], required: Sequence[Need]) -> lis
                 findings.append(
                     Finding(
                         attached.name,
-                        f"{ingress.what} allowed: {ingress.flows}",
-                        f"{union(decision.flows for decision in denied)} denied by {_deciders(denied)}",
-                        _why_blocked(attached, ingress, denied),
+                        f"{ingress.purpose} allowed: {ingress.flows}",
+                        f"{union(decision.flows for decision in denied)} denied by {_rule_names(denied)}",
+                        _denial_cause(attached, ingress, denied),
                         layer=Layer.UNDERLAY,
                     )
                 )
     return findings
 
 
-def _deciders(decisions: Iterable[Part]) -> str:
+def _rule_names(decisions: Iterable[RuleDecision]) -> str:
     names = {f"rule {decision.rule.name}" if decision.rule else "default (no matching rule)" for decision in decisions}
-    return listed(sorted(names))
+    return format_list(sorted(names))
 
 
-def _why_blocked(attached: Guard, ingress: Need, denied: Sequence[Part]) -> str | None:
+def _denial_cause(attached: AttachedGroups, ingress: RequiredIngress, denied: Sequence[RuleDecision]) -> str | None:
     """Recognize common mistakes: port 4 for protocol 4, a narrow source, another tunnel's port, a deny rule."""
     allowing = [rule for rule in attached.rules if rule.allow]
     kinds = {(box.protocols[0], box.details) for box in ingress.flows.boxes}
     for rule in allowing:
-        if (IPIP, EVERY_DETAIL) in kinds and rule.ports == (4, 4):
+        if (IPIP, ANY_DETAIL) in kinds and rule.ports == (4, 4):
             return f"rule {rule.name} opens port 4 of TCP or UDP; IP-in-IP is IP protocol 4 and has no ports"
     for rule in allowing:
-        from_any_source = flows([ANYWHERE], rule.protocol, rule.ports or EVERY_DETAIL)
+        from_any_source = flows([ANYWHERE], rule.protocol, rule.ports or ANY_DETAIL)
         if rule.icmp is None and ANYWHERE not in rule.sources and not (ingress.flows - from_any_source):
-            return f"rule {rule.name} allows it only from {listed(rule.sources)}"
+            return f"rule {rule.name} allows it only from {format_list(rule.sources)}"
     if any(protocol == UDP for protocol, _ in kinds):
         for rule in allowing:
             if rule.protocol == UDP and rule.ports and rule.ports[0] == rule.ports[1] and rule.ports[0] in TUNNEL_PORTS:
@@ -285,47 +293,47 @@ def _why_blocked(attached: Guard, ingress: Need, denied: Sequence[Part]) -> str 
     return f"deny rule {denying.name} takes precedence" if denying else None
 
 
-def inside(plan: Plan) -> list[IPv4Network]:
+def mesh_cidrs(plan: Plan) -> list[IPv4Network]:
     """Return the VPC (or node), pod and service CIDRs of all regions."""
-    return [cidr for region in plan.regions for cidr in (region.network or region.node_cidr, *_overlay(region))]
+    return [cidr for region in plan.regions for cidr in (region.network or region.node_cidr, *_cluster_cidrs(region))]
 
 
-def _overlay(region: RegionPlan) -> tuple[IPv4Network, IPv4Network]:
+def _cluster_cidrs(region: RegionPlan) -> tuple[IPv4Network, IPv4Network]:
     return region.pod_cidr, region.service_cidr
 
 
-def internet(plan: Plan) -> Flows:
+def internet_flows(plan: Plan) -> FlowSet:
     """Return all flows from the internet, except those from administrators."""
-    known = [*NOT_THE_INTERNET, CLOUDS_OWN, *inside(plan), *plan.underlay.operators]
+    known = [*NON_PUBLIC_CIDRS, AZURE_PLATFORM_CIDR, *mesh_cidrs(plan), *plan.underlay.administrators]
     return flows([ANYWHERE]) - flows(known)
 
 
-def forbidden_flows(port_plan: Doors) -> list[tuple[str, Flows]]:
+def forbidden_flows(port_plan: PortPlan) -> list[tuple[str, FlowSet]]:
     """Return (purpose, flows) for the traffic that must be denied from the internet."""
     ports = [
-        *((role, port) for role in CLOSED_TO_THE_INTERNET for port in PORTS[role]),
-        *((Door.MESH_STORE, port) for port in port_plan.stores),
-        *((Door.DATABASE, port) for port in port_plan.database),
+        *((role, port) for role in INTERNAL_PORT_ROLES for port in PORTS[role]),
+        *((PortRole.MESH_CONTROL_PLANE, port) for port in port_plan.mesh_node_ports),
+        *((PortRole.DATABASE, port) for port in port_plan.database),
     ]
     return [
         ("the tunnel", flows([ANYWHERE], IPIP)),
         *(("the tunnel", flows([ANYWHERE], UDP, (port, port))) for port in TUNNEL_PORTS),
-        *((_DOOR_NAMES[role], flows([ANYWHERE], TCP, (port, port))) for role, port in ports),
+        *((_ROLE_NAMES[role], flows([ANYWHERE], TCP, (port, port))) for role, port in ports),
     ]
 
 
-def admits_strangers(plan: Plan, rule: SecurityRule) -> bool:
+def may_allow_unauthorized(plan: Plan, rule: SecurityRule) -> bool:
     """Return whether the rule's sources outside the plan can be treated as unauthorized.
 
     If the plan lists no administrators, a narrow source may belong to one, so only a wide source qualifies.
     """
-    return bool(plan.underlay.operators) or any(source.prefixlen < WIDE for source in rule.sources)
+    return bool(plan.underlay.administrators) or any(source.prefixlen < MIN_ADMIN_PREFIXLEN for source in rule.sources)
 
 
-def exposed_flows(plan: Plan, attachments: Sequence[Guard], port_plan: Doors) -> list[Finding]:
+def exposed_flows(plan: Plan, attachments: Sequence[AttachedGroups], port_plan: PortPlan) -> list[Finding]:
     """Return a finding for each rule that exposes internal ports of instances with a public address."""
     findings = []
-    outside = internet(plan)
+    outside = internet_flows(plan)
     for attached in attachments:
         if all(instance.public_address is None for instance in attached.instances):
             continue
@@ -335,15 +343,15 @@ def exposed_flows(plan: Plan, attachments: Sequence[Guard], port_plan: Doors) ->
                 if (
                     decision.allowed
                     and decision.rule
-                    and admits_strangers(plan, decision.rule)
+                    and may_allow_unauthorized(plan, decision.rule)
                     and decision.flows & outside
                 ):
-                    exposed.setdefault(decision.rule, []).append(f"{listed(decision.flows.kinds)} ({purpose})")
+                    exposed.setdefault(decision.rule, []).append(f"{format_list(decision.flows.kinds)} ({purpose})")
         findings += [
             Finding(
                 attached.name,
                 "tunnel, BGP, etcd, kubelet, CNI and database ports closed to the internet",
-                f"rule {rule.name} allows {listed(kinds, limit=12)} from {listed(rule.sources)}",
+                f"rule {rule.name} allows {format_list(kinds, limit=12)} from {format_list(rule.sources)}",
                 "the rule allows any source" if ANYWHERE in rule.sources else None,
             )
             for rule, kinds in exposed.items()

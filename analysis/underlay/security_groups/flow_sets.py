@@ -13,7 +13,7 @@ from ipaddress import IPv4Address, IPv4Network, summarize_address_range
 from operator import or_
 from typing import TypeAlias
 
-from analysis.core.formatting import listed
+from analysis.core.formatting import format_list
 
 ICMP, IPIP, TCP, UDP = 1, 4, 6, 17
 PROTOCOL_NAMES = {ICMP: "ICMP", IPIP: "IP-in-IP (protocol 4)", TCP: "TCP", UDP: "UDP"}
@@ -23,13 +23,13 @@ ANYWHERE = IPv4Network("0.0.0.0/0")
 Interval: TypeAlias = tuple[int, int]
 """Inclusive lower and upper bound."""
 
-EVERY_PROTOCOL: Interval = (0, 255)
-EVERY_DETAIL: Interval = (0, 65535)
+ANY_PROTOCOL: Interval = (0, 255)
+ANY_DETAIL: Interval = (0, 65535)
 _CODES = 256
 
 
 @dataclass(frozen=True)
-class Box:
+class FlowBox:
     """The Cartesian product of a source, a protocol and a detail interval.
 
     The detail is the destination port for TCP and UDP, and `256 * type + code` for ICMP. Other protocols use the full
@@ -37,60 +37,62 @@ class Box:
     """
 
     sources: Interval
-    protocols: Interval = EVERY_PROTOCOL
-    details: Interval = EVERY_DETAIL
+    protocols: Interval = ANY_PROTOCOL
+    details: Interval = ANY_DETAIL
 
     @property
-    def sides(self) -> tuple[Interval, Interval, Interval]:
+    def intervals(self) -> tuple[Interval, Interval, Interval]:
         """The intervals in field order."""
         return self.sources, self.protocols, self.details
 
-    def common(self, other: Box) -> Box | None:
+    def intersection(self, other: FlowBox) -> FlowBox | None:
         """Return the intersection, or None if it is empty."""
-        intervals = [(max(a[0], b[0]), min(a[1], b[1])) for a, b in zip(self.sides, other.sides, strict=True)]
-        return None if any(first > last for first, last in intervals) else Box(*intervals)
+        intervals = [(max(a[0], b[0]), min(a[1], b[1])) for a, b in zip(self.intervals, other.intervals, strict=True)]
+        return None if any(first > last for first, last in intervals) else FlowBox(*intervals)
 
-    def without(self, other: Box) -> Iterator[Box]:
+    def difference(self, other: FlowBox) -> Iterator[FlowBox]:
         """Yield the difference as up to six disjoint boxes."""
-        overlap = self.common(other)
+        overlap = self.intersection(other)
         if overlap is None:
             yield self
             return
-        intervals = list(self.sides)
-        for axis, (first, last) in enumerate(overlap.sides):
+        intervals = list(self.intervals)
+        for axis, (first, last) in enumerate(overlap.intervals):
             low, high = intervals[axis]
             if low < first:
-                yield Box(*(*intervals[:axis], (low, first - 1), *intervals[axis + 1 :]))
+                yield FlowBox(*(*intervals[:axis], (low, first - 1), *intervals[axis + 1 :]))
             if last < high:
-                yield Box(*(*intervals[:axis], (last + 1, high), *intervals[axis + 1 :]))
+                yield FlowBox(*(*intervals[:axis], (last + 1, high), *intervals[axis + 1 :]))
             intervals[axis] = (first, last)
 
 
 @dataclass(frozen=True)
-class Flows:
+class FlowSet:
     """A set of flows, stored as disjoint boxes."""
 
-    boxes: tuple[Box, ...] = ()
+    boxes: tuple[FlowBox, ...] = ()
 
     def __bool__(self) -> bool:
         """Return whether the set is non-empty."""
         return bool(self.boxes)
 
-    def __sub__(self, other: Flows) -> Flows:
+    def __sub__(self, other: FlowSet) -> FlowSet:
         """Return the difference."""
         remaining = self.boxes
         for other_box in other.boxes:
-            remaining = tuple(rest for box in remaining for rest in box.without(other_box))
-        return Flows(remaining)
+            remaining = tuple(rest for box in remaining for rest in box.difference(other_box))
+        return FlowSet(remaining)
 
-    def __or__(self, other: Flows) -> Flows:
+    def __or__(self, other: FlowSet) -> FlowSet:
         """Return the union."""
-        return Flows((*self.boxes, *(other - self).boxes))
+        return FlowSet((*self.boxes, *(other - self).boxes))
 
-    def __and__(self, other: Flows) -> Flows:
+    def __and__(self, other: FlowSet) -> FlowSet:
         """Return the intersection."""
-        return Flows(
-            tuple(overlap for box in self.boxes for other_box in other.boxes if (overlap := box.common(other_box)))
+        return FlowSet(
+            tuple(
+                overlap for box in self.boxes for other_box in other.boxes if (overlap := box.intersection(other_box))
+            )
         )
 
     def __str__(self) -> str:
@@ -100,22 +102,26 @@ class Flows:
             sources.setdefault((box.protocols, box.details), []).append(box.sources)
         origins: dict[str, list[str]] = {}
         for (protocols, details), intervals in sources.items():
-            origins.setdefault(listed(networks_of(intervals)), []).append(_kind(protocols, details))
-        return "; ".join(f"{listed(kinds, limit=4)} from {source}" for source, kinds in origins.items()) or "nothing"
+            origins.setdefault(format_list(summarize_intervals(intervals)), []).append(
+                _format_protocol(protocols, details)
+            )
+        return (
+            "; ".join(f"{format_list(kinds, limit=4)} from {source}" for source, kinds in origins.items()) or "nothing"
+        )
 
     @property
     def kinds(self) -> list[str]:
         """The distinct protocols and ports, such as "TCP 179"."""
-        return [_kind(*kind) for kind in dict.fromkeys((box.protocols, box.details) for box in self.boxes)]
+        return [_format_protocol(*kind) for kind in dict.fromkeys((box.protocols, box.details) for box in self.boxes)]
 
 
-NOTHING = Flows()
+NO_FLOWS = FlowSet()
 
 
-def flows(sources: Iterable[IPv4Network], protocol: int | None = None, details: Interval = EVERY_DETAIL) -> Flows:
+def flows(sources: Iterable[IPv4Network], protocol: int | None = None, details: Interval = ANY_DETAIL) -> FlowSet:
     """Build the set of flows from these CIDRs. A `protocol` of None matches any protocol."""
-    protocols = EVERY_PROTOCOL if protocol is None else (protocol, protocol)
-    return union(Flows((Box(_run(source), protocols, details),)) for source in sources)
+    protocols = ANY_PROTOCOL if protocol is None else (protocol, protocol)
+    return union(FlowSet((FlowBox(_address_interval(source), protocols, details),)) for source in sources)
 
 
 def icmp_detail(icmp_type: int, code: int | None) -> Interval:
@@ -123,12 +129,12 @@ def icmp_detail(icmp_type: int, code: int | None) -> Interval:
     return (icmp_type * _CODES, icmp_type * _CODES + _CODES - 1) if code is None else (icmp_type * _CODES + code,) * 2
 
 
-def union(sets: Iterable[Flows]) -> Flows:
+def union(sets: Iterable[FlowSet]) -> FlowSet:
     """Return the union of all sets."""
-    return reduce(or_, sets, NOTHING)
+    return reduce(or_, sets, NO_FLOWS)
 
 
-def networks_of(intervals: Iterable[Interval]) -> list[IPv4Network]:
+def summarize_intervals(intervals: Iterable[Interval]) -> list[IPv4Network]:
     """Return the fewest CIDRs that cover exactly these address intervals."""
     merged: list[list[int]] = []
     for first, last in sorted(intervals):
@@ -141,27 +147,27 @@ def networks_of(intervals: Iterable[Interval]) -> list[IPv4Network]:
     ]
 
 
-def _run(network: IPv4Network) -> Interval:
+def _address_interval(network: IPv4Network) -> Interval:
     return int(network.network_address), int(network.broadcast_address)
 
 
-def _kind(protocols: Interval, details: Interval) -> str:
+def _format_protocol(protocols: Interval, details: Interval) -> str:
     first, last = protocols
     if first != last:
-        label = "all traffic" if protocols == EVERY_PROTOCOL else f"IP protocols {first} to {last}"
-        return label if details == EVERY_DETAIL else f"{label} (ports {_span(*details)})"
+        label = "all traffic" if protocols == ANY_PROTOCOL else f"IP protocols {first} to {last}"
+        return label if details == ANY_DETAIL else f"{label} (ports {_format_interval(*details)})"
     name = PROTOCOL_NAMES.get(first, f"IP protocol {first}")
-    if details == EVERY_DETAIL:
+    if details == ANY_DETAIL:
         return name
     if first != ICMP:
-        return f"{name} {_span(*details)}"
+        return f"{name} {_format_interval(*details)}"
     (first_type, code), (last_type, last_code) = divmod(details[0], _CODES), divmod(details[1], _CODES)
     if first_type != last_type:
         return f"{name} types {first_type} to {last_type}"
     return f"{name} type {first_type}" + (
-        "" if (code, last_code) == (0, _CODES - 1) else f" code {_span(code, last_code)}"
+        "" if (code, last_code) == (0, _CODES - 1) else f" code {_format_interval(code, last_code)}"
     )
 
 
-def _span(first: int, last: int) -> str:
+def _format_interval(first: int, last: int) -> str:
     return str(first) if first == last else f"{first}-{last}"

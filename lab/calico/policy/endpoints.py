@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import IPv4Network
 
+from lab.calico.policy.compiler import Selectable
 from lab.calico.policy.objects import (
     ACCOUNT_LABEL,
     ACCOUNT_PREFIX,
@@ -13,33 +14,33 @@ from lab.calico.policy.objects import (
     NAMESPACE_PREFIX,
     ORCHESTRATOR_LABEL,
 )
-from lab.calico.policy.translate import Known
 from lab.kube.objects import KubeObject
 
 Labels = Mapping[str, str]
 _FINISHED = ("Succeeded", "Failed")
 
 
-def endpoints(
+def pod_endpoints(
     pods: Iterable[KubeObject], namespaces: Iterable[KubeObject], accounts: Iterable[KubeObject]
-) -> Iterator[tuple[KubeObject, Known]]:
+) -> Iterator[tuple[KubeObject, Selectable]]:
     """Yield (pod, endpoint) for each pod that is a workload endpoint."""
-    by_namespace = {obj["metadata"]["name"]: inherited(NAMESPACE_PREFIX, obj) for obj in namespaces}
+    by_namespace = {obj["metadata"]["name"]: inherited_labels(NAMESPACE_PREFIX, obj) for obj in namespaces}
     by_account = {
-        (obj["metadata"]["namespace"], obj["metadata"]["name"]): inherited(ACCOUNT_PREFIX, obj) for obj in accounts
+        (obj["metadata"]["namespace"], obj["metadata"]["name"]): inherited_labels(ACCOUNT_PREFIX, obj)
+        for obj in accounts
     }
     for pod in pods:
         if not is_endpoint(pod):
             continue
         namespace, account = pod["metadata"]["namespace"], pod["spec"].get("serviceAccountName", "")
-        endpoint = Known(
+        endpoint = Selectable(
             nets=(IPv4Network(pod["status"]["podIP"]),),
             labels={
                 **by_namespace.get(namespace, {}),
                 **by_account.get((namespace, account), {}),
-                **_own_labels(pod, namespace, account),
+                **_pod_labels(pod, namespace, account),
             },
-            ports=tuple(_ports(pod)),
+            ports=tuple(_named_ports(pod)),
         )
         yield pod, endpoint
 
@@ -55,19 +56,19 @@ def is_endpoint(pod: KubeObject) -> bool:
     )
 
 
-def what_matters(pod: KubeObject) -> object:
+def policy_fields(pod: KubeObject) -> object:
     """Return the mutable pod fields that affect policy, for change detection."""
     address = pod["status"].get("podIP") if is_endpoint(pod) else None
     return address, pod["metadata"].get("labels"), pod["spec"].get("nodeName")
 
 
-def inherited(prefix: str, owner: KubeObject) -> dict[str, str]:
+def inherited_labels(prefix: str, owner: KubeObject) -> dict[str, str]:
     """Return the prefixed labels, including the name label, that pods inherit from a Namespace or ServiceAccount."""
     labels = {**(owner["metadata"].get("labels") or {}), NAME_LABEL: owner["metadata"]["name"]}
     return {prefix + key: value for key, value in labels.items()}
 
 
-def _own_labels(pod: KubeObject, namespace: str, account: str) -> dict[str, str]:
+def _pod_labels(pod: KubeObject, namespace: str, account: str) -> dict[str, str]:
     # A pod must not be able to forge inherited labels.
     labels = pod["metadata"].get("labels") or {}
     explicit = {key: value for key, value in labels.items() if not key.startswith((NAMESPACE_PREFIX, ACCOUNT_PREFIX))}
@@ -75,7 +76,7 @@ def _own_labels(pod: KubeObject, namespace: str, account: str) -> dict[str, str]
     return {**explicit, **implied}
 
 
-def _ports(pod: KubeObject) -> Iterator[tuple[str, str, int]]:
+def _named_ports(pod: KubeObject) -> Iterator[tuple[str, str, int]]:
     for container in pod["spec"].get("containers") or ():
         for port in container.get("ports") or ():
             if port.get("name"):

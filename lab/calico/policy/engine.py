@@ -13,7 +13,8 @@ from ipaddress import IPv4Address
 
 from lab.calico.cni import device_name
 from lab.calico.control_plane import CALICO_NODE, NAMESPACE
-from lab.calico.policy.endpoints import endpoints, inherited, is_endpoint, what_matters
+from lab.calico.policy.compiler import PolicyCompiler, Selectable, WorkloadEndpoint, selectable_set
+from lab.calico.policy.endpoints import inherited_labels, is_endpoint, pod_endpoints, policy_fields
 from lab.calico.policy.kubernetes import NETWORK_POLICIES, read_network_policy
 from lab.calico.policy.objects import (
     GLOBAL_POLICIES,
@@ -23,15 +24,14 @@ from lab.calico.policy.objects import (
     POLICIES,
     SETS,
     TIERS,
-    NetworkSet,
-    Policy,
+    FelixNetworkSet,
+    FelixPolicy,
+    builtin_tiers,
     read_network_set,
     read_policy,
     read_tier,
-    standing_tiers,
 )
-from lab.calico.policy.remote import RemotePods
-from lab.calico.policy.translate import Known, LocalPod, Translation, known_set
+from lab.calico.policy.remote import RemoteEndpointCache
 from lab.calico.resources import FELIX_CONFIGURATIONS, read_all
 from lab.kube.client import (
     NAMESPACES,
@@ -44,7 +44,7 @@ from lab.kube.client import (
     Reflector,
     synced,
 )
-from lab.policy.rules import Action, PolicedPod
+from lab.policy.rules import FilterAction, PodRules
 from lab.policy.table import policy_table
 from lab.runtime import kernel
 from lab.topology import LabRegion
@@ -52,23 +52,23 @@ from lab.topology import LabRegion
 log = logging.getLogger(__name__)
 
 TABLE = "ip calico-policy"
-SETTLE_S = 0.1
+DEBOUNCE_S = 0.1
 """Pods start in bursts, and each one changes the rules of the others."""
 
-REST = 4
+THROTTLE_FACTOR = 4
 """Wait this multiple of the last computation time before the next, so that a large lab does not starve other tasks."""
 
 RETRY_S = 0.5
-ADMITTED_WITHIN_S = 5.0
+POLICY_SETUP_TIMEOUT_S = 5.0
 """How long a new pod waits for its rules before it is connected without them (`policy_setup_timeout_seconds`)."""
 
-_NOTHING = policy_table(TABLE, ())
+_EMPTY_TABLE = policy_table(TABLE, ())
 
 
 class PolicyEngine:
     """Enforces policy on the nodes of one cluster. `client` authenticates as calico-node."""
 
-    def __init__(self, region: LabRegion, client: ApiClient, remote: RemotePods) -> None:
+    def __init__(self, region: LabRegion, client: ApiClient, remote: RemoteEndpointCache) -> None:
         self._netns = {node.name: node.netns for node in region.nodes}
         self._remote = remote
         self._pods = Reflector(client, PODS)
@@ -81,8 +81,8 @@ class PolicyEngine:
         self._felix = Reflector(client, FELIX_CONFIGURATIONS)
         self._changed = asyncio.Event()
         self._applied: dict[str, str] = {}
-        self._runs: dict[str, str] = {}
-        self._translation: Translation | None = None
+        self._container_ids: dict[str, str] = {}
+        self._compiler: PolicyCompiler | None = None
         self._admitted: dict[str, KubeObject] = {}
         self._waiting: list[asyncio.Future[None]] = []
 
@@ -96,17 +96,17 @@ class PolicyEngine:
         Return immediately if no policy selects the pod or Felix is not running on its node.
         """
         pending = pod | {"status": {**(pod.get("status") or {}), "podIP": str(address)}}
-        if self._translation is None or pod["spec"]["nodeName"] not in self._running():
+        if self._compiler is None or pod["spec"]["nodeName"] not in self._running_containers():
             return
-        local = (_local(*pair) for pair in endpoints([pending], self._namespaces, self._accounts))
-        if not any(rules.ingress or rules.egress for rules in map(self._translation.pod, local)):
+        local = (_workload_endpoint(*pair) for pair in pod_endpoints([pending], self._namespaces, self._accounts))
+        if not any(rules.ingress or rules.egress for rules in map(self._compiler.compile_pod, local)):
             return
         self._admitted[pod["metadata"]["uid"]] = pending
         loaded = asyncio.get_running_loop().create_future()
         self._waiting.append(loaded)
         self._changed.set()
         with suppress(TimeoutError):
-            await asyncio.wait_for(loaded, ADMITTED_WITHIN_S)
+            await asyncio.wait_for(loaded, POLICY_SETUP_TIMEOUT_S)
 
     async def run(self) -> None:
         """Run until cancelled. The nodes' network namespaces must exist."""
@@ -124,17 +124,17 @@ class PolicyEngine:
             now, elapsed = asyncio.get_running_loop().time, 0.0
             while True:
                 await self._changed.wait()
-                await asyncio.sleep(max(SETTLE_S, REST * elapsed))
+                await asyncio.sleep(max(DEBOUNCE_S, THROTTLE_FACTOR * elapsed))
                 self._changed.clear()
                 waiting, self._waiting = self._waiting, []
                 started = now()
-                running = self._running()
-                for node in running.keys() & self._runs.keys():
-                    if running[node] != self._runs[node]:
+                running = self._running_containers()
+                for node in running.keys() & self._container_ids.keys():
+                    if running[node] != self._container_ids[node]:
                         # A restarted Felix rewrites the whole table.
                         self._applied[node] = ""
-                self._runs |= running
-                tables = {node: table for node, table in self._tables().items() if node in running}
+                self._container_ids |= running
+                tables = {node: table for node, table in self._render_tables().items() if node in running}
                 elapsed = now() - started
                 await asyncio.gather(*(self._apply(node, table) for node, table in tables.items()))
                 for future in waiting:
@@ -144,11 +144,11 @@ class PolicyEngine:
     def _on_pod(self, change: Change) -> None:
         if change.kind is ChangeKind.DELETED or is_endpoint(change.object):
             self._admitted.pop(change.object["metadata"]["uid"], None)
-        if change.previous is None or _matters(change.previous) != _matters(change.object):
+        if change.previous is None or _change_key(change.previous) != _change_key(change.object):
             self._changed.set()
 
     async def _apply(self, node: str, table: str) -> None:
-        if self._applied.get(node, _NOTHING) == table:
+        if self._applied.get(node, _EMPTY_TABLE) == table:
             self._applied.setdefault(node, table)
             return
         try:
@@ -159,63 +159,65 @@ class PolicyEngine:
             return
         self._applied[node] = table
 
-    def _running(self) -> dict[str, str]:
+    def _running_containers(self) -> dict[str, str]:
         """Return the ID of the running calico-node container, by node name."""
         return {
-            pod["spec"]["nodeName"]: container for pod in self._pods if _is_agent(pod) and (container := _run_of(pod))
+            pod["spec"]["nodeName"]: container
+            for pod in self._pods
+            if _is_calico_node(pod) and (container := _container_id(pod))
         }
 
-    def _tables(self) -> dict[str, str]:
+    def _render_tables(self) -> dict[str, str]:
         cached = (pod for pod in self._pods if pod["metadata"]["uid"] not in self._admitted)
-        local = list(endpoints([*cached, *self._admitted.values()], self._namespaces, self._accounts))
-        compiler = self._translation = Translation(
-            tiers=standing_tiers() | {tier.name: tier for tier in read_all(read_tier, self._tiers, log.warning)},
+        local = list(pod_endpoints([*cached, *self._admitted.values()], self._namespaces, self._accounts))
+        compiler = self._compiler = PolicyCompiler(
+            tiers=builtin_tiers() | {tier.name: tier for tier in read_all(read_tier, self._tiers, log.warning)},
             policies=self._all_policies(),
-            known=[*(endpoint for _, endpoint in local), *self._remote, *self._network_sets()],
+            selectables=[*(endpoint for _, endpoint in local), *self._remote, *self._network_sets()],
         )
-        pods: dict[str, list[PolicedPod]] = {node: [] for node in self._netns}
+        pods: dict[str, list[PodRules]] = {node: [] for node in self._netns}
         for pod, endpoint in local:
-            pods.setdefault(pod["spec"]["nodeName"], []).append(compiler.pod(_local(pod, endpoint)))
-        to_host = self._to_own_node()
+            pods.setdefault(pod["spec"]["nodeName"], []).append(compiler.compile_pod(_workload_endpoint(pod, endpoint)))
+        to_host = self._endpoint_to_host_action()
         return {node: policy_table(TABLE, pods[node], to_host) for node in self._netns}
 
-    def _all_policies(self) -> Iterator[Policy]:
+    def _all_policies(self) -> Iterator[FelixPolicy]:
         for reflector in self._policies:
             yield from read_all(read_policy, reflector, log.warning)
         yield from read_all(read_network_policy, self._kubernetes, log.warning)
 
-    def _network_sets(self) -> Iterator[Known]:
-        namespaces = {obj["metadata"]["name"]: inherited(NAMESPACE_PREFIX, obj) for obj in self._namespaces}
+    def _network_sets(self) -> Iterator[Selectable]:
+        namespaces = {obj["metadata"]["name"]: inherited_labels(NAMESPACE_PREFIX, obj) for obj in self._namespaces}
         for reflector in self._sets:
             for network_set in read_all(read_network_set, reflector, log.warning):
-                yield known_set(network_set, _of_namespace(network_set, namespaces))
+                yield selectable_set(network_set, _namespace_labels(network_set, namespaces))
 
-    def _to_own_node(self) -> Action:
+    def _endpoint_to_host_action(self) -> FilterAction:
         configuration = self._felix.get("default") or {}
         action = (configuration.get("spec") or {}).get("defaultEndpointToHostAction", "Drop")
-        return Action.DROP if action == "Drop" else Action.ACCEPT
+        return FilterAction.DROP if action == "Drop" else FilterAction.ACCEPT
 
 
-def _local(pod: KubeObject, known: Known) -> LocalPod:
-    return LocalPod(pod["spec"]["nodeName"], device_name(pod), known.nets[0].network_address, known)
+def _workload_endpoint(pod: KubeObject, endpoint: Selectable) -> WorkloadEndpoint:
+    return WorkloadEndpoint(pod["spec"]["nodeName"], device_name(pod), endpoint.nets[0].network_address, endpoint)
 
 
-def _of_namespace(network_set: NetworkSet, namespaces: dict[str, dict[str, str]]) -> dict[str, str]:
+def _namespace_labels(network_set: FelixNetworkSet, namespaces: dict[str, dict[str, str]]) -> dict[str, str]:
     if not network_set.namespace:
         return {}
     return {**namespaces.get(network_set.namespace, {}), NAMESPACE_LABEL: network_set.namespace}
 
 
-def _matters(pod: KubeObject) -> object:
-    return what_matters(pod), _run_of(pod) if _is_agent(pod) else ""
+def _change_key(pod: KubeObject) -> object:
+    return policy_fields(pod), _container_id(pod) if _is_calico_node(pod) else ""
 
 
-def _is_agent(pod: KubeObject) -> bool:
+def _is_calico_node(pod: KubeObject) -> bool:
     metadata = pod["metadata"]
     return metadata["namespace"] == NAMESPACE and (metadata.get("labels") or {}).get("k8s-app") == CALICO_NODE
 
 
-def _run_of(pod: KubeObject) -> str:
+def _container_id(pod: KubeObject) -> str:
     """Return the ID of the pod's running container, or ""."""
     statuses = (pod.get("status") or {}).get("containerStatuses") or ()
     return next((status.get("containerID", "") for status in statuses if "running" in (status.get("state") or {})), "")

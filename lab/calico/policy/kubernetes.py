@@ -13,17 +13,17 @@ from lab.calico.policy.objects import (
     NAMESPACE_LABEL,
     NAMESPACE_PREFIX,
     ORCHESTRATOR_LABEL,
-    Policy,
-    PolicyRule,
-    Port,
-    Side,
-    Verb,
-    both,
+    EntityRule,
+    FelixPolicy,
+    FelixRule,
+    PortSpec,
+    RuleAction,
+    all_of,
     in_namespace,
-    nets_of,
+    parse_nets,
     protocol_name,
 )
-from lab.calico.resources import naming
+from lab.calico.resources import wrap_parse_errors
 from lab.calico.selector import Predicate
 from lab.kube.objects import KubeObject, Resource
 
@@ -31,42 +31,42 @@ NETWORK_POLICIES = Resource("networking.k8s.io", "v1", "networkpolicies", "Netwo
 _ORDER = 1000.0
 
 
-def read_network_policy(obj: KubeObject) -> Policy:
+def read_network_policy(obj: KubeObject) -> FelixPolicy:
     """Parse a Kubernetes NetworkPolicy. Raises BadObjectError."""
-    with naming(obj):
+    with wrap_parse_errors(obj):
         spec, metadata = obj.get("spec") or {}, obj["metadata"]
         namespace, name = metadata["namespace"], metadata["name"]
         types = spec.get("policyTypes") or ["Ingress", *(["Egress"] if spec.get("egress") else [])]
-        selects = both(in_namespace(namespace), _pods(spec.get("podSelector") or {}))
+        selects = all_of(in_namespace(namespace), _pod_selector(spec.get("podSelector") or {}))
         assert selects is not None
-        return Policy(
+        return FelixPolicy(
             path=f"knp/{namespace}/{name}",
             tier=DEFAULT_TIER,
-            place=(_ORDER, f"knp.default.{name}"),
+            sort_key=(_ORDER, f"knp.default.{name}"),
             selects=selects,
             ingress=tuple(_rules(spec.get("ingress"), "from", namespace)) if "Ingress" in types else None,
             egress=tuple(_rules(spec.get("egress"), "to", namespace)) if "Egress" in types else None,
         )
 
 
-def _rules(rules: Iterable[Mapping[str, Any]] | None, peer_field: str, namespace: str) -> Iterator[PolicyRule]:
+def _rules(rules: Iterable[Mapping[str, Any]] | None, peer_field: str, namespace: str) -> Iterator[FelixRule]:
     for rule in rules or ():
         for peer in rule.get(peer_field) or [None]:
             for protocol, ports in _ports(rule.get("ports")):
-                entity = _peer(peer, namespace) if peer else Side()
+                entity = _peer(peer, namespace) if peer else EntityRule()
                 if peer_field == "from":
-                    yield PolicyRule(Verb.ALLOW, source=entity, target=Side(ports=ports), protocol=protocol)
+                    yield FelixRule(RuleAction.ALLOW, source=entity, target=EntityRule(ports=ports), protocol=protocol)
                 else:
-                    target = Side(entity.known, None, entity.nets, entity.not_nets, ports)
-                    yield PolicyRule(Verb.ALLOW, target=target, protocol=protocol)
+                    target = EntityRule(entity.selector, None, entity.nets, entity.not_nets, ports)
+                    yield FelixRule(RuleAction.ALLOW, target=target, protocol=protocol)
 
 
-def _ports(ports: Iterable[Mapping[str, Any]] | None) -> Iterator[tuple[str | None, tuple[Port, ...] | None]]:
+def _ports(ports: Iterable[Mapping[str, Any]] | None) -> Iterator[tuple[str | None, tuple[PortSpec, ...] | None]]:
     """Yield (protocol, ports) for each protocol in the list. None matches any."""
     if not ports:
         yield None, None
         return
-    by_protocol: dict[str | None, list[Port] | None] = {}
+    by_protocol: dict[str | None, list[PortSpec] | None] = {}
     for entry in ports:
         protocol, port = protocol_name(entry.get("protocol") or "TCP"), entry.get("port")
         collected = by_protocol.setdefault(protocol, [])
@@ -78,27 +78,27 @@ def _ports(ports: Iterable[Mapping[str, Any]] | None) -> Iterator[tuple[str | No
         yield protocol, None if ranges is None else tuple(ranges)
 
 
-def _peer(peer: Mapping[str, Any], namespace: str) -> Side:
+def _peer(peer: Mapping[str, Any], namespace: str) -> EntityRule:
     block, namespaces = peer.get("ipBlock"), peer.get("namespaceSelector")
     if block:
-        return Side(nets=nets_of([block["cidr"]]), not_nets=nets_of(block.get("except")) or frozenset())
-    scope = in_namespace(namespace) if namespaces is None else _namespaces(namespaces)
+        return EntityRule(nets=parse_nets([block["cidr"]]), not_nets=parse_nets(block.get("except")) or frozenset())
+    scope = in_namespace(namespace) if namespaces is None else _namespace_selector(namespaces)
     pods = peer.get("podSelector")
-    return Side(known=both(scope, _pods(pods) if pods is not None else _is_pod))
+    return EntityRule(selector=all_of(scope, _pod_selector(pods) if pods is not None else _is_pod))
 
 
 def _is_pod(labels: Mapping[str, str]) -> bool:
     return labels.get(ORCHESTRATOR_LABEL) == "k8s"
 
 
-def _pods(selector: Mapping[str, Any]) -> Predicate:
-    predicate = both(_is_pod, *_terms(selector, ""))
+def _pod_selector(selector: Mapping[str, Any]) -> Predicate:
+    predicate = all_of(_is_pod, *_terms(selector, ""))
     assert predicate is not None
     return predicate
 
 
-def _namespaces(selector: Mapping[str, Any]) -> Predicate:
-    return both(*_terms(selector, NAMESPACE_PREFIX)) or (lambda labels: NAMESPACE_LABEL in labels)
+def _namespace_selector(selector: Mapping[str, Any]) -> Predicate:
+    return all_of(*_terms(selector, NAMESPACE_PREFIX)) or (lambda labels: NAMESPACE_LABEL in labels)
 
 
 def _terms(selector: Mapping[str, Any], prefix: str) -> Iterator[Predicate]:
@@ -112,9 +112,9 @@ def _terms(selector: Mapping[str, Any], prefix: str) -> Iterator[Predicate]:
             case "NotIn":
                 yield _is_none_of(key, values)
             case "Exists":
-                yield _is_there(key)
+                yield _has_label(key)
             case "DoesNotExist":
-                yield _is_missing(key)
+                yield _lacks_label(key)
             case other:
                 raise ValueError(f"unknown label selector operator {other!r}")
 
@@ -127,9 +127,9 @@ def _is_none_of(key: str, values: frozenset[str]) -> Predicate:
     return lambda labels: labels.get(key) not in values
 
 
-def _is_there(key: str) -> Predicate:
+def _has_label(key: str) -> Predicate:
     return lambda labels: key in labels
 
 
-def _is_missing(key: str) -> Predicate:
+def _lacks_label(key: str) -> Predicate:
     return lambda labels: key not in labels

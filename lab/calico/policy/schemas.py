@@ -14,7 +14,7 @@ _NUMBER: Schema = {"type": "number"}
 _INT_OR_STRING: Schema = {"anyOf": [{"type": "integer"}, {"type": "string"}], "x-kubernetes-int-or-string": True}
 _STRINGS: Schema = {"type": "array", "items": _STRING}
 _PORTS: Schema = {"type": "array", "items": _INT_OR_STRING, "maxItems": 50}
-_NOTES: Schema = {"type": "object", "additionalProperties": _STRING}
+_ANNOTATIONS: Schema = {"type": "object", "additionalProperties": _STRING}
 
 
 def _object(properties: Mapping[str, Schema], *required: str) -> Schema:
@@ -27,7 +27,7 @@ def _enumeration(*values: str) -> Schema:
 
 _ICMP = _object({"code": {"type": "integer"}, "type": {"type": "integer"}})
 _PATH = _object({"exact": _STRING, "prefix": _STRING})
-_END = _object(
+_ENTITY_RULE = _object(
     {
         "namespaceSelector": _SELECTOR,
         "nets": _STRINGS,
@@ -43,15 +43,15 @@ _END = _object(
 _RULE = _object(
     {
         "action": _enumeration("Allow", "Deny", "Log", "Pass"),
-        "destination": _END,
+        "destination": _ENTITY_RULE,
         "http": _object({"methods": _STRINGS, "paths": {"type": "array", "items": _PATH}}),
         "icmp": _ICMP,
         "ipVersion": {"type": "integer", "enum": [4, 6]},
-        "metadata": _object({"annotations": _NOTES}),
+        "metadata": _object({"annotations": _ANNOTATIONS}),
         "notICMP": _ICMP,
         "notProtocol": _INT_OR_STRING,
         "protocol": _INT_OR_STRING,
-        "source": _END,
+        "source": _ENTITY_RULE,
     },
     "action",
 )
@@ -66,11 +66,11 @@ _POLICY: Mapping[str, Schema] = {
     "tier": _STRING,
     "types": {"type": "array", "items": _enumeration("Ingress", "Egress"), "maxItems": 2},
 }
-_FOR_HOSTS: Mapping[str, Schema] = {"applyOnForward": _BOOLEAN, "doNotTrack": _BOOLEAN, "preDNAT": _BOOLEAN}
+_HOST_ENDPOINT_FIELDS: Mapping[str, Schema] = {"applyOnForward": _BOOLEAN, "doNotTrack": _BOOLEAN, "preDNAT": _BOOLEAN}
 _SET = _object({"nets": _STRINGS})
 
 _SPECS: Mapping[str, Schema] = {
-    "GlobalNetworkPolicy": _object({**_POLICY, **_FOR_HOSTS, "namespaceSelector": _SELECTOR}),
+    "GlobalNetworkPolicy": _object({**_POLICY, **_HOST_ENDPOINT_FIELDS, "namespaceSelector": _SELECTOR}),
     "GlobalNetworkSet": _SET,
     "NetworkPolicy": _object(_POLICY),
     "NetworkSet": _SET,

@@ -9,10 +9,10 @@ from typing import Any
 
 from analysis.core.plan import CLIENT, DATABASE, PolicyPlan
 from analysis.formation.members import database_of
-from lab.calico.policy.objects import DEFAULT_TIER, standing_tiers
+from lab.calico.policy.objects import DEFAULT_TIER, builtin_tiers
 from lab.calico.resources import cluster_object
 from lab.kube.objects import KubeObject
-from lab.topology import STORE, LabRegion, LabTopology
+from lab.topology import DCS_ROLE, LabRegion, LabTopology
 from provision.lab_options import PolicyPeers
 
 NAME = "crdb-geography-isolation"
@@ -23,19 +23,19 @@ def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
     """Return the default tier, the region's policy and, if the lab uses them, network sets for the remote pod CIDRs."""
     use_sets = topology.policy_peers is PolicyPeers.NETWORK_SETS
     sets = [_network_set(topology, other) for other in topology.regions if use_sets and other is not region]
-    return [_default_tier(), isolation(topology, region), *sets]
+    return [_default_tier(), isolation_policy(topology, region), *sets]
 
 
-def isolation(topology: LabTopology, region: LabRegion) -> KubeObject:
+def isolation_policy(topology: LabTopology, region: LabRegion) -> KubeObject:
     """Return the GlobalNetworkPolicy of a region."""
     plan = topology.plan.policy or PolicyPlan((), ())
     regions = ", ".join(f'"{peer.name}"' for peer in topology.regions)
-    members = f"{plan.region_label} in {{{regions}}} && {_role(plan, DATABASE)}"
+    members = f"{plan.region_label} in {{{regions}}} && {_role_selector(plan, DATABASE)}"
     ports = {(flow.source, flow.target): list(flow.ports) for flow in plan.allow}
     namespace = database_of(topology.plan).namespace(region.name)
     # With federation, labels and namespace names match pods of every cluster: only the CIDR keeps a rule local.
     local_dcs = {
-        "selector": _role(plan, STORE),
+        "selector": _role_selector(plan, DCS_ROLE),
         "namespaceSelector": f'projectcalico.org/name == "{namespace}"',
         "nets": [str(region.plan.pod_cidr)],
     }
@@ -47,17 +47,17 @@ def isolation(topology: LabTopology, region: LabRegion) -> KubeObject:
     }
     spec = {
         "order": _ORDER,
-        "selector": f'{_role(plan, DATABASE)} && {plan.region_label} == "{region.name}"',
+        "selector": f'{_role_selector(plan, DATABASE)} && {plan.region_label} == "{region.name}"',
         "types": ["Ingress", "Egress"],
         "ingress": [
             _allow("TCP", {"selector": members}, {"ports": ports[DATABASE, DATABASE]}),
-            _allow("TCP", {"selector": _role(plan, CLIENT)}, {"ports": ports[CLIENT, DATABASE]}),
+            _allow("TCP", {"selector": _role_selector(plan, CLIENT)}, {"ports": ports[CLIENT, DATABASE]}),
         ],
         "egress": [
             _allow("UDP", {}, local_dns),
             _allow("TCP", {}, local_dns),
             _allow("TCP", {}, {"selector": members, "ports": ports[DATABASE, DATABASE]}),
-            _allow("TCP", {}, local_dcs | {"ports": ports[DATABASE, STORE]}),
+            _allow("TCP", {}, local_dcs | {"ports": ports[DATABASE, DCS_ROLE]}),
         ],
     }
     return cluster_object("GlobalNetworkPolicy", NAME, spec)
@@ -70,7 +70,7 @@ def _network_set(topology: LabTopology, other: LabRegion) -> KubeObject:
     return network_set | {"metadata": network_set["metadata"] | {"labels": labels}}
 
 
-def _role(plan: PolicyPlan, name: str) -> str:
+def _role_selector(plan: PolicyPlan, name: str) -> str:
     role = plan.role(name)
     return f'{role.key} == "{role.value}"'
 
@@ -81,4 +81,4 @@ def _allow(protocol: str, source: dict[str, Any], destination: dict[str, Any]) -
 
 
 def _default_tier() -> KubeObject:
-    return cluster_object("Tier", DEFAULT_TIER, {"order": standing_tiers()[DEFAULT_TIER].order})
+    return cluster_object("Tier", DEFAULT_TIER, {"order": builtin_tiers()[DEFAULT_TIER].order})

@@ -9,7 +9,7 @@ from typing import Protocol
 from lab.cilium.state import AgentState
 
 
-class Agent(Protocol):
+class AgentApi(Protocol):
     """A running Cilium agent."""
 
     @property

@@ -13,7 +13,7 @@ _SHORT = {"o": "output", "D": "debug", "h": "help", "n": "numeric", "a": "all"}
 class CommandLine:
     """Positional arguments, and options by long name. A flag without a value maps to "true"."""
 
-    words: tuple[str, ...]
+    positionals: tuple[str, ...]
     options: dict[str, str]
 
     @property

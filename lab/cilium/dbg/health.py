@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from datetime import datetime
 from typing import Any
 
-from lab.cilium.dbg.forms import duration, set_fields, timestamp, to_json
+from lab.cilium.dbg.formatting import format_duration, format_timestamp, omit_empty, to_json
 from lab.cilium.state import AddressHealth, HealthReport, PathHealth
 
 
@@ -28,7 +28,7 @@ def health_json(report: HealthReport) -> str:
                 for node in report.nodes
             ],
             "probeInterval": f"{report.interval_s:.0f}s",
-            "timestamp": timestamp(report.timestamp),
+            "timestamp": format_timestamp(report.timestamp),
         }
     )
 
@@ -39,7 +39,7 @@ def health_text(report: HealthReport, now: datetime) -> str:
 
 
 def _lines(report: HealthReport, now: datetime) -> Iterator[str]:
-    yield f"Probe time:   {timestamp(report.timestamp)}  ({duration(now - report.timestamp)} ago)"
+    yield f"Probe time:   {format_timestamp(report.timestamp)}  ({format_duration(now - report.timestamp)} ago)"
     yield "Nodes:"
     for node in report.nodes:
         local = " (localhost)" if node.name == report.local else ""
@@ -68,4 +68,4 @@ def _address(address: AddressHealth) -> dict[str, Any]:
 
 
 def _path(path: PathHealth) -> dict[str, Any]:
-    return set_fields(status=path.status, latency=path.latency_ns, lastProbed=timestamp(path.probed))
+    return omit_empty(status=path.status, latency=path.latency_ns, lastProbed=format_timestamp(path.probed))

@@ -6,7 +6,7 @@ import hashlib
 from ipaddress import IPv4Address
 from typing import Any
 
-from lab.cilium.dbg.forms import set_fields, table, to_json
+from lab.cilium.dbg.formatting import format_table, omit_empty, to_json
 from lab.cilium.state import AgentState, EndpointEntry, IpcacheEntry, NodeEntry, ServiceEntry
 
 _POLICY_ENABLED = {(False, False): "none", (True, False): "ingress", (False, True): "egress", (True, True): "both"}
@@ -25,12 +25,12 @@ def nodes_text(state: AgentState) -> str:
         [f"{node.cluster}/{node.name}", str(node.address), str(node.pod_cidr or ""), "", "", node.source.value]
         for node in sorted(state.nodes, key=lambda node: (node.cluster, node.name))
     ]
-    return table([[*heading, "Source"], *rows] if with_source else [heading, *(row[:-1] for row in rows)])
+    return format_table([[*heading, "Source"], *rows] if with_source else [heading, *(row[:-1] for row in rows)])
 
 
 def _node(state: AgentState, node: NodeEntry) -> dict[str, Any]:
     secondary = [{"address-type": "CiliumInternalIP", "ip": str(node.router)}] if node.router else []
-    model = set_fields(
+    model = omit_empty(
         name=f"{node.cluster}/{node.name}",
         primary_address={
             "ipv4": {
@@ -43,7 +43,7 @@ def _node(state: AgentState, node: NodeEntry) -> dict[str, Any]:
         },
         secondary_addresses=secondary,
     )
-    model["health-endpoint-address"] = {"ipv4": set_fields(enabled=bool(node.health), ip=str(node.health or ""))}
+    model["health-endpoint-address"] = {"ipv4": omit_empty(enabled=bool(node.health), ip=str(node.health or ""))}
     model["ingress-address"] = {"ipv4": {}, "ipv6": {}}
     if state.minor >= (1, 15):
         model["source"] = node.source.value
@@ -58,7 +58,7 @@ def tunnels_json(state: AgentState) -> str:
 def tunnels_text(state: AgentState) -> str:
     """Render `bpf tunnel list`."""
     rows = [[str(entry.prefix.network_address), f"{entry.endpoint}:0"] for entry in state.tunnels]
-    return table([["TUNNEL", "VALUE"], *rows])
+    return format_table([["TUNNEL", "VALUE"], *rows])
 
 
 def ipcache_json(state: AgentState) -> str:
@@ -69,7 +69,7 @@ def ipcache_json(state: AgentState) -> str:
 def ipcache_text(state: AgentState) -> str:
     """Render `bpf ipcache list`."""
     rows = [[str(entry.prefix), _ipcache_value(state, entry)] for entry in state.ipcache]
-    return table([["IP PREFIX/ADDRESS", "IDENTITY"], *rows])
+    return format_table([["IP PREFIX/ADDRESS", "IDENTITY"], *rows])
 
 
 def _ipcache_value(state: AgentState, entry: IpcacheEntry) -> str:
@@ -102,7 +102,7 @@ def identities_text(state: AgentState) -> str:
     for identity in state.identities:
         first, *others = identity.labels or ("",)
         rows += [[str(identity.id), first], *(["", label] for label in others)]
-    return table(rows)
+    return format_table(rows)
 
 
 def endpoints_json(state: AgentState) -> str:
@@ -119,11 +119,11 @@ def endpoints_text(state: AgentState) -> str:
     rows[0].append("STATUS")
     for endpoint in state.endpoints:
         first, *others = endpoint.labels or ("",)
-        enforcement = ["Enabled" if enforced else "Disabled" for enforced in endpoint.policed]
+        enforcement = ["Enabled" if enforced else "Disabled" for enforced in endpoint.enforcement]
         cells = [str(endpoint.id), *enforcement, str(endpoint.identity)]
         rows.append([*cells, first, "", str(endpoint.address), endpoint.state])
         rows += [["", "", "", "", label] for label in others]
-    return table(rows)
+    return format_table(rows)
 
 
 def _endpoint(state: AgentState, endpoint: EndpointEntry) -> dict[str, Any]:
@@ -145,7 +145,7 @@ def _endpoint(state: AgentState, endpoint: EndpointEntry) -> dict[str, Any]:
                 "host-addressing": {"ipv4": str(state.router or "")},
                 "interface-name": endpoint.device,
             },
-            "policy": {"realized": {"policy-enabled": _POLICY_ENABLED[endpoint.policed]}},
+            "policy": {"realized": {"policy-enabled": _POLICY_ENABLED[endpoint.enforcement]}},
             "state": endpoint.state,
         },
     }
@@ -168,7 +168,7 @@ def services_text(state: AgentState) -> str:
         first, *others = backends or [""]
         rows.append([str(service.id), f"{service.address}:{service.port}{protocol}", "ClusterIP", first])
         rows += [["", "", "", backend] for backend in others]
-    return table(rows)
+    return format_table(rows)
 
 
 def _service(service: ServiceEntry) -> dict[str, Any]:

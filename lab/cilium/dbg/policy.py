@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from lab.cilium.dbg.forms import to_json
+from lab.cilium.dbg.formatting import to_json
 from lab.cilium.policy.selectors import NAMESPACE_KEY
 from lab.cilium.state import AgentState, PolicyEntry
 
@@ -25,10 +25,10 @@ def policies_text(state: AgentState) -> str:
 
 
 def _rules(state: AgentState) -> str:
-    return to_json([rule for entry in state.policies for rule in _of_policy(entry)])
+    return to_json([rule for entry in state.policies for rule in _policy_rules(entry)])
 
 
-def _of_policy(entry: PolicyEntry) -> Iterator[dict[str, Any]]:
+def _policy_rules(entry: PolicyEntry) -> Iterator[dict[str, Any]]:
     origin = {"derived-from": _KINDS[entry.kind], "name": entry.name, "namespace": entry.namespace, "uid": entry.uid}
     labels = [
         {"key": f"io.cilium.k8s.policy.{key}", "source": "k8s", "value": value}

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from lab.cilium.dbg.forms import ago, set_fields, timestamp, to_json, truth
+from lab.cilium.dbg.formatting import format_age, format_bool, format_timestamp, omit_empty, to_json
 from lab.cilium.state import NEVER, AgentState, ControllerState, HealthReport, RemoteState
 
 OK, FAILURE, DISABLED = "Ok", "Failure", "Disabled"
-_HEADING = 25
+_HEADING_WIDTH = 25
 
 
 @dataclass(frozen=True)
@@ -24,7 +24,7 @@ class StatusOptions:
     all_health: bool = False
 
 
-def agent_state(state: AgentState) -> tuple[str, str]:
+def overall_status(state: AgentState) -> tuple[str, str]:
     """Return the agent's overall (state, message)."""
     if state.kubernetes_error:
         return FAILURE, f"Kubernetes service is not ready: {state.kubernetes_error}"
@@ -38,7 +38,7 @@ def status_json(state: AgentState) -> str:
 
 def brief_text(state: AgentState) -> str:
     """Render `status --brief`: "OK" or the error."""
-    status, message = agent_state(state)
+    status, message = overall_status(state)
     return "OK\n" if status == OK else f"error: {message}\n"
 
 
@@ -48,13 +48,13 @@ def status_text(state: AgentState, options: StatusOptions, now: datetime) -> str
 
 
 def _model(state: AgentState) -> dict[str, Any]:
-    status, message = agent_state(state)
+    status, message = overall_status(state)
     settings = state.settings
     minimum, maximum = _identity_range(state)
     kubernetes = (FAILURE, state.kubernetes_error) if state.kubernetes_error else (OK, state.kubernetes_version)
     model: dict[str, Any] = {
         "cilium": {"state": status, "msg": message},
-        "cluster": {"ciliumHealth": {"state": _health_daemon(settings)}, "self": _self(state)},
+        "cluster": {"ciliumHealth": {"state": _health_daemon(settings)}, "self": _node_name(state)},
         "cluster-mesh": _mesh(state),
         "controllers": [_controller(controller) for controller in state.controllers],
         "datapath-mode": settings.get("datapath-mode", "veth"),
@@ -68,16 +68,16 @@ def _model(state: AgentState) -> dict[str, Any]:
         "kube-proxy-replacement": {"mode": settings.get("kube-proxy-replacement", "false").capitalize()},
         "kubernetes": {"state": kubernetes[0], "msg": kubernetes[1]},
         "kvstore": {"state": DISABLED},
-        "masquerading": set_fields(
+        "masquerading": omit_empty(
             enabled=_masquerades(settings),
             mode="BPF" if settings.get("enable-bpf-masquerade") == "true" else "iptables",
-            enabledProtocols=set_fields(ipv4=_masquerades(settings)),
+            enabledProtocols=omit_empty(ipv4=_masquerades(settings)),
             snat_exclusion_cidr_v4=settings.get("ipv4-native-routing-cidr") or "",
         ),
         "stale": {},
     }
     if state.minor >= (1, 16):
-        model["routing"] = set_fields(
+        model["routing"] = omit_empty(
             inter_host_routing_mode=settings.get("routing-mode", "tunnel").capitalize(),
             intra_host_routing_mode="Legacy",
             tunnel_protocol=_tunnel(settings),
@@ -97,7 +97,7 @@ def _mesh(state: AgentState) -> dict[str, Any]:
 
 def _remote(state: AgentState, remote: RemoteState) -> dict[str, Any]:
     exports = state.minor >= (1, 17)
-    model = set_fields(
+    model = omit_empty(
         name=remote.name,
         ready=remote.ready,
         connected=remote.connected,
@@ -108,14 +108,14 @@ def _remote(state: AgentState, remote: RemoteState) -> dict[str, Any]:
         num_shared_services=remote.services,
         num_failures=remote.failures,
     )
-    model["last-failure"] = timestamp(remote.last_failure)
+    model["last-failure"] = format_timestamp(remote.last_failure)
     synced = remote.synced
-    model["synced"] = set_fields(
+    model["synced"] = omit_empty(
         nodes=synced.nodes, endpoints=synced.endpoints, identities=synced.identities, services=synced.services
     )
     if remote.config is not None:
         config = remote.config
-        model["config"] = set_fields(
+        model["config"] = omit_empty(
             required=config.required,
             retrieved=config.retrieved,
             cluster_id=config.cluster_id,
@@ -128,7 +128,7 @@ def _remote(state: AgentState, remote: RemoteState) -> dict[str, Any]:
 
 
 def _controller(controller: ControllerState) -> dict[str, Any]:
-    status = set_fields(
+    status = omit_empty(
         consecutive_failure_count=controller.failures,
         last_failure_msg=controller.last_error,
         success_count=int(not controller.last_error),
@@ -137,7 +137,7 @@ def _controller(controller: ControllerState) -> dict[str, Any]:
 
 
 def _lines(state: AgentState, options: StatusOptions, now: datetime) -> Iterator[str]:
-    status, message = agent_state(state)
+    status, message = overall_status(state)
     settings = state.settings
     kubernetes = (FAILURE, state.kubernetes_error) if state.kubernetes_error else (OK, state.kubernetes_version)
     yield _row("KVStore", DISABLED)
@@ -165,7 +165,7 @@ def _lines(state: AgentState, options: StatusOptions, now: datetime) -> Iterator
     yield _row("Global Identity Range", f"min {minimum}, max {maximum}")
     yield _row("Encryption", _encryption(settings))
     if state.health is not None:
-        yield from health_lines(state.health, now, everything=options.all_health)
+        yield from health_lines(state.health, now, all_nodes=options.all_health)
 
 
 def _mesh_lines(state: AgentState, options: StatusOptions, now: datetime) -> Iterator[str]:
@@ -183,7 +183,7 @@ def _remote_lines(state: AgentState, remote: RemoteState, now: datetime) -> Iter
     counter_name = "failures" if state.minor < (1, 16) else "reconnections"
     counts = f"{remote.nodes} nodes, {remote.endpoints} endpoints, {remote.identities} identities"
     counts += f", {remote.services} services" + (", 0 MCS-API service exports" if exports else "")
-    last = "never" if remote.last_failure == NEVER else ago(remote.last_failure, now)
+    last = "never" if remote.last_failure == NEVER else format_age(remote.last_failure, now)
     readiness = "ready" if remote.ready else "not-ready"
     yield f"   {remote.name}: {readiness}, {counts}, {remote.failures} {counter_name} (last: {last})"
     yield f"   └  {remote.status}"
@@ -191,18 +191,18 @@ def _remote_lines(state: AgentState, remote: RemoteState, now: datetime) -> Iter
         yield "   └  remote configuration: expected=unknown, retrieved=unknown"
     else:
         config = remote.config
-        details = f"expected={truth(config.required)}, retrieved={truth(config.retrieved)}"
+        details = f"expected={format_bool(config.required)}, retrieved={format_bool(config.retrieved)}"
         if config.retrieved:
-            details += f", cluster-id={config.cluster_id}, kvstoremesh={truth(config.kvstoremesh)}"
-            details += f", sync-canaries={truth(config.sync_canaries)}"
+            details += f", cluster-id={config.cluster_id}, kvstoremesh={format_bool(config.kvstoremesh)}"
+            details += f", sync-canaries={format_bool(config.sync_canaries)}"
             if exports:
                 export_states = {None: "unsupported", True: "enabled", False: "disabled"}
                 details += f", service-exports={export_states[config.service_exports]}"
         yield f"   └  remote configuration: {details}"
     synced = remote.synced
     yield (
-        f"   └  synchronization status: nodes={truth(synced.nodes)}, endpoints={truth(synced.endpoints)}, "
-        f"identities={truth(synced.identities)}, services={truth(synced.services)}"
+        f"   └  synchronization status: nodes={format_bool(synced.nodes)}, endpoints={format_bool(synced.endpoints)}, "
+        f"identities={format_bool(synced.identities)}, services={format_bool(synced.services)}"
     )
 
 
@@ -217,12 +217,12 @@ def _controller_lines(state: AgentState, options: StatusOptions) -> Iterator[str
         yield f"  {controller.name}   -   -   {controller.failures}   {controller.last_error or 'no error'}"
 
 
-def health_lines(report: HealthReport, now: datetime, *, everything: bool = False) -> Iterator[str]:
+def health_lines(report: HealthReport, now: datetime, *, all_nodes: bool = False) -> Iterator[str]:
     """Yield the "Cluster health" section, which lists the unreachable nodes or, on request, all nodes."""
     reached = sum(node.reachable for node in report.nodes)
-    probed = f"({ago(report.timestamp, now)})" if everything else f"({timestamp(report.timestamp)})"
+    probed = f"({format_age(report.timestamp, now)})" if all_nodes else f"({format_timestamp(report.timestamp)})"
     yield _row("Cluster health", f"{reached}/{len(report.nodes)} reachable   {probed}")
-    shown = [node for node in report.nodes if everything or not node.reachable]
+    shown = [node for node in report.nodes if all_nodes or not node.reachable]
     if shown:
         yield "  Name   IP   Node   Endpoints"
     for node in shown:
@@ -235,14 +235,14 @@ def health_lines(report: HealthReport, now: datetime, *, everything: bool = Fals
 
 
 def _row(heading: str, text: str) -> str:
-    return f"{heading}:".ljust(_HEADING) + text
+    return f"{heading}:".ljust(_HEADING_WIDTH) + text
 
 
 def _health_daemon(settings: dict[str, str]) -> str:
     return OK if settings.get("enable-health-checking", "true") == "true" else DISABLED
 
 
-def _self(state: AgentState) -> str:
+def _node_name(state: AgentState) -> str:
     return state.node if state.cluster == "default" else f"{state.cluster}/{state.node}"
 
 

@@ -9,17 +9,17 @@ from pathlib import Path
 from cryptography import x509
 
 from lab.cilium import keys
-from lab.cilium.api import Reply
-from lab.cilium.connection import BadCertificateError, EtcdError, PermissionDeniedError, Target, Tls
-from lab.cilium.dbg.agent import Agent
-from lab.cilium.dbg.kvstore import FileMissingError, read_file
+from lab.cilium.api import CliReply
+from lab.cilium.connection import BadCertificateError, EtcdError, EtcdTarget, PermissionDeniedError, TlsCredentials
+from lab.cilium.dbg.agent import AgentApi
+from lab.cilium.dbg.kvstore import FileReadError, read_file
 from lab.cilium.etcd import EtcdClient
 from lab.cilium.settings import FOLDER, EtcdSettings, SettingsError, configured_clusters, read_settings, split_endpoint
 
-GOOD, BAD, NOTE = "✅", "❌", "ℹ️ "
+PASSED, FAILED, NOTE = "✅", "❌", "ℹ️ "
 
 
-async def troubleshoot(names: Collection[str], local_cluster: str, root: Path, agent: Agent) -> Reply:
+async def troubleshoot(names: Collection[str], local_cluster: str, root: Path, agent: AgentApi) -> CliReply:
     """Return the connectivity report. The exit code is 0 even if a step fails.
 
     Args:
@@ -33,22 +33,24 @@ async def troubleshoot(names: Collection[str], local_cluster: str, root: Path, a
     for name in names or configs:
         lines += [f'Cluster "{name}":']
         if name in configs:
-            lines += [line async for line in _cluster(name, configs[name], root, agent)]
+            lines += [line async for line in _cluster_lines(name, configs[name], root, agent)]
         else:
-            lines += [f"{BAD} Configuration not found"]
+            lines += [f"{FAILED} Configuration not found"]
         lines.append("")
-    return Reply("\n".join(lines) + "\n")
+    return CliReply("\n".join(lines) + "\n")
 
 
-async def _cluster(name: str, text: str, root: Path, agent: Agent) -> AsyncIterator[str]:
+async def _cluster_lines(name: str, text: str, root: Path, agent: AgentApi) -> AsyncIterator[str]:
     yield f"📄 Configuration path: {FOLDER / name}"
     yield ""
     try:
         settings = read_settings(text)
     except SettingsError as error:
-        yield f"{BAD} Cannot parse etcd configuration: {error}"
+        yield f"{FAILED} Cannot parse etcd configuration: {error}"
         return
-    tls = Tls(_content(root, settings, "ca"), _content(root, settings, "certificate"), _content(root, settings, "key"))
+    tls = TlsCredentials(
+        _read_pem(root, settings, "ca"), _read_pem(root, settings, "certificate"), _read_pem(root, settings, "key")
+    )
     yield "🔌 Endpoints:"
     cluster_id, problem = 0, ""
     for endpoint in settings.endpoints:
@@ -57,13 +59,13 @@ async def _cluster(name: str, text: str, root: Path, agent: Agent) -> AsyncItera
         addresses = agent.resolve(host)
         if not addresses:
             problem = f"Cannot resolve hostname: lookup {host}: no such host"
-            yield f"     {BAD} {problem}"
+            yield f"     {FAILED} {problem}"
             continue
-        yield f"     {GOOD} Hostname resolved to: {', '.join(map(str, addresses))}"
+        yield f"     {PASSED} Hostname resolved to: {', '.join(map(str, addresses))}"
         try:
-            async with await EtcdClient.connect(Target(agent.namespace, host, addresses, port), tls) as client:
-                yield f"     {GOOD} TCP connection successfully established to {client.peer}"
-                yield f"     {GOOD} TLS connection successfully established to {client.peer}"
+            async with await EtcdClient.connect(EtcdTarget(agent.namespace, host, addresses, port), tls) as client:
+                yield f"     {PASSED} TCP connection successfully established to {client.peer}"
+                yield f"     {PASSED} TLS connection successfully established to {client.peer}"
                 yield f"     {NOTE} Negotiated TLS version: {client.protocol}"
                 with suppress(PermissionDeniedError):  # newer etcd releases restrict Status to administrators
                     yield f"     {NOTE} Etcd server version: {await client.version()}"
@@ -74,11 +76,11 @@ async def _cluster(name: str, text: str, root: Path, agent: Agent) -> AsyncItera
         except BadCertificateError as error:
             refused = "alert" in str(error)
             problem = f"{'TLS client authentication failed' if refused else 'Cannot establish TLS connection'}: {error}"
-            yield f"     {GOOD} TCP connection successfully established"
-            yield f"     {BAD} {problem}"
+            yield f"     {PASSED} TCP connection successfully established"
+            yield f"     {FAILED} {problem}"
         except EtcdError as error:
             problem = f"Cannot establish TCP connection: {error}"
-            yield f"     {BAD} {problem}"
+            yield f"     {FAILED} {problem}"
     yield ""
     yield "🔑 Digital certificates:"
     for line in _certificate_lines("TLS Root CA certificates", root, settings, "ca"):
@@ -88,17 +90,17 @@ async def _cluster(name: str, text: str, root: Path, agent: Agent) -> AsyncItera
     yield ""
     yield "⚙️ Etcd client:"
     if cluster_id:
-        yield f"   {GOOD} Etcd connection successfully established"
+        yield f"   {PASSED} Etcd connection successfully established"
         yield f"   {NOTE} Etcd cluster ID: {cluster_id:x}"
     else:
-        yield f"   {BAD} Failed to establish connection: {problem}"
+        yield f"   {FAILED} Failed to establish connection: {problem}"
 
 
-def _content(root: Path, settings: EtcdSettings, name: str) -> bytes:
+def _read_pem(root: Path, settings: EtcdSettings, name: str) -> bytes:
     path = getattr(settings, name)
     try:
         return read_file(root, path) if path is not None else b""
-    except FileMissingError:
+    except FileReadError:
         return b""  # reported in the certificates section
 
 
@@ -106,12 +108,12 @@ def _certificate_lines(title: str, root: Path, settings: EtcdSettings, name: str
     path = getattr(settings, name)
     try:
         if path is None:
-            raise FileMissingError("not configured")
+            raise FileReadError("not configured")
         certificates = x509.load_pem_x509_certificates(read_file(root, path))
-    except (FileMissingError, ValueError) as error:
-        yield f"   {BAD} {title}: {error}"
+    except (FileReadError, ValueError) as error:
+        yield f"   {FAILED} {title}: {error}"
         return
-    yield f"   {GOOD} {title}:"
+    yield f"   {PASSED} {title}:"
     for certificate in certificates:
         digits = f"{certificate.serial_number:x}"
         serial = ":".join(

@@ -15,34 +15,34 @@ from ipaddress import IPv4Address
 
 from lab.cilium.cni import device_name
 from lab.cilium.etcd import Backoff
-from lab.cilium.policy.known import known_addresses, named_ports
+from lab.cilium.policy.compiler import EnforcementMode, EnforcementSettings, PolicyEndpoint, translate
+from lab.cilium.policy.ipcache import build_policy_ipcache, named_ports
 from lab.cilium.policy.kubernetes import read_network_policy
-from lab.cilium.policy.model import Dialect, PolicyError, PolicySpec
-from lab.cilium.policy.reading import read_policy
-from lab.cilium.policy.translation import LocalPod, Mode, Settings, translate
+from lab.cilium.policy.model import InvalidPolicyError, PolicySemantics, PolicySpec
+from lab.cilium.policy.parser import read_policy
 from lab.cilium.remote import RemoteCluster
 from lab.cilium.state import EndpointEntry, Labels, NodeEntry, PolicyEntry
-from lab.cilium.watch import ClusterWatch
+from lab.cilium.watch import CiliumWatch
 from lab.kube.client import KubeObject
-from lab.policy.rules import PolicedPod
+from lab.policy.rules import PodRules
 from lab.policy.table import policy_table
 from lab.runtime import kernel
 
 log = logging.getLogger(__name__)
 
 TABLE = "ip cilium-policy"
-SYNC_S = 60.0
+SYNC_TIMEOUT_S = 60.0
 """How long a restarted agent waits for the remote clusters (`clustermesh-sync-timeout`)."""
 
-ADMITTED_WITHIN_S = 5.0
+POLICY_SETUP_TIMEOUT_S = 5.0
 """How long a new pod waits for its rules before it is connected without them."""
 
-_SETTLE_S = 0.02
-_RETRY_FIRST_S, _RETRY_MOST_S = 0.1, 2.0
+_DEBOUNCE_S = 0.02
+_RETRY_MIN_S, _RETRY_MAX_S = 0.1, 2.0
 
 
 @dataclass(frozen=True)
-class View:
+class AgentView:
     """An agent's current local endpoints, known nodes and remote clusters."""
 
     endpoints: Collection[EndpointEntry]
@@ -67,25 +67,25 @@ class PolicyEnforcer:
         self,
         node: str,
         netns: str,
-        watch: ClusterWatch,
-        semantics: Dialect,
+        watch: CiliumWatch,
+        semantics: PolicySemantics,
         settings: dict[str, str],
-        view: Callable[[], View],
+        view: Callable[[], AgentView],
         changed: asyncio.Event,
     ) -> None:
         self._node = node
         self._netns = netns
         self._watch = watch
-        self._dialect = semantics
+        self._semantics = semantics
         self._config = settings
         self._view = view
-        self._said: set[str] = set()
-        self._loaded: tuple[PolicedPod, ...] | None = None
-        self._refused = ""
-        self._read: tuple[tuple[PolicySpec, ...], tuple[PolicyEntry, ...]] = ((), ())
+        self._logged: set[str] = set()
+        self._loaded: tuple[PodRules, ...] | None = None
+        self._load_error = ""
+        self._imported: tuple[tuple[PolicySpec, ...], tuple[PolicyEntry, ...]] = ((), ())
         self._revision = 1
         self._changed = changed
-        self._admitted: dict[str, LocalPod] = {}  # pods without a CiliumEndpoint yet, by device
+        self._admitted: dict[str, PolicyEndpoint] = {}  # pods without a CiliumEndpoint yet, by device
         self._waiting: list[asyncio.Future[None]] = []
 
     @property
@@ -96,7 +96,7 @@ class PolicyEnforcer:
     @property
     def failure(self) -> str:
         """The error of the last attempt to load the rules, or "" if it succeeded."""
-        return self._refused
+        return self._load_error
 
     async def admit(self, pod: KubeObject, labels: Labels, address: IPv4Address) -> None:
         """Wait until a new pod's rules are loaded, so that it is not connected unprotected.
@@ -106,12 +106,12 @@ class PolicyEnforcer:
         if self._loaded is None:
             return
         device = device_name(pod)
-        self._admitted[device] = LocalPod(address, labels, device, named_ports(pod))
+        self._admitted[device] = PolicyEndpoint(address, labels, device, named_ports(pod))
         loaded = asyncio.get_running_loop().create_future()
         self._waiting.append(loaded)
         self._changed.set()
         with suppress(TimeoutError):
-            await asyncio.wait_for(loaded, ADMITTED_WITHIN_S)
+            await asyncio.wait_for(loaded, POLICY_SETUP_TIMEOUT_S)
 
     async def run(self, remotes_synced: asyncio.Event) -> None:
         """Enforce policy until cancelled. `remotes_synced` is set once all remote clusters have synced.
@@ -119,15 +119,15 @@ class PolicyEnforcer:
         Raises:
             ValueError: the `enable-policy` setting is invalid.
         """
-        settings = Settings.of(self._dialect.cluster, self._config)
-        if settings.mode is Mode.NEVER:
+        settings = EnforcementSettings.from_settings(self._semantics.cluster, self._config)
+        if settings.mode is EnforcementMode.NEVER:
             log.info("%s: policies are not enforced", self._node)
         if await asyncio.to_thread(kernel.has_table, self._netns, TABLE):
             try:
-                await asyncio.wait_for(remotes_synced.wait(), SYNC_S)
+                await asyncio.wait_for(remotes_synced.wait(), SYNC_TIMEOUT_S)
             except TimeoutError:
                 log.warning("%s: enforcing policy before all remote clusters have synced", self._node)
-        backoff = Backoff(_RETRY_FIRST_S, _RETRY_MOST_S)
+        backoff = Backoff(_RETRY_MIN_S, _RETRY_MAX_S)
         while True:
             self._changed.clear()
             waiting, self._waiting = self._waiting, []
@@ -137,22 +137,22 @@ class PolicyEnforcer:
                     await asyncio.to_thread(kernel.load_rules, self._netns, TABLE, policy_table(TABLE, desired))
                 except kernel.KernelError as error:
                     self._waiting += waiting
-                    self._refused = str(error)
+                    self._load_error = str(error)
                     log.warning("%s: %s", self._node, error)
                     await backoff.wait()
                     continue
-                self._loaded, self._refused = desired, ""
+                self._loaded, self._load_error = desired, ""
                 backoff.reset()
             for future in waiting:
                 if not future.done():
                     future.set_result(None)
             await self._changed.wait()
-            await asyncio.sleep(_SETTLE_S)
+            await asyncio.sleep(_DEBOUNCE_S)
 
     @property
     def policies(self) -> tuple[PolicyEntry, ...]:
         """The imported policies."""
-        return self._read[1]
+        return self._imported[1]
 
     @property
     def revision(self) -> int:
@@ -170,43 +170,44 @@ class PolicyEnforcer:
         ):
             for obj in objects:
                 try:
-                    parsed = _read(kind, obj, self._dialect)
-                except PolicyError as error:
-                    self._say(str(error))
+                    parsed = _parse_policy(kind, obj, self._semantics)
+                except InvalidPolicyError as error:
+                    self._warn_once(str(error))
                     continue
                 specs += parsed
                 entries.append(_entry(kind, obj))
                 for warning in (warning for spec in parsed for warning in spec.notes):
-                    self._say(warning)
+                    self._warn_once(warning)
         imported = tuple(sorted(specs, key=lambda spec: spec.name)), tuple(entries)
-        if imported != self._read:
-            self._read = imported
+        if imported != self._imported:
+            self._imported = imported
             self._revision += 1
         return imported[0]
 
-    def _translate(self, settings: Settings) -> tuple[PolicedPod, ...]:
+    def _translate(self, settings: EnforcementSettings) -> tuple[PodRules, ...]:
         view, policies = self._view(), self._read_policies()
         pods = [
-            LocalPod(entry.address, entry.labels, entry.device, self._named_ports(entry)) for entry in view.endpoints
+            PolicyEndpoint(entry.address, entry.labels, entry.device, self._named_ports(entry))
+            for entry in view.endpoints
         ]
         for pod in pods:
             self._admitted.pop(pod.device, None)
         pods += self._admitted.values()
-        if not policies and settings.mode is not Mode.ALWAYS:
+        if not policies and settings.mode is not EnforcementMode.ALWAYS:
             return ()
-        return translate(pods, policies, known_addresses(self._watch, view.nodes, view.remotes), settings)
+        return translate(pods, policies, build_policy_ipcache(self._watch, view.nodes, view.remotes), settings)
 
     def _named_ports(self, entry: EndpointEntry) -> dict[tuple[str, str], int]:
         pod = self._watch.pods.get(entry.pod, entry.namespace)
         return named_ports(pod) if pod else {}
 
-    def _say(self, text: str) -> None:
-        if text not in self._said:
-            self._said.add(text)
+    def _warn_once(self, text: str) -> None:
+        if text not in self._logged:
+            self._logged.add(text)
             log.warning("%s: %s", self._node, text)
 
 
-def _read(kind: str, obj: KubeObject, semantics: Dialect) -> tuple[PolicySpec, ...]:
+def _parse_policy(kind: str, obj: KubeObject, semantics: PolicySemantics) -> tuple[PolicySpec, ...]:
     return (read_network_policy(obj, semantics),) if kind == "knp" else read_policy(obj, semantics)
 
 

@@ -6,35 +6,44 @@ from collections.abc import Mapping
 from ipaddress import IPv4Network
 from typing import Any
 
-from lab.cilium.policy.model import Dialect, Direction, Networks, Peer, PolicyError, PolicyRule, PolicySpec, Port
-from lab.cilium.policy.reading import in_cluster
+from lab.cilium.policy.model import (
+    AgentRule,
+    CidrPeer,
+    Direction,
+    InvalidPolicyError,
+    PolicySemantics,
+    PolicySpec,
+    PortProtocol,
+    RulePeer,
+)
+from lab.cilium.policy.parser import with_default_cluster
 from lab.cilium.policy.selectors import (
     K8S,
     NAMESPACE_KEY,
     NAMESPACE_LABELS,
-    Selector,
+    EndpointSelector,
     SelectorError,
     exists,
     has_value,
     read_selector,
 )
 
-_SIDES = {Direction.INGRESS: "from", Direction.EGRESS: "to"}
+_PEER_FIELDS = {Direction.INGRESS: "from", Direction.EGRESS: "to"}
 
 
-def read_network_policy(obj: Mapping[str, Any], semantics: Dialect) -> PolicySpec:
+def read_network_policy(obj: Mapping[str, Any], semantics: PolicySemantics) -> PolicySpec:
     """Parse a NetworkPolicy. Raises InvalidPolicyError."""
     meta, spec = obj["metadata"], obj.get("spec") or {}
     name, namespace = f"knp/{meta['namespace']}/{meta['name']}", str(meta["namespace"])
     types = spec.get("policyTypes") or ["Ingress", *(["Egress"] if spec.get("egress") else [])]
     try:
-        subject = _pods(spec.get("podSelector") or {}).also(has_value(NAMESPACE_KEY, namespace))
+        subject = _pod_selector(spec.get("podSelector") or {}).with_requirements(has_value(NAMESPACE_KEY, namespace))
         directions = [direction for direction in Direction if direction.value.title() in types]
         rules = [
-            PolicyRule(
+            AgentRule(
                 direction,
                 deny=False,
-                peers=_peers(entry.get(_SIDES[direction]), namespace, semantics),
+                peers=_peers(entry.get(_PEER_FIELDS[direction]), namespace, semantics),
                 ports=tuple(map(_port, entry["ports"])) if entry.get("ports") else None,
                 icmp_types=None,
                 name=f"{name}/{direction.value}/{index}",
@@ -43,37 +52,37 @@ def read_network_policy(obj: Mapping[str, Any], semantics: Dialect) -> PolicySpe
             for index, entry in enumerate(spec.get(direction.value) or ())
         ]
     except (SelectorError, TypeError, AttributeError, KeyError, ValueError) as error:
-        raise PolicyError(f"{name} is invalid: {error}") from error
+        raise InvalidPolicyError(f"{name} is invalid: {error}") from error
     return PolicySpec(name, subject, tuple(rules), frozenset(directions))
 
 
-def _peers(entries: Any, namespace: str, semantics: Dialect) -> tuple[Peer, ...] | None:
+def _peers(entries: Any, namespace: str, semantics: PolicySemantics) -> tuple[RulePeer, ...] | None:
     """Parse a peer list. A missing or empty list matches all peers, and yields None."""
     return tuple(_peer(entry, namespace, semantics) for entry in entries) if entries else None
 
 
-def _peer(entry: Mapping[str, Any], namespace: str, semantics: Dialect) -> Peer:
+def _peer(entry: Mapping[str, Any], namespace: str, semantics: PolicySemantics) -> RulePeer:
     if block := entry.get("ipBlock"):
-        return Networks(IPv4Network(block["cidr"]), tuple(map(IPv4Network, block.get("except") or ())))
+        return CidrPeer(IPv4Network(block["cidr"]), tuple(map(IPv4Network, block.get("except") or ())))
     if entry.get("podSelector") is None and entry.get("namespaceSelector") is None:
-        raise PolicyError(f"peer {entry!r} has no ipBlock, podSelector or namespaceSelector")
-    pods = _pods(entry.get("podSelector") or {})
+        raise InvalidPolicyError(f"peer {entry!r} has no ipBlock, podSelector or namespaceSelector")
+    pods = _pod_selector(entry.get("podSelector") or {})
     if entry.get("namespaceSelector") is None:
-        pods = pods.also(has_value(NAMESPACE_KEY, namespace))
+        pods = pods.with_requirements(has_value(NAMESPACE_KEY, namespace))
     else:
         namespaces = read_selector(entry["namespaceSelector"], lambda key: (K8S, NAMESPACE_LABELS + key))
-        pods = pods.also(*(namespaces.requirements or (exists(NAMESPACE_KEY),)))
-    return in_cluster(pods, semantics)
+        pods = pods.with_requirements(*(namespaces.requirements or (exists(NAMESPACE_KEY),)))
+    return with_default_cluster(pods, semantics)
 
 
-def _pods(selector: Mapping[str, Any]) -> Selector:
+def _pod_selector(selector: Mapping[str, Any]) -> EndpointSelector:
     return read_selector(selector, lambda key: (K8S, key))
 
 
-def _port(entry: Mapping[str, Any]) -> Port:
+def _port(entry: Mapping[str, Any]) -> PortProtocol:
     protocol, port = str(entry.get("protocol") or "TCP").lower(), entry.get("port")
     if port is None:
-        return Port(protocol)
+        return PortProtocol(protocol)
     if isinstance(port, str) and not port.isdigit():
-        return Port(protocol, name=port)
-    return Port(protocol, int(port), int(entry.get("endPort") or port))
+        return PortProtocol(protocol, name=port)
+    return PortProtocol(protocol, int(port), int(entry.get("endPort") or port))

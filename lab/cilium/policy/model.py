@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Network
 
-from lab.cilium.policy.selectors import Selector
+from lab.cilium.policy.selectors import EndpointSelector
 
 
-class PolicyError(ValueError):
+class InvalidPolicyError(ValueError):
     """The agent rejects a policy."""
 
 
@@ -21,25 +21,25 @@ class Direction(str, Enum):
 
 
 @dataclass(frozen=True)
-class Entity:
+class EntityPeer:
     """A Cilium entity, such as "host", "world" or "cluster"."""
 
     name: str
 
 
 @dataclass(frozen=True)
-class Networks:
+class CidrPeer:
     """A CIDR with exceptions. It never matches pods, which Cilium matches only by identity."""
 
     network: IPv4Network
-    without: tuple[IPv4Network, ...] = ()
+    excluded: tuple[IPv4Network, ...] = ()
 
 
-Peer = Selector | Entity | Networks
+RulePeer = EndpointSelector | EntityPeer | CidrPeer
 
 
 @dataclass(frozen=True)
-class Port:
+class PortProtocol:
     """An inclusive port range or a named port.
 
     Attributes:
@@ -55,7 +55,7 @@ class Port:
 
 
 @dataclass(frozen=True)
-class PolicyRule:
+class AgentRule:
     """One entry of a policy's ingress, ingressDeny, egress or egressDeny list.
 
     Attributes:
@@ -67,8 +67,8 @@ class PolicyRule:
 
     direction: Direction
     deny: bool
-    peers: tuple[Peer, ...] | None
-    ports: tuple[Port, ...] | None
+    peers: tuple[RulePeer, ...] | None
+    ports: tuple[PortProtocol, ...] | None
     icmp_types: tuple[int, ...] | None
     name: str
 
@@ -85,14 +85,14 @@ class PolicySpec:
     """
 
     name: str
-    subject: Selector
-    rules: tuple[PolicyRule, ...]
+    subject: EndpointSelector
+    rules: tuple[AgentRule, ...]
     isolates: frozenset[Direction]
     notes: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
-class Dialect:
+class PolicySemantics:
     """The properties of an agent that change how it interprets policies.
 
     Attributes:
@@ -106,7 +106,7 @@ class Dialect:
     local_cluster: bool
 
     @classmethod
-    def of_settings(cls, cluster: str, version: tuple[int, int], settings: dict[str, str]) -> Dialect:
+    def from_settings(cls, cluster: str, version: tuple[int, int], settings: dict[str, str]) -> PolicySemantics:
         """Read cilium-config. `policy-default-local-cluster` exists since 1.18 and is off if absent."""
         local = version >= (1, 18) and settings.get("policy-default-local-cluster") == "true"
         return cls(cluster, version, local)

@@ -6,9 +6,9 @@ from typing import Any
 
 _Schema = dict[str, Any]
 
-_TEXT: _Schema = {"type": "string"}
-_TRUTH: _Schema = {"type": "boolean"}
-_NETWORK = r"^[0-9a-fA-F.:]+(/[0-9]{1,3})?$"
+_STRING: _Schema = {"type": "string"}
+_BOOLEAN: _Schema = {"type": "boolean"}
+_CIDR = r"^[0-9a-fA-F.:]+(/[0-9]{1,3})?$"
 _PORT = r"^([0-9]{1,5}|[a-zA-Z0-9]([-a-zA-Z0-9]*[a-zA-Z0-9])?)$"
 _ENTITIES = (
     "all",
@@ -25,8 +25,8 @@ _ENTITIES = (
     "none",
     "kube-apiserver",
 )
-_MOST_PORTS, _MOST_ICMP_FIELDS = 40, 40
-_LARGEST_PORT = 65535
+_MAX_PORTS, _MAX_ICMP_FIELDS = 40, 40
+_MAX_PORT_NUMBER = 65535
 
 
 def _object(**properties: _Schema) -> _Schema:
@@ -41,40 +41,40 @@ def _list(items: _Schema, **bounds: int) -> _Schema:
     return {"type": "array", "items": items, **bounds}
 
 
-def _anything() -> _Schema:
+def _opaque() -> _Schema:
     """Return an unvalidated object, for L7 rules and other fields that the lab ignores."""
     return {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
 
 
 def _selector() -> _Schema:
     operator = {"type": "string", "enum": ["In", "NotIn", "Exists", "DoesNotExist"]}
-    expression = _requiring(_object(key=_TEXT, operator=operator, values=_list(_TEXT)), "key", "operator")
-    labels = {"type": "object", "additionalProperties": _TEXT}
+    expression = _requiring(_object(key=_STRING, operator=operator, values=_list(_STRING)), "key", "operator")
+    labels = {"type": "object", "additionalProperties": _STRING}
     return _object(matchLabels=labels, matchExpressions=_list(expression))
 
 
-def _networks() -> _Schema:
-    cidr = {"type": "string", "pattern": _NETWORK}
-    return _object(cidr=cidr, cidrGroupRef=_TEXT, cidrGroupSelector=_selector(), **{"except": _list(cidr)})
+def _cidr_rule() -> _Schema:
+    cidr = {"type": "string", "pattern": _CIDR}
+    return _object(cidr=cidr, cidrGroupRef=_STRING, cidrGroupSelector=_selector(), **{"except": _list(cidr)})
 
 
 def _ports(*, deny: bool) -> _Schema:
     port = _object(
         port={"type": "string", "pattern": _PORT},
-        endPort={"type": "integer", "minimum": 0, "maximum": _LARGEST_PORT},
+        endPort={"type": "integer", "minimum": 0, "maximum": _MAX_PORT_NUMBER},
         protocol={"type": "string", "enum": ["TCP", "UDP", "SCTP", "ICMP", "ICMPv6", "ANY"]},
     )
-    ports = _list(port, maxItems=_MOST_PORTS)
+    ports = _list(port, maxItems=_MAX_PORTS)
     if deny:
         return _list(_object(ports=ports))
     return _list(
         _object(
             ports=ports,
-            rules=_anything(),
-            serverNames=_list(_TEXT),
-            listener=_anything(),
-            terminatingTLS=_anything(),
-            originatingTLS=_anything(),
+            rules=_opaque(),
+            serverNames=_list(_STRING),
+            listener=_opaque(),
+            terminatingTLS=_opaque(),
+            originatingTLS=_opaque(),
         )
     )
 
@@ -82,7 +82,7 @@ def _ports(*, deny: bool) -> _Schema:
 def _icmps() -> _Schema:
     family = {"type": "string", "enum": ["IPv4", "IPv6"]}
     field = _requiring(_object(family=family, type={"x-kubernetes-int-or-string": True}), "type")
-    return _list(_object(fields=_list(field, maxItems=_MOST_ICMP_FIELDS)))
+    return _list(_object(fields=_list(field, maxItems=_MAX_ICMP_FIELDS)))
 
 
 def _rule(prefix: str, *, deny: bool) -> _Schema:
@@ -90,22 +90,22 @@ def _rule(prefix: str, *, deny: bool) -> _Schema:
         "Endpoints": _list(_selector()),
         "Requires": _list(_selector()),
         "Entities": _list({"type": "string", "enum": list(_ENTITIES)}),
-        "CIDR": _list({"type": "string", "pattern": _NETWORK}),
-        "CIDRSet": _list(_networks()),
+        "CIDR": _list({"type": "string", "pattern": _CIDR}),
+        "CIDRSet": _list(_cidr_rule()),
         "Nodes": _list(_selector()),
-        "Groups": _list(_anything()),
+        "Groups": _list(_opaque()),
     }
     if prefix == "to":
-        peers["Services"] = _list(_anything())
+        peers["Services"] = _list(_opaque())
         if not deny:
-            peers["FQDNs"] = _list(_object(matchName=_TEXT, matchPattern=_TEXT))
-    authentication = {} if deny else {"authentication": _requiring(_object(mode=_TEXT), "mode")}
+            peers["FQDNs"] = _list(_object(matchName=_STRING, matchPattern=_STRING))
+    authentication = {} if deny else {"authentication": _requiring(_object(mode=_STRING), "mode")}
     peer_fields = {f"{prefix}{kind}": schema for kind, schema in peers.items()}
     return _object(**peer_fields, toPorts=_ports(deny=deny), icmps=_icmps(), **authentication)
 
 
 def _spec(*, clusterwide: bool) -> _Schema:
-    label = _requiring(_object(key=_TEXT, source=_TEXT, value=_TEXT), "key")
+    label = _requiring(_object(key=_STRING, source=_STRING, value=_STRING), "key")
     node_selector = {"nodeSelector": _selector()} if clusterwide else {}
     schema = _object(
         endpointSelector=_selector(),
@@ -114,10 +114,10 @@ def _spec(*, clusterwide: bool) -> _Schema:
         ingressDeny=_list(_rule("from", deny=True)),
         egress=_list(_rule("to", deny=False)),
         egressDeny=_list(_rule("to", deny=True)),
-        enableDefaultDeny=_object(ingress=_TRUTH, egress=_TRUTH),
-        description=_TEXT,
+        enableDefaultDeny=_object(ingress=_BOOLEAN, egress=_BOOLEAN),
+        description=_STRING,
         labels=_list(label),
-        log=_object(value=_TEXT),
+        log=_object(value=_STRING),
     )
     subjects = ("endpointSelector", "nodeSelector") if clusterwide else ("endpointSelector",)
     return schema | {"oneOf": [{"required": [subject]} for subject in subjects]}
@@ -126,4 +126,4 @@ def _spec(*, clusterwide: bool) -> _Schema:
 def policy_schema(*, clusterwide: bool) -> _Schema:
     """Return the schema of CiliumClusterwideNetworkPolicy or CiliumNetworkPolicy."""
     spec = _spec(clusterwide=clusterwide)
-    return _object(spec=spec, specs=_list(spec), status=_anything())
+    return _object(spec=spec, specs=_list(spec), status=_opaque())

@@ -22,7 +22,7 @@ class SelectorError(ValueError):
     """A label selector is invalid."""
 
 
-class Operator(str, Enum):
+class LabelOperator(str, Enum):
     """A `matchExpressions` operator."""
 
     IN = "In"
@@ -32,25 +32,25 @@ class Operator(str, Enum):
 
 
 @dataclass(frozen=True)
-class Requirement:
+class LabelRequirement:
     """One requirement of a selector. The source `any` matches labels of every source."""
 
     source: str
     key: str
-    operator: Operator
+    operator: LabelOperator
     values: frozenset[str] = frozenset()
 
-    def holds(self, labels: Labels) -> bool:
+    def matches(self, labels: Labels) -> bool:
         """Return whether the labels satisfy the requirement. A missing label satisfies NotIn."""
         values = [value for source, key, value in map(split_label, labels) if key == self.key and self._is_from(source)]
         match self.operator:
-            case Operator.IN:
+            case LabelOperator.IN:
                 return any(value in self.values for value in values)
-            case Operator.NOT_IN:
+            case LabelOperator.NOT_IN:
                 return not any(value in self.values for value in values)
-            case Operator.EXISTS:
+            case LabelOperator.EXISTS:
                 return bool(values)
-            case Operator.DOES_NOT_EXIST:
+            case LabelOperator.DOES_NOT_EXIST:
                 return not values
 
     def _is_from(self, source: str) -> bool:
@@ -58,20 +58,20 @@ class Requirement:
 
 
 @dataclass(frozen=True)
-class Selector:
+class EndpointSelector:
     """A conjunction of requirements. An empty selector matches everything."""
 
-    requirements: tuple[Requirement, ...] = ()
+    requirements: tuple[LabelRequirement, ...] = ()
 
     def matches(self, labels: Labels) -> bool:
         """Return whether an identity with these labels is selected."""
-        return _all_hold(self.requirements, labels)
+        return _match_all(self.requirements, labels)
 
-    def names(self, key: str) -> bool:
+    def has_key(self, key: str) -> bool:
         """Return whether a requirement uses this Kubernetes label key."""
         return any(term.key == key and term.source in (ANY, K8S) for term in self.requirements)
 
-    def names_any(self, prefix: str) -> bool:
+    def has_key_prefix(self, prefix: str) -> bool:
         """Return whether a requirement uses a Kubernetes label key with this prefix."""
         return any(term.key.startswith(prefix) and term.source in (ANY, K8S) for term in self.requirements)
 
@@ -80,29 +80,29 @@ class Selector:
         """Whether a requirement uses a `reserved:` label."""
         return any(term.source == RESERVED for term in self.requirements)
 
-    def also(self, *requirements: Requirement) -> Selector:
+    def with_requirements(self, *requirements: LabelRequirement) -> EndpointSelector:
         """Return a copy with additional requirements."""
-        return Selector((*self.requirements, *requirements))
+        return EndpointSelector((*self.requirements, *requirements))
 
-    def without(self, key: str) -> Selector:
+    def without_key(self, key: str) -> EndpointSelector:
         """Return a copy without the requirements on this key."""
-        return Selector(tuple(term for term in self.requirements if term.key != key))
+        return EndpointSelector(tuple(term for term in self.requirements if term.key != key))
 
 
 @lru_cache(maxsize=4096)
-def _all_hold(requirements: tuple[Requirement, ...], labels: Labels) -> bool:
+def _match_all(requirements: tuple[LabelRequirement, ...], labels: Labels) -> bool:
     """Match all requirements. Cached, because every agent re-evaluates every identity on each pod change."""
-    return all(requirement.holds(labels) for requirement in requirements)
+    return all(requirement.matches(labels) for requirement in requirements)
 
 
-def has_value(key: str, value: str) -> Requirement:
+def has_value(key: str, value: str) -> LabelRequirement:
     """Return the requirement that a Kubernetes label has this value."""
-    return Requirement(K8S, key, Operator.IN, frozenset({value}))
+    return LabelRequirement(K8S, key, LabelOperator.IN, frozenset({value}))
 
 
-def exists(key: str) -> Requirement:
+def exists(key: str) -> LabelRequirement:
     """Return the requirement that a Kubernetes label exists."""
-    return Requirement(K8S, key, Operator.EXISTS)
+    return LabelRequirement(K8S, key, LabelOperator.EXISTS)
 
 
 def split_label(label: str) -> tuple[str, str, str]:
@@ -118,7 +118,7 @@ def cilium_key(key: str) -> tuple[str, str]:
     return (source, rest) if colon else (ANY, key)
 
 
-def read_selector(selector: Any, name: Callable[[str], tuple[str, str]] = cilium_key) -> Selector:
+def read_selector(selector: Any, split_key: Callable[[str], tuple[str, str]] = cilium_key) -> EndpointSelector:
     """Parse `matchLabels` and `matchExpressions`. `split_key` maps a selector key to (source, key).
 
     Raises:
@@ -127,20 +127,20 @@ def read_selector(selector: Any, name: Callable[[str], tuple[str, str]] = cilium
     if not isinstance(selector, Mapping):
         raise SelectorError(f"invalid label selector {selector!r}")
     requirements = [
-        Requirement(*name(key), Operator.IN, frozenset({str(value)}))
+        LabelRequirement(*split_key(key), LabelOperator.IN, frozenset({str(value)}))
         for key, value in sorted((selector.get("matchLabels") or {}).items())
     ]
-    return Selector(
-        (*requirements, *(_expression(expression, name) for expression in selector.get("matchExpressions") or ()))
+    return EndpointSelector(
+        (*requirements, *(_expression(expression, split_key) for expression in selector.get("matchExpressions") or ()))
     )
 
 
-def _expression(expression: Mapping[str, Any], name: Callable[[str], tuple[str, str]]) -> Requirement:
+def _expression(expression: Mapping[str, Any], split_key: Callable[[str], tuple[str, str]]) -> LabelRequirement:
     try:
-        operator = Operator(expression["operator"])
+        operator = LabelOperator(expression["operator"])
         values = frozenset(map(str, expression.get("values") or ()))
     except (KeyError, ValueError, TypeError) as error:
         raise SelectorError(f"invalid match expression {expression!r}") from error
-    if bool(values) is not (operator in (Operator.IN, Operator.NOT_IN)):
+    if bool(values) is not (operator in (LabelOperator.IN, LabelOperator.NOT_IN)):
         raise SelectorError(f"{operator.value} on {expression['key']} has {'values' if values else 'no values'}")
-    return Requirement(*name(str(expression["key"])), operator, values)
+    return LabelRequirement(*split_key(str(expression["key"])), operator, values)

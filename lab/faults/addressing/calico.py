@@ -7,11 +7,11 @@ from typing import Any
 
 from analysis.core.layer import Layer
 from lab.calico.resources import block_affinity, empty_block
-from lab.faults.expectations import MESH_PATHS, REMOTE_NAMES
+from lab.faults.expectations import MESH_PATHS, REMOTE_DNS
 from lab.faults.model import Create, Fault, Patch
 from lab.faults.steps.calico.topology import CALICO, EAST, OHIO, WEST
-from lab.faults.steps.node import route_is_there
-from lab.faults.steps.objects import PODS, object_is_there, object_says, stray_pod
+from lab.faults.steps.node import route_exists
+from lab.faults.steps.objects import PODS, field_equals, object_exists, pause_pod
 from lab.topology import LabNode, LabRegion
 
 _FOREIGN_BLOCK = IPv4Network("192.168.20.0/26")
@@ -29,7 +29,7 @@ def _pool(name: str, cidr: str) -> dict[str, Any]:
     }
 
 
-def _claim(region: LabRegion, node: LabNode, block: IPv4Network) -> tuple[Create, Create]:
+def _claim_block(region: LabRegion, node: LabNode, block: IPv4Network) -> tuple[Create, Create]:
     """Create the IPAMBlock and BlockAffinity that assign a block to a node."""
     return (
         Create(region.name, f"{CALICO}/ipamblocks", empty_block(node.name, block)),
@@ -37,7 +37,7 @@ def _claim(region: LabRegion, node: LabNode, block: IPv4Network) -> tuple[Create
     )
 
 
-def _contested_block() -> Fault:
+def _block_owned_twice() -> Fault:
     owner, claimant = EAST.nodes[1], EAST.nodes[2]
     claim = Create(EAST.name, f"{CALICO}/blockaffinities", block_affinity(claimant.name, owner.block))
     return Fault(
@@ -46,7 +46,7 @@ def _contested_block() -> Fault:
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-010",
         steps=(claim,),
-        confirm=route_is_there(claimant, owner.block),
+        confirm=route_exists(claimant, owner.block),
         follows=MESH_PATHS
         | {"NET-POD-006", "NET-POD-008", "NET-ROUTE-008", "NET-ROUTE-009", "NET-ROUTE-010", "NET-ROUTE-016"}
         | {"NET-DNS-012"},
@@ -60,7 +60,7 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-003",
         steps=(Create(OHIO.name, f"{CALICO}/ippools", _pool("stray", _STRAY_POOL)),),
-        confirm=object_is_there(OHIO.name, f"{CALICO}/ippools/stray"),
+        confirm=object_exists(OHIO.name, f"{CALICO}/ippools/stray"),
         follows=frozenset({"NET-ADDR-005", "NET-ROUTE-013"}),
     ),
     Fault(
@@ -75,14 +75,14 @@ FAULTS: tuple[Fault, ...] = (
                 {"spec": {"serviceClusterIPs": [{"cidr": str(EAST.plan.service_cidr)}]}},
             ),
         ),
-        confirm=object_says(
+        confirm=field_equals(
             OHIO.name,
             f"{CALICO}/bgpconfigurations/default",
             ("spec", "serviceClusterIPs"),
             [{"cidr": str(EAST.plan.service_cidr)}],
         ),
         # Other regions lose their route to this region's Services, including DNS.
-        follows=REMOTE_NAMES
+        follows=REMOTE_DNS
         | {"NET-ADDR-005", "NET-ROUTE-011", "NET-ROUTE-012", "NET-ROUTE-016", "NET-ROUTE-018", "NET-POD-008"},
     ),
     Fault(
@@ -91,7 +91,7 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-005",
         steps=(Create(WEST.name, f"{CALICO}/ippools", _pool("stray", str(OHIO.plan.node_cidr))),),
-        confirm=object_is_there(WEST.name, f"{CALICO}/ippools/stray"),
+        confirm=object_exists(WEST.name, f"{CALICO}/ippools/stray"),
         follows=frozenset({"NET-ROUTE-013"}),
     ),
     Fault(
@@ -103,29 +103,29 @@ FAULTS: tuple[Fault, ...] = (
             Create(
                 EAST.name,
                 PODS,
-                stray_pod(
+                pause_pod(
                     EAST.nodes[1], "stray", annotations={"cni.projectcalico.org/ipAddrs": f'["{_OUTSIDE_ADDRESS}"]'}
                 ),
             ),
         ),
-        confirm=object_says(EAST.name, f"{PODS}/stray", ("status", "podIP"), _OUTSIDE_ADDRESS),
+        confirm=field_equals(EAST.name, f"{PODS}/stray", ("status", "podIP"), _OUTSIDE_ADDRESS),
     ),
     Fault(
         name="block-from-remote-cidr",
         summary=f"{WEST.nodes[3].name} owns and advertises a block from the pod CIDR of {EAST.name}",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-009",
-        steps=_claim(WEST, WEST.nodes[3], _FOREIGN_BLOCK),
-        confirm=route_is_there(WEST.nodes[3], _FOREIGN_BLOCK),
+        steps=_claim_block(WEST, WEST.nodes[3], _FOREIGN_BLOCK),
+        confirm=route_exists(WEST.nodes[3], _FOREIGN_BLOCK),
         follows=frozenset({"NET-ROUTE-009", "NET-ROUTE-016"}),
     ),
-    _contested_block(),
+    _block_owned_twice(),
     Fault(
         name="wrong-block-size",
         summary=f"{EAST.nodes[3].name} owns a /28 block instead of a /26",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-011",
-        steps=_claim(EAST, EAST.nodes[3], _SMALL_BLOCK),
-        confirm=route_is_there(EAST.nodes[3], _SMALL_BLOCK),
+        steps=_claim_block(EAST, EAST.nodes[3], _SMALL_BLOCK),
+        confirm=route_exists(EAST.nodes[3], _SMALL_BLOCK),
     ),
 )

@@ -6,13 +6,13 @@ from typing import Any
 
 from analysis.core.layer import Layer
 from lab.cilium.cni import ADDRESS_ANNOTATION
-from lab.faults.expectations import REMOTE_NAMES
+from lab.faults.expectations import REMOTE_DNS
 from lab.faults.model import Create, Fault, FaultError, Patch
-from lab.faults.steps.cilium.topology import CONFIG, EASTUS, EUROPE, SYSTEM, WESTUS, cilium_node
-from lab.faults.steps.objects import PODS, Edited, object_says, stray_pod
+from lab.faults.steps.cilium.topology import CONFIG, EASTUS, EUROPE, SYSTEM, WESTUS, cilium_node_path
+from lab.faults.steps.objects import PODS, EditObject, field_equals, pause_pod
 from lab.topology import LabNode, LabRegion
 
-_DEFAULT_RANGE_ADDRESS = "10.42.0.17"
+_DEFAULT_CIDR_ADDRESS = "10.42.0.17"
 """In the default pod CIDR of k3s."""
 
 _COREDNS = f"{SYSTEM}/configmaps/coredns"
@@ -24,7 +24,9 @@ _UNKNOWN_BLOCK = frozenset({"NET-ROUTE-008", "NET-ROUTE-009", "NET-ROUTE-019", "
 """Affected by a block that exists only in the API, not in any FIB or agent node list."""
 
 
-def _pool(region: LabRegion, cidr: object, name: str, summary: str, requirement: str, *follows: str) -> Fault:
+def _extra_pool_cidr(
+    region: LabRegion, cidr: object, name: str, summary: str, requirement: str, *follows: str
+) -> Fault:
     cidrs = f"{region.plan.pod_cidr} {cidr}"
     return Fault(
         name=name,
@@ -32,21 +34,21 @@ def _pool(region: LabRegion, cidr: object, name: str, summary: str, requirement:
         layer=Layer.ADDRESSING,
         requirement=requirement,
         steps=(Patch(region.name, CONFIG, {"data": {_POOL: cidrs}}),),
-        confirm=object_says(region.name, CONFIG, ("data", _POOL), cidrs),
+        confirm=field_equals(region.name, CONFIG, ("data", _POOL), cidrs),
         # The pool determines which traffic is masqueraded.
         follows=frozenset(follows) | {"NET-ROUTE-014"},
     )
 
 
-def _block(node: LabNode, cidr: str, name: str, summary: str, requirement: str, *follows: str) -> Fault:
+def _extra_block(node: LabNode, cidr: str, name: str, summary: str, requirement: str, *follows: str) -> Fault:
     blocks = [str(node.block), cidr]
     return Fault(
         name=name,
         summary=summary,
         layer=Layer.ADDRESSING,
         requirement=requirement,
-        steps=(Patch(node.region, cilium_node(node), {"spec": {"ipam": {"podCIDRs": blocks}}}),),
-        confirm=object_says(node.region, cilium_node(node), ("spec", "ipam", "podCIDRs"), blocks),
+        steps=(Patch(node.region, cilium_node_path(node), {"spec": {"ipam": {"podCIDRs": blocks}}}),),
+        confirm=field_equals(node.region, cilium_node_path(node), ("spec", "ipam", "podCIDRs"), blocks),
         follows=_UNKNOWN_BLOCK.union(follows),
     )
 
@@ -61,7 +63,7 @@ def _forward_to_service(coredns: dict[str, Any]) -> dict[str, Any]:
 
 
 FAULTS: tuple[Fault, ...] = (
-    _pool(
+    _extra_pool_cidr(
         WESTUS,
         next(EASTUS.plan.pod_cidr.subnets()),
         "overlapping-pools",
@@ -75,11 +77,11 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"DNS in {EASTUS.name} forwards the zone of {WESTUS.name} to a ClusterIP of that cluster",
         layer=Layer.DNS,
         requirement="NET-ADDR-004",
-        steps=(Edited(EASTUS.name, _COREDNS, _forward_to_service),),
+        steps=(EditObject(EASTUS.name, _COREDNS, _forward_to_service),),
         confirm=lambda control: f"forward . {WESTUS.plan.dns_address}" in str(control.get(EASTUS.name, _COREDNS)),
-        follows=REMOTE_NAMES | {"NET-DNS-001", "NET-DNS-002"},
+        follows=REMOTE_DNS | {"NET-DNS-001", "NET-DNS-002"},
     ),
-    _pool(
+    _extra_pool_cidr(
         EUROPE,
         WESTUS.plan.node_cidr,
         "pool-overlaps-node-subnet",
@@ -88,33 +90,33 @@ FAULTS: tuple[Fault, ...] = (
     ),
     Fault(
         name="pod-in-default-cidr",
-        summary=f"a pod in {EASTUS.name} started before the CNI and has the IP {_DEFAULT_RANGE_ADDRESS}",
+        summary=f"a pod in {EASTUS.name} started before the CNI and has the IP {_DEFAULT_CIDR_ADDRESS}",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-006",
         steps=(
             Create(
                 EASTUS.name,
                 PODS,
-                stray_pod(EASTUS.nodes[1], "early", annotations={ADDRESS_ANNOTATION: _DEFAULT_RANGE_ADDRESS}),
+                pause_pod(EASTUS.nodes[1], "early", annotations={ADDRESS_ANNOTATION: _DEFAULT_CIDR_ADDRESS}),
             ),
         ),
-        confirm=object_says(EASTUS.name, f"{PODS}/early", ("status", "podIP"), _DEFAULT_RANGE_ADDRESS),
+        confirm=field_equals(EASTUS.name, f"{PODS}/early", ("status", "podIP"), _DEFAULT_CIDR_ADDRESS),
     ),
-    _block(
+    _extra_block(
         EUROPE.nodes[2],
         f"{_FOREIGN_BLOCK}/24",
         "block-from-remote-cidr",
         f"{EUROPE.nodes[2].name} owns a block from the pod CIDR of {EASTUS.name}",
         "NET-ADDR-009",
     ),
-    _block(
+    _extra_block(
         EASTUS.nodes[2],
         str(EASTUS.nodes[1].block),
         "block-owned-twice",
         f"{EASTUS.nodes[2].name} also owns the block of {EASTUS.nodes[1].name}",
         "NET-ADDR-010",
     ),
-    _block(
+    _extra_block(
         EASTUS.nodes[2],
         f"{_SMALL_BLOCK}/25",
         "wrong-block-size",

@@ -7,12 +7,12 @@ from typing import Any
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni
 from lab.faults.expectations import MESH_PATHS
-from lab.faults.model import Command, Create, Fault, Patch
-from lab.faults.steps.objects import SERVICES, object_is_there, object_says
+from lab.faults.model import Create, Fault, Patch, RunCommand
+from lab.faults.steps.objects import SERVICES, field_equals, object_exists
 from lab.network.cloud import SUBNET_BRIDGE
 from lab.topology import LabNode, LabRegion, LabTopology
 
-UNSEEN = MESH_PATHS | {
+_NODE_UNOBSERVED = MESH_PATHS | {
     "NET-UNDR-007",
     "NET-MTU-006",
     "NET-MTU-007",
@@ -47,7 +47,7 @@ UNSEEN = MESH_PATHS | {
 }
 """Affected by a node that runs neither a probe pod nor a CNI agent."""
 
-_NOBODY_THERE = UNSEEN | {
+_NODE_ABSENT = _NODE_UNOBSERVED | {
     "NET-ROUTE-005",
     "NET-ROUTE-006",
     "NET-UNDR-006",
@@ -103,7 +103,7 @@ def _vpcs_overlap(region: LabRegion, other: LabRegion) -> Fault:
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-001",
         steps=(
-            Command(
+            RunCommand(
                 router,
                 ("sh", "-c", f"ip route add blackhole {supernet} && ip route del blackhole {planned}"),
                 ("sh", "-c", f"ip route add blackhole {planned} && ip route del blackhole {supernet}"),
@@ -122,7 +122,7 @@ def _subnet_outside_vpc(region: LabRegion) -> Fault:
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-002",
         steps=(
-            Command(
+            RunCommand(
                 router,
                 ("ip", "address", "add", _STRAY_SUBNET, "dev", SUBNET_BRIDGE),
                 ("ip", "address", "del", _STRAY_SUBNET, "dev", SUBNET_BRIDGE),
@@ -150,7 +150,7 @@ def _cluster_ip_outside_cidr(region: LabRegion) -> Fault:
                 },
             ),
         ),
-        confirm=object_is_there(region.name, f"{SERVICES}/stray"),
+        confirm=object_exists(region.name, f"{SERVICES}/stray"),
     )
 
 
@@ -162,7 +162,7 @@ def _node_address_outside_subnet(node: LabNode, follows: frozenset[str]) -> Faul
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-008",
         steps=(Patch(node.region, f"/api/v1/nodes/{node.name}/status", {"status": {"addresses": addresses}}),),
-        confirm=object_says(node.region, f"/api/v1/nodes/{node.name}", ("status", "addresses"), addresses),
+        confirm=field_equals(node.region, f"/api/v1/nodes/{node.name}", ("status", "addresses"), addresses),
         # Port probes and packet captures use the reported address.
         follows=follows
         | {
@@ -185,8 +185,8 @@ def _node_name_used_twice(region: LabRegion, node: LabNode) -> Fault:
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-012",
         steps=(Create(region.name, "/api/v1/nodes", _not_ready_node(node.name, region.plan.node_cidr[99])),),
-        confirm=object_is_there(region.name, f"/api/v1/nodes/{node.name}"),
-        follows=_NOBODY_THERE | {"NET-ADDR-013"},
+        confirm=object_exists(region.name, f"/api/v1/nodes/{node.name}"),
+        follows=_NODE_ABSENT | {"NET-ADDR-013"},
     )
 
 
@@ -198,6 +198,6 @@ def _unplanned_node(region: LabRegion) -> Fault:
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-013",
         steps=(Create(region.name, "/api/v1/nodes", _not_ready_node(name, region.plan.node_cidr[99])),),
-        confirm=object_is_there(region.name, f"/api/v1/nodes/{name}"),
-        follows=_NOBODY_THERE,
+        confirm=object_exists(region.name, f"/api/v1/nodes/{name}"),
+        follows=_NODE_ABSENT,
     )

@@ -19,42 +19,42 @@ from lab.calico.control_plane import (
 )
 from lab.calico.federated_services import SELECTOR
 from lab.calico.resources import empty_block
-from lab.faults.expectations import CUT_OFF, UNCONNECTED
-from lab.faults.model import Confirm, Control, Create, Delete, Fault, Filter, Patch
-from lab.faults.steps.calico.bird import Birdcl, BirdConfig, birdcl, protocol, session_is
+from lab.faults.expectations import BGP_DOWN, FEDERATION_DOWN
+from lab.faults.model import Confirm, Control, Create, Delete, Fault, NftFilter, Patch
+from lab.faults.steps.calico.bird import EditBirdConfig, RunBirdcl, birdcl, session_is, session_name
 from lab.faults.steps.calico.topology import CALICO, EAST, OHIO, WEST
-from lab.faults.steps.node import command_succeeds, place
+from lab.faults.steps.node import command_succeeds, node_location
 from lab.faults.steps.objects import (
     SERVICES,
-    SecretChanged,
-    Values,
-    object_is_gone,
-    object_is_there,
-    object_says,
-    retagged,
+    EditSecret,
+    SecretData,
+    field_equals,
+    object_exists,
+    object_is_absent,
+    read_secret,
     runs_image_with_tag,
-    secret_values,
+    set_image_tag,
 )
-from lab.faults.steps.untrusted_ca import foreign_authority_pem
+from lab.faults.steps.untrusted_ca import untrusted_ca_pem
 from lab.topology import API_SERVER_PORT, VXLAN_VNI
 
 _WEST_A = WEST.nodes[1]
-_SYSTEM = "/apis/apps/v1/namespaces/calico-system/deployments"
+_DEPLOYMENTS = "/apis/apps/v1/namespaces/calico-system/deployments"
 _BINDINGS = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings"
-_OHIO_ACCESS = f"/api/v1/namespaces/calico-system/secrets/remote-cluster-secret-cluster-{OHIO.name}"
+_OHIO_SECRET = f"/api/v1/namespaces/calico-system/secrets/remote-cluster-secret-cluster-{OHIO.name}"
 _OHIO_REMOTE = f"{CALICO}/remoteclusterconfigurations/{remote_cluster_name(OHIO.name)}"
 _OHIO_API = OHIO.nodes[0].address
 _CONTROLLERS_ROLE = f"/apis/rbac.authorization.k8s.io/v1/clusterroles/{KUBE_CONTROLLERS}"
-_WITHOUT_WITHDRAWING = [
+_CREATE_ONLY_RULES = [
     {**rule, "verbs": [verb for verb in rule["verbs"] if verb not in ("update", "delete")]}
     for rule in CONTROLLERS_RULES
 ]
 _STRAY_PEER = EAST.plan.node_cidr[99]
-_APART = EAST.nodes[2]
+_WORKER = EAST.nodes[2]
 """Runs neither the control plane nor Typha."""
 
 _ACCOUNT = {"kind": "ServiceAccount", "name": FEDERATION_ACCOUNT, "namespace": FEDERATION_NAMESPACE}
-_ANYBODY = {"kind": "Group", "name": "system:unauthenticated", "apiGroup": "rbac.authorization.k8s.io"}
+_ANONYMOUS = {"kind": "Group", "name": "system:unauthenticated", "apiGroup": "rbac.authorization.k8s.io"}
 
 
 def _binding(name: str, role: str, subject: Mapping[str, str]) -> dict[str, Any]:
@@ -67,7 +67,7 @@ def _binding(name: str, role: str, subject: Mapping[str, str]) -> dict[str, Any]
     }
 
 
-def _kubeconfig(values: Values, section: str, entry: str, key: str, value: str | None) -> dict[str, bytes]:
+def _edit_kubeconfig(values: SecretData, section: str, entry: str, key: str, value: str | None) -> dict[str, bytes]:
     """Return Secret data with one kubeconfig field set, or removed if `value` is None."""
     document = json.loads(values["kubeconfig"])
     fields = document[section][0][entry]
@@ -75,16 +75,16 @@ def _kubeconfig(values: Values, section: str, entry: str, key: str, value: str |
     return {"kubeconfig": json.dumps(document).encode()}
 
 
-def _kubeconfig_says(section: str, entry: str, key: str, value: str | None) -> Confirm:
+def _kubeconfig_has(section: str, entry: str, key: str, value: str | None) -> Confirm:
     def confirm(control: Control) -> bool:
-        document = json.loads(secret_values(control, EAST.name, _OHIO_ACCESS)["kubeconfig"])
+        document = json.loads(read_secret(control, EAST.name, _OHIO_SECRET)["kubeconfig"])
         return bool(document[section][0][entry].get(key) == value)
 
     return confirm
 
 
-_STRANGE_BLOCK = empty_block(EAST.nodes[1].name, list(OHIO.plan.pod_cidr.subnets(new_prefix=OHIO.plan.block_size))[50])
-_FOREIGN = b64encode(foreign_authority_pem()).decode()
+_FOREIGN_BLOCK = empty_block(EAST.nodes[1].name, list(OHIO.plan.pod_cidr.subnets(new_prefix=OHIO.plan.block_size))[50])
+_UNTRUSTED_CA = b64encode(untrusted_ca_pem()).decode()
 
 FAULTS: tuple[Fault, ...] = (
     Fault(
@@ -92,8 +92,8 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"{KUBE_CONTROLLERS} in {WEST.name} is scaled to zero",
         layer=Layer.CONTROL,
         requirement="MESH-CP-001",
-        steps=(Patch(WEST.name, f"{_SYSTEM}/{KUBE_CONTROLLERS}", {"spec": {"replicas": 0}}),),
-        confirm=object_says(WEST.name, f"{_SYSTEM}/{KUBE_CONTROLLERS}", ("spec", "replicas"), 0),
+        steps=(Patch(WEST.name, f"{_DEPLOYMENTS}/{KUBE_CONTROLLERS}", {"spec": {"replicas": 0}}),),
+        confirm=field_equals(WEST.name, f"{_DEPLOYMENTS}/{KUBE_CONTROLLERS}", ("spec", "replicas"), 0),
         follows=frozenset({"MESH-CP-018"}),
     ),
     Fault(
@@ -102,20 +102,20 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.CONTROL,
         requirement="MESH-CP-002",
         steps=(
-            SecretChanged(
-                EAST.name, _OHIO_ACCESS, lambda values, _: _kubeconfig(values, "users", "user", "token", "revoked")
+            EditSecret(
+                EAST.name, _OHIO_SECRET, lambda values, _: _edit_kubeconfig(values, "users", "user", "token", "revoked")
             ),
         ),
-        confirm=_kubeconfig_says("users", "user", "token", "revoked"),
-        follows=UNCONNECTED,
+        confirm=_kubeconfig_has("users", "user", "token", "revoked"),
+        follows=FEDERATION_DOWN,
     ),
     Fault(
         name="block-of-another-cluster",
         summary=f"the datastore of {OHIO.name} has a block of a node in {EAST.name}, as if they shared it",
         layer=Layer.RIB,
         requirement="MESH-CP-003",
-        steps=(Create(OHIO.name, f"{CALICO}/ipamblocks", _STRANGE_BLOCK),),
-        confirm=object_is_there(OHIO.name, f"{CALICO}/ipamblocks/{_STRANGE_BLOCK['metadata']['name']}"),
+        steps=(Create(OHIO.name, f"{CALICO}/ipamblocks", _FOREIGN_BLOCK),),
+        confirm=object_exists(OHIO.name, f"{CALICO}/ipamblocks/{_FOREIGN_BLOCK['metadata']['name']}"),
         follows=frozenset({"NET-ROUTE-008", "NET-ROUTE-009", "NET-ROUTE-021"}),
     ),
     Fault(
@@ -124,15 +124,15 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.CONTROL,
         requirement="MESH-CP-004",
         steps=(Create(OHIO.name, _BINDINGS, _binding("federation-admin", "cluster-admin", _ACCOUNT)),),
-        confirm=object_is_there(OHIO.name, f"{_BINDINGS}/federation-admin"),
+        confirm=object_exists(OHIO.name, f"{_BINDINGS}/federation-admin"),
     ),
     Fault(
         name="anonymous-may-write",
         summary=f"unauthenticated users are bound to cluster-admin in {OHIO.name}",
         layer=Layer.CONTROL,
         requirement="MESH-CP-005",
-        steps=(Create(OHIO.name, _BINDINGS, _binding("anonymous-admin", "cluster-admin", _ANYBODY)),),
-        confirm=object_is_there(OHIO.name, f"{_BINDINGS}/anonymous-admin"),
+        steps=(Create(OHIO.name, _BINDINGS, _binding("anonymous-admin", "cluster-admin", _ANONYMOUS)),),
+        confirm=object_exists(OHIO.name, f"{_BINDINGS}/anonymous-admin"),
     ),
     Fault(
         name="federation-wrong-ca",
@@ -140,14 +140,16 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.CONTROL,
         requirement="MESH-CP-006",
         steps=(
-            SecretChanged(
+            EditSecret(
                 EAST.name,
-                _OHIO_ACCESS,
-                lambda values, _: _kubeconfig(values, "clusters", "cluster", "certificate-authority-data", _FOREIGN),
+                _OHIO_SECRET,
+                lambda values, _: _edit_kubeconfig(
+                    values, "clusters", "cluster", "certificate-authority-data", _UNTRUSTED_CA
+                ),
             ),
         ),
-        confirm=_kubeconfig_says("clusters", "cluster", "certificate-authority-data", _FOREIGN),
-        follows=UNCONNECTED,
+        confirm=_kubeconfig_has("clusters", "cluster", "certificate-authority-data", _UNTRUSTED_CA),
+        follows=FEDERATION_DOWN,
     ),
     Fault(
         name="remote-cluster-not-configured",
@@ -155,8 +157,8 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.CONTROL,
         requirement="MESH-CP-008",
         steps=(Delete(EAST.name, _OHIO_REMOTE),),
-        confirm=object_is_gone(EAST.name, _OHIO_REMOTE),
-        follows=UNCONNECTED | {"MESH-CP-006", "MESH-CP-009", "MESH-CP-012"},
+        confirm=object_is_absent(EAST.name, _OHIO_REMOTE),
+        follows=FEDERATION_DOWN | {"MESH-CP-006", "MESH-CP-009", "MESH-CP-012"},
     ),
     Fault(
         name="federation-token-missing",
@@ -164,27 +166,27 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.CONTROL,
         requirement="MESH-CP-009",
         steps=(
-            SecretChanged(
-                EAST.name, _OHIO_ACCESS, lambda values, _: _kubeconfig(values, "users", "user", "token", None)
+            EditSecret(
+                EAST.name, _OHIO_SECRET, lambda values, _: _edit_kubeconfig(values, "users", "user", "token", None)
             ),
         ),
-        confirm=_kubeconfig_says("users", "user", "token", None),
-        follows=UNCONNECTED,
+        confirm=_kubeconfig_has("users", "user", "token", None),
+        follows=FEDERATION_DOWN,
     ),
     Fault(
         name="api-server-blocked-from-one-node",
-        summary=f"{_APART.name} cannot connect to the API server of {OHIO.name}",
+        summary=f"{_WORKER.name} cannot connect to the API server of {OHIO.name}",
         layer=Layer.UNDERLAY,
         requirement="MESH-CP-012",
         steps=(
-            Filter(
-                place(_APART),
+            NftFilter(
+                node_location(_WORKER),
                 "  chain output { type filter hook output priority -10; "
                 f"ip daddr {_OHIO_API} tcp dport {API_SERVER_PORT} counter drop; }}",
             ),
         ),
         confirm=command_succeeds(
-            place(_APART),
+            node_location(_WORKER),
             ("timeout", "1", "bash", "-c", f": < /dev/tcp/{_OHIO_API}/{API_SERVER_PORT}"),
             succeeds=False,
         ),
@@ -195,18 +197,20 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"Typha in {OHIO.name} runs an outdated version",
         layer=Layer.CONTROL,
         requirement="MESH-CP-014",
-        steps=(retagged(OHIO.name, f"{_SYSTEM}/{TYPHA}", "v3.20.6"),),
-        confirm=runs_image_with_tag(OHIO.name, f"{_SYSTEM}/{TYPHA}", "v3.20.6"),
-        follows=UNCONNECTED | {"MESH-CP-001"},
+        steps=(set_image_tag(OHIO.name, f"{_DEPLOYMENTS}/{TYPHA}", "v3.20.6"),),
+        confirm=runs_image_with_tag(OHIO.name, f"{_DEPLOYMENTS}/{TYPHA}", "v3.20.6"),
+        follows=FEDERATION_DOWN | {"MESH-CP-001"},
     ),
     Fault(
         name="remote-worker-session-down",
         summary=f"{OHIO.nodes[2].name} has disabled its BGP session to the route reflector",
         layer=Layer.SESSION,
         requirement="MESH-CP-015",
-        steps=(Birdcl(OHIO.nodes[2], ("disable", protocol(OHIO.nodes[0])), ("enable", protocol(OHIO.nodes[0]))),),
-        confirm=session_is(OHIO.nodes[0], protocol(OHIO.nodes[2]), up=False),
-        follows=CUT_OFF | {"NET-ROUTE-005"},
+        steps=(
+            RunBirdcl(OHIO.nodes[2], ("disable", session_name(OHIO.nodes[0])), ("enable", session_name(OHIO.nodes[0]))),
+        ),
+        confirm=session_is(OHIO.nodes[0], session_name(OHIO.nodes[2]), up=False),
+        follows=BGP_DOWN | {"NET-ROUTE-005"},
     ),
     Fault(
         name="undeclared-peer",
@@ -214,7 +218,7 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.SESSION,
         requirement="MESH-CP-016",
         steps=(
-            BirdConfig(
+            EditBirdConfig(
                 EAST.nodes[1],
                 append=f"protocol bgp undeclared {{ local as {EAST.plan.as_number}; neighbor {_STRAY_PEER} as 65001; "
                 "multihop; ipv4 { import none; export none; }; }",
@@ -240,15 +244,15 @@ FAULTS: tuple[Fault, ...] = (
                 },
             ),
         ),
-        confirm=object_is_there(EAST.name, f"{SERVICES}/no-backends"),
+        confirm=object_exists(EAST.name, f"{SERVICES}/no-backends"),
     ),
     Fault(
         name="stale-backends",
         summary=f"{KUBE_CONTROLLERS} in {EAST.name} may create federated endpoints but not update or delete them",
         layer=Layer.SERVICE,
         requirement="MESH-CP-018",
-        steps=(Patch(EAST.name, _CONTROLLERS_ROLE, {"rules": _WITHOUT_WITHDRAWING}),),
-        confirm=object_says(EAST.name, _CONTROLLERS_ROLE, ("rules",), _WITHOUT_WITHDRAWING),
+        steps=(Patch(EAST.name, _CONTROLLERS_ROLE, {"rules": _CREATE_ONLY_RULES}),),
+        confirm=field_equals(EAST.name, _CONTROLLERS_ROLE, ("rules",), _CREATE_ONLY_RULES),
     ),
     Fault(
         name="wrong-vni",
@@ -258,8 +262,8 @@ FAULTS: tuple[Fault, ...] = (
         steps=(Patch(WEST.name, f"{CALICO}/felixconfigurations/default", {"spec": {"vxlanVNI": VXLAN_VNI + 1}}),),
         confirm=lambda control: (
             f"vxlan id {VXLAN_VNI + 1} "
-            in control.run(place(_WEST_A), ["ip", "-details", "link", "show", TUNNEL_DEVICE], check=False).out
+            in control.run(node_location(_WEST_A), ["ip", "-details", "link", "show", TUNNEL_DEVICE], check=False).out
         ),
-        follows=CUT_OFF | {"NET-ROUTE-009", "NET-ROUTE-010"},
+        follows=BGP_DOWN | {"NET-ROUTE-009", "NET-ROUTE-010"},
     ),
 )

@@ -8,47 +8,47 @@ from analysis.core.layer import Layer
 from lab.cilium.keys import NODES, config_key
 from lab.cilium.names import ADMIN_SECRET, CLUSTERMESH_SECRET, REMOTE_SECRET, REMOTE_USER, SERVER_SECRET
 from lab.cilium.settings import FOLDER
-from lab.faults.expectations import LOST_ON_RESTART, UNREACHED_STORE
-from lab.faults.model import Create, Fault, Filter, Patch
+from lab.faults.expectations import KVSTORE_UNREACHABLE, REMOTE_STATE_LOST
+from lab.faults.model import Create, Fault, NftFilter, Patch
 from lab.faults.steps.cilium.components import (
     AGENT,
-    STORE,
-    BackendsKept,
-    EntryInStore,
-    Restarted,
-    RoleMayWrite,
-    store_shows,
-    taken_out_of_store,
+    KVSTORE,
+    GrantKvstoreWrite,
+    PutKvstoreKey,
+    RetainStaleBackends,
+    WithRestart,
+    key_removal_commands,
+    kvstore_presents,
 )
 from lab.faults.steps.cilium.topology import CONFIG, DEPLOYMENTS, EASTUS, EUROPE, SYSTEM, WESTUS
-from lab.faults.steps.node import WhileRefused, command_succeeds, filtered_in, place, table_is_loaded
+from lab.faults.steps.node import WhileRefused, command_succeeds, filter_region, node_location, table_is_loaded
 from lab.faults.steps.objects import (
     PODS,
     SERVICES,
-    SecretChanged,
-    object_is_there,
-    object_says,
-    secret_says,
-    secret_values,
-    started_without,
-    stray_pod,
+    EditSecret,
+    field_equals,
+    object_exists,
+    pause_pod,
+    read_secret,
+    remove_options,
+    secret_contains,
 )
-from lab.faults.steps.untrusted_ca import foreign_authority_pem, foreign_certificate, is_foreign
+from lab.faults.steps.untrusted_ca import is_untrusted, untrusted_ca_pem, untrusted_certificate
 
 _SECRETS = f"{SYSTEM}/secrets"
 _WEST = str(WESTUS.plan.cluster_name)
 _MISSPELT = "crdb-cilium-wetsus"
 _OPERATOR = f"{DEPLOYMENTS}/cilium-operator"
-_STORE = f"{DEPLOYMENTS}/{STORE}"
+_KVSTORE_DEPLOYMENT = f"{DEPLOYMENTS}/{KVSTORE}"
 _A, _B = EASTUS.nodes[0], EASTUS.nodes[1]
-_ILL = EUROPE.nodes[1]
-_FOREIGN_ENTRY = EntryInStore(WESTUS, f"{NODES}/crdb-cilium-test/node1", "{}")
-_KEPT_BACKENDS = BackendsKept(EUROPE)
-_LEAVING_TOGETHER = WhileRefused(
-    WESTUS.nodes[0], EUROPE.nodes[0].address, EUROPE.store_port, taken_out_of_store(WESTUS, config_key(_WEST))
+_UNHEALTHY_NODE = EUROPE.nodes[1]
+_FOREIGN_ENTRY = PutKvstoreKey(WESTUS, f"{NODES}/crdb-cilium-test/node1", "{}")
+_STALE_BACKENDS = RetainStaleBackends(EUROPE)
+_CASCADING_OUTAGE = WhileRefused(
+    WESTUS.nodes[0], EUROPE.nodes[0].address, EUROPE.kvstore_port, key_removal_commands(WESTUS, config_key(_WEST))
 )
-_WRITING_ROLE = RoleMayWrite(WESTUS, REMOTE_USER, "cilium/")
-_NO_STORE = UNREACHED_STORE | {
+_WRITE_PERMISSION = GrantKvstoreWrite(WESTUS, REMOTE_USER, "cilium/")
+_KVSTORE_DOWN = KVSTORE_UNREACHABLE | {
     "MESH-CP-001",
     "MESH-CP-010",
     "MESH-CP-011",
@@ -74,20 +74,20 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.CONTROL,
         requirement="MESH-CP-001",
         steps=(Patch(EUROPE.name, _OPERATOR, {"spec": {"replicas": 0}}),),
-        confirm=object_says(EUROPE.name, _OPERATOR, ("spec", "replicas"), 0),
+        confirm=field_equals(EUROPE.name, _OPERATOR, ("spec", "replicas"), 0),
     ),
     Fault(
         name="kvstore-down",
         summary=f"the kvstore of {EUROPE.name} is down; the data plane keeps forwarding",
         layer=Layer.CONTROL,
         requirement="MESH-CP-002",
-        steps=(Patch(EUROPE.name, _STORE, {"spec": {"replicas": 0}}),),
+        steps=(Patch(EUROPE.name, _KVSTORE_DEPLOYMENT, {"spec": {"replicas": 0}}),),
         confirm=command_succeeds(
-            place(_A),
-            ("timeout", "1", "bash", "-c", f": < /dev/tcp/{EUROPE.nodes[0].address}/{EUROPE.store_port}"),
+            node_location(_A),
+            ("timeout", "1", "bash", "-c", f": < /dev/tcp/{EUROPE.nodes[0].address}/{EUROPE.kvstore_port}"),
             succeeds=False,
         ),
-        follows=_NO_STORE,
+        follows=_KVSTORE_DOWN,
     ),
     Fault(
         name="kvstore-foreign-entries",
@@ -95,7 +95,7 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.RIB,
         requirement="MESH-CP-003",
         steps=(_FOREIGN_ENTRY,),
-        confirm=_FOREIGN_ENTRY.is_there,
+        confirm=_FOREIGN_ENTRY.is_active,
         follows=frozenset({"NET-ROUTE-019"}),
     ),
     Fault(
@@ -104,42 +104,42 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.CONTROL,
         requirement="MESH-CP-004",
         steps=(
-            SecretChanged(
+            EditSecret(
                 EASTUS.name,
                 f"{_SECRETS}/{CLUSTERMESH_SECRET}",
                 lambda values, control: {
-                    "admin.crt": secret_values(control, WESTUS.name, f"{_SECRETS}/{ADMIN_SECRET}")["tls.crt"],
-                    "admin.key": secret_values(control, WESTUS.name, f"{_SECRETS}/{ADMIN_SECRET}")["tls.key"],
+                    "admin.crt": read_secret(control, WESTUS.name, f"{_SECRETS}/{ADMIN_SECRET}")["tls.crt"],
+                    "admin.key": read_secret(control, WESTUS.name, f"{_SECRETS}/{ADMIN_SECRET}")["tls.key"],
                     _WEST: values[_WEST]
                     .replace(b"common-etcd-client.crt", b"admin.crt")
                     .replace(b"common-etcd-client.key", b"admin.key"),
                 },
             ),
         ),
-        confirm=secret_says(EASTUS.name, f"{_SECRETS}/{CLUSTERMESH_SECRET}", _WEST, f"{FOLDER}/admin.key".encode()),
+        confirm=secret_contains(EASTUS.name, f"{_SECRETS}/{CLUSTERMESH_SECRET}", _WEST, f"{FOLDER}/admin.key".encode()),
     ),
     Fault(
         name="remote-role-may-write",
         summary=f"the role for remote clusters has write permission in the kvstore of {WESTUS.name}",
         layer=Layer.CONTROL,
         requirement="MESH-CP-004",
-        steps=(_WRITING_ROLE,),
-        confirm=_WRITING_ROLE.is_so,
+        steps=(_WRITE_PERMISSION,),
+        confirm=_WRITE_PERMISSION.is_active,
     ),
     Fault(
         name="kvstore-without-mtls",
         summary=f"the kvstore of {WESTUS.name} does not require client certificates",
         layer=Layer.CONTROL,
         requirement="MESH-CP-005",
-        steps=(started_without(WESTUS.name, _STORE, "etcd", "--client-cert-auth", "--trusted-ca-file"),),
+        steps=(remove_options(WESTUS.name, _KVSTORE_DEPLOYMENT, "etcd", "--client-cert-auth", "--trusted-ca-file"),),
         confirm=command_succeeds(
-            place(_A),
+            node_location(_A),
             (
                 *("curl", "--silent", "--insecure", "--max-time", "2", "--output", "/dev/null"),
-                f"https://{WESTUS.nodes[0].address}:{WESTUS.store_port}/version",
+                f"https://{WESTUS.nodes[0].address}:{WESTUS.kvstore_port}/version",
             ),
         ),
-        follows=_NO_STORE | LOST_ON_RESTART,
+        follows=_KVSTORE_DOWN | REMOTE_STATE_LOST,
     ),
     Fault(
         name="kvstore-certificate-untrusted",
@@ -147,20 +147,20 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.CONTROL,
         requirement="MESH-CP-006",
         steps=(
-            Restarted(
-                SecretChanged(
+            WithRestart(
+                EditSecret(
                     WESTUS.name,
                     f"{_SECRETS}/{SERVER_SECRET}",
                     lambda _values, _control: dict(
-                        zip(("tls.crt", "tls.key"), foreign_certificate([WESTUS.store_host]), strict=True)
+                        zip(("tls.crt", "tls.key"), untrusted_certificate([WESTUS.kvstore_host]), strict=True)
                     ),
                 ),
                 WESTUS.name,
-                (STORE,),
+                (KVSTORE,),
             ),
         ),
-        confirm=store_shows(WESTUS, is_foreign),
-        follows=_NO_STORE,
+        confirm=kvstore_presents(WESTUS, is_untrusted),
+        follows=_KVSTORE_DOWN,
     ),
     Fault(
         name="ca-not-shared",
@@ -168,14 +168,14 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.CONTROL,
         requirement="MESH-CP-007",
         steps=(
-            SecretChanged(
+            EditSecret(
                 EASTUS.name,
                 f"{_SECRETS}/{REMOTE_SECRET}",
-                lambda _values, _control: {"ca.crt": foreign_authority_pem()},
+                lambda _values, _control: {"ca.crt": untrusted_ca_pem()},
             ),
         ),
-        confirm=secret_says(EASTUS.name, f"{_SECRETS}/{REMOTE_SECRET}", "ca.crt", foreign_authority_pem()),
-        follows=_NO_STORE,
+        confirm=secret_contains(EASTUS.name, f"{_SECRETS}/{REMOTE_SECRET}", "ca.crt", untrusted_ca_pem()),
+        follows=_KVSTORE_DOWN,
     ),
     Fault(
         name="remote-name-misspelt",
@@ -183,23 +183,23 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.CONTROL,
         requirement="MESH-CP-008",
         steps=(
-            SecretChanged(
+            EditSecret(
                 EASTUS.name,
                 f"{_SECRETS}/{CLUSTERMESH_SECRET}",
                 lambda values, _: {_MISSPELT: values[_WEST], _WEST: None},
             ),
         ),
-        confirm=secret_says(EASTUS.name, f"{_SECRETS}/{CLUSTERMESH_SECRET}", _MISSPELT, b"endpoints"),
-        follows=LOST_ON_RESTART | {"MESH-CP-007", "MESH-CP-009"},
+        confirm=secret_contains(EASTUS.name, f"{_SECRETS}/{CLUSTERMESH_SECRET}", _MISSPELT, b"endpoints"),
+        follows=REMOTE_STATE_LOST | {"MESH-CP-007", "MESH-CP-009"},
     ),
     Fault(
         name="client-key-missing",
         summary=f"{EASTUS.name} has a client certificate for remote kvstores but no private key",
         layer=Layer.CONTROL,
         requirement="MESH-CP-009",
-        steps=(SecretChanged(EASTUS.name, f"{_SECRETS}/{REMOTE_SECRET}", lambda _values, _control: {"tls.key": b""}),),
-        confirm=lambda control: not secret_values(control, EASTUS.name, f"{_SECRETS}/{REMOTE_SECRET}")["tls.key"],
-        follows=_NO_STORE,
+        steps=(EditSecret(EASTUS.name, f"{_SECRETS}/{REMOTE_SECRET}", lambda _values, _control: {"tls.key": b""}),),
+        confirm=lambda control: not read_secret(control, EASTUS.name, f"{_SECRETS}/{REMOTE_SECRET}")["tls.key"],
+        follows=_KVSTORE_DOWN,
     ),
     Fault(
         name="kvstore-blocked-from-one-node",
@@ -207,45 +207,47 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.UNDERLAY,
         requirement="MESH-CP-012",
         steps=(
-            Filter(
-                place(_A),
+            NftFilter(
+                node_location(_A),
                 "  chain output { type filter hook output priority -10; "
-                f"tcp dport {WESTUS.store_port} tcp flags & (syn | ack) == syn counter drop; }}",
+                f"tcp dport {WESTUS.kvstore_port} tcp flags & (syn | ack) == syn counter drop; }}",
             ),
         ),
-        confirm=table_is_loaded(place(_A)),
-        follows=UNREACHED_STORE - {"MESH-CP-012"} | {"NET-UNDR-011"},
+        confirm=table_is_loaded(node_location(_A)),
+        follows=KVSTORE_UNREACHABLE - {"MESH-CP-012"} | {"NET-UNDR-011"},
     ),
     Fault(
         name="kvstore-on-etcd-port",
         summary=f"a load balancer pod claims host port 2379 on {_B.name}, which the cluster's etcd uses",
         layer=Layer.CONTROL,
         requirement="MESH-CP-013",
-        steps=(Create(EASTUS.name, PODS, _host_port(stray_pod(_B, "svclb-clustermesh-apiserver"), 2379)),),
-        confirm=object_says(EASTUS.name, f"{PODS}/svclb-clustermesh-apiserver", ("status", "phase"), "Running"),
+        steps=(Create(EASTUS.name, PODS, _host_port(pause_pod(_B, "svclb-clustermesh-apiserver"), 2379)),),
+        confirm=field_equals(EASTUS.name, f"{PODS}/svclb-clustermesh-apiserver", ("status", "phase"), "Running"),
     ),
     Fault(
         name="tunnel-protocols-differ",
         summary=f"{WESTUS.name} uses Geneve; the other clusters use VXLAN",
         layer=Layer.ENCAPSULATION,
         requirement="MESH-CP-014",
-        steps=(Restarted(_tunnel_protocol("geneve"), WESTUS.name, (AGENT,)),),
-        confirm=object_says(WESTUS.name, CONFIG, ("data", "tunnel-protocol"), "geneve"),
-        follows=LOST_ON_RESTART | {"NET-ROUTE-010", "NET-POD-006", "NET-ROUTE-009", "NET-MTU-006"},
+        steps=(WithRestart(_tunnel_protocol("geneve"), WESTUS.name, (AGENT,)),),
+        confirm=field_equals(WESTUS.name, CONFIG, ("data", "tunnel-protocol"), "geneve"),
+        follows=REMOTE_STATE_LOST | {"NET-ROUTE-010", "NET-POD-006", "NET-ROUTE-009", "NET-MTU-006"},
     ),
     Fault(
         name="health-port-blocked",
-        summary=f"{_ILL.name} drops cilium-health probes",
+        summary=f"{_UNHEALTHY_NODE.name} drops cilium-health probes",
         layer=Layer.UNDERLAY,
         requirement="MESH-CP-015",
         steps=(
-            Filter(
-                place(_ILL),
+            NftFilter(
+                node_location(_UNHEALTHY_NODE),
                 "  chain input { type filter hook input priority -10; "
                 "tcp dport 4240 counter drop; icmp type echo-request counter drop; }",
             ),
         ),
-        confirm=command_succeeds(place(_A), ("ping", "-c", "1", "-W", "1", str(_ILL.address)), succeeds=False),
+        confirm=command_succeeds(
+            node_location(_A), ("ping", "-c", "1", "-W", "1", str(_UNHEALTHY_NODE.address)), succeeds=False
+        ),
         follows=frozenset({"NET-POD-012", "NET-UNDR-006", "NET-UNDR-018"}),
     ),
     Fault(
@@ -253,8 +255,8 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"{WESTUS.name} removes its cluster config from its kvstore while that of {EUROPE.name} is down",
         layer=Layer.SERVICE,
         requirement="MESH-CP-010",
-        steps=(_LEAVING_TOGETHER,),
-        confirm=_LEAVING_TOGETHER.runs,
+        steps=(_CASCADING_OUTAGE,),
+        confirm=_CASCADING_OUTAGE.is_active,
         follows=frozenset({"MESH-CP-011"}),
     ),
     Fault(
@@ -263,16 +265,16 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.SERVICE,
         requirement="MESH-CP-011",
         steps=(
-            SecretChanged(
+            EditSecret(
                 EUROPE.name,
                 f"{_SECRETS}/{ADMIN_SECRET}",
                 lambda _values, _control: dict(
-                    zip(("tls.crt", "tls.key"), foreign_certificate(["admin"]), strict=True)
+                    zip(("tls.crt", "tls.key"), untrusted_certificate(["admin"]), strict=True)
                 ),
             ),
         ),
-        confirm=lambda control: is_foreign(
-            secret_values(control, EUROPE.name, f"{_SECRETS}/{ADMIN_SECRET}")["tls.crt"]
+        confirm=lambda control: is_untrusted(
+            read_secret(control, EUROPE.name, f"{_SECRETS}/{ADMIN_SECRET}")["tls.crt"]
         ),
         follows=frozenset({"MESH-CP-010"}),
     ),
@@ -293,28 +295,28 @@ FAULTS: tuple[Fault, ...] = (
                 },
             ),
         ),
-        confirm=object_is_there(EASTUS.name, f"{SERVICES}/no-backends"),
+        confirm=object_exists(EASTUS.name, f"{SERVICES}/no-backends"),
     ),
     Fault(
         name="global-services-local-only",
         summary=f"nodes in {EASTUS.name} reject Service traffic to remote backends",
         layer=Layer.SERVICE,
         requirement="MESH-CP-018",
-        steps=filtered_in(
+        steps=filter_region(
             EASTUS,
             "  chain forward { type filter hook forward priority -10; "
             f"ct original ip daddr {EASTUS.plan.service_cidr} ip daddr != {EASTUS.plan.pod_cidr} "
             "meta l4proto tcp reject with tcp reset; }",
         ),
-        confirm=table_is_loaded(place(_A)),
+        confirm=table_is_loaded(node_location(_A)),
     ),
     Fault(
         name="stale-backends",
         summary=f"a script restores deleted Service backends in the kvstore of {EUROPE.name}",
         layer=Layer.SERVICE,
         requirement="MESH-CP-018",
-        steps=(_KEPT_BACKENDS,),
-        confirm=_KEPT_BACKENDS.come_back,
+        steps=(_STALE_BACKENDS,),
+        confirm=_STALE_BACKENDS.is_active,
     ),
     Fault(
         name="etcd-member-not-voting",

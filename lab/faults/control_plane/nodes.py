@@ -8,8 +8,15 @@ from ipaddress import IPv4Address
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni
 from lab.calico.control_plane import TYPHA_HEALTH_PORT
-from lab.faults.model import Command, Fault
-from lab.faults.steps.node import WATCHDOG_NAME, DropsUnlessServed, FullMap, command_succeeds, place, table_is_loaded
+from lab.faults.model import Fault, RunCommand
+from lab.faults.steps.node import (
+    WATCHDOG_NAME,
+    FillEndpointMap,
+    ForwardingWatchdog,
+    command_succeeds,
+    node_location,
+    table_is_loaded,
+)
 from lab.topology import LabNode, LabTopology
 
 
@@ -23,7 +30,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         yield _health_script(last, (last.address,), TYPHA_HEALTH_PORT)
         yield _endpoint_map_full(last)
     else:
-        yield _health_script(last, tuple(node.address for node in region.nodes), region.store_port)
+        yield _health_script(last, tuple(node.address for node in region.nodes), region.kvstore_port)
 
 
 def _endpoint_map_full(node: LabNode) -> Fault:
@@ -33,8 +40,8 @@ def _endpoint_map_full(node: LabNode) -> Fault:
         summary=f"the endpoint map of {node.name} is full, so a pod created during an outage stays unreachable",
         layer=Layer.FIB,
         requirement="MESH-CP-011",
-        steps=(FullMap(node),),
-        confirm=table_is_loaded(place(node)),
+        steps=(FillEndpointMap(node),),
+        confirm=table_is_loaded(node_location(node)),
         follows=frozenset({"NET-POD-010"}),
     )
 
@@ -46,13 +53,13 @@ def _second_plugin(node: LabNode) -> Fault:
         layer=Layer.CONTROL,
         requirement="MESH-CP-017",
         steps=(
-            Command(
-                place(node),
+            RunCommand(
+                node_location(node),
                 ("ip", "link", "add", "flannel.1", "type", "vxlan", "id", "1", "dev", "eth0", "dstport", "8471"),
                 ("ip", "link", "del", "flannel.1"),
             ),
         ),
-        confirm=command_succeeds(place(node), ("ip", "link", "show", "flannel.1")),
+        confirm=command_succeeds(node_location(node), ("ip", "link", "show", "flannel.1")),
         follows=frozenset({"NET-MTU-011"}),
     )
 
@@ -64,7 +71,7 @@ def _health_script(node: LabNode, addresses: tuple[IPv4Address, ...], port: int)
         summary=f"a script on {node.name} stops forwarding while its cluster's mesh control plane is down",
         layer=Layer.SERVICE,
         requirement="MESH-CP-010",
-        steps=(DropsUnlessServed(node, addresses, port),),
-        confirm=command_succeeds(place(node), ("pgrep", "-f", WATCHDOG_NAME)),
+        steps=(ForwardingWatchdog(node, addresses, port),),
+        confirm=command_succeeds(node_location(node), ("pgrep", "-f", WATCHDOG_NAME)),
         follows=frozenset({"MESH-CP-011"}),
     )

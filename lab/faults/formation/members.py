@@ -10,23 +10,23 @@ from typing import Any
 from analysis.core.layer import Layer
 from analysis.core.plan import DatabasePlan
 from analysis.formation.members import database_of
-from lab.database.certificates import STORE
+from lab.database.certificates import DCS_NAME
 from lab.database.dcs import PEER_PORT
-from lab.faults.expectations import DOWN, FORMED, SERVED
+from lab.faults.expectations import DATABASE_POD_DOWN, FORMATION_QUERIES, SQL_WRITES
 from lab.faults.model import Control, Fault, Patch
 from lab.faults.steps.database import (
-    Hung,
-    PlainConsole,
-    Reconfigured,
-    StandbyFiltered,
-    StandbysTagged,
-    budget_path,
+    FilterStandby,
+    ReconfigureMember,
+    ServePlaintextConsole,
+    SuspendMember,
+    TagStandbys,
     database_fault,
-    replicated,
+    patroni_config_fault,
+    pdb_path,
     stateful_set_path,
 )
-from lab.faults.steps.database_client import members, primary_region, rows_of, run_sql
-from lab.faults.steps.objects import object_is_gone, object_says
+from lab.faults.steps.database_client import list_members, parse_rows, primary_region, run_sql
+from lab.faults.steps.objects import field_equals, object_is_absent
 from lab.topology import LabRegion, LabTopology
 
 
@@ -60,20 +60,20 @@ def _scaled_down(plan: DatabasePlan, region: LabRegion) -> Fault:
         f"the database of {region.name} was scaled down by one",
         "DB-FORM-004",
         Patch(region.name, path, {"spec": {"replicas": plan.replicas - 1}}),
-        confirm=object_is_gone(region.name, pod),
-        follows=DOWN | {"NET-DNS-006", "NET-DNS-007", "NET-DNS-008", "NET-DNS-009"},
+        confirm=object_is_absent(region.name, pod),
+        follows=DATABASE_POD_DOWN | {"NET-DNS-006", "NET-DNS-007", "NET-DNS-008", "NET-DNS-009"},
         layer=Layer.SQL,
     )
 
 
 def _pdb_too_permissive(plan: DatabasePlan, region: LabRegion) -> Fault:
-    path = budget_path(plan, region)
+    path = pdb_path(plan, region)
     return database_fault(
         "database-pdb-too-permissive",
         f"the PodDisruptionBudget in {region.name} allows three unavailable database pods",
         "DB-FORM-020",
         Patch(region.name, path, {"spec": {"maxUnavailable": 3}}),
-        confirm=object_says(region.name, path, ("spec", "maxUnavailable"), 3),
+        confirm=field_equals(region.name, path, ("spec", "maxUnavailable"), 3),
         layer=Layer.HYGIENE,
     )
 
@@ -85,7 +85,7 @@ def _volume_too_small(plan: DatabasePlan, region: LabRegion) -> Fault:
         f"the database volume in {region.name} has 1% of the planned capacity",
         "DB-FORM-016",
         StatusPatch(region.name, path, {"capacity": {"storage": "10Mi"}}),
-        confirm=object_says(region.name, path, ("status", "capacity", "storage"), "10Mi"),
+        confirm=field_equals(region.name, path, ("status", "capacity", "storage"), "10Mi"),
     )
 
 
@@ -113,8 +113,8 @@ def _service_without_endpoints(plan: DatabasePlan, region: LabRegion) -> Fault:
         f"the client Service in {region.name} selects no pod",
         "DB-FORM-018",
         Patch(region.name, path, {"spec": {"selector": {"app": "nonexistent"}}}),
-        confirm=object_says(region.name, path, ("spec", "selector", "app"), "nonexistent"),
-        follows=FORMED | SERVED,
+        confirm=field_equals(region.name, path, ("spec", "selector", "app"), "nonexistent"),
+        follows=FORMATION_QUERIES | SQL_WRITES,
         layer=Layer.SQL,
     )
 
@@ -124,18 +124,20 @@ def _locality_missing(region: LabRegion) -> Fault:
         "database-locality-missing",
         f"the database member in {region.name} has no region in its locality",
         "DB-FORM-003",
-        Reconfigured(region.name, lambda settings: settings.update(tags={})),
-        confirm=lambda control: any(not (member.get("tags") or {}).get("region") for member in members(control)),
+        ReconfigureMember(region.name, lambda settings: settings.update(tags={})),
+        confirm=lambda control: any(not (member.get("tags") or {}).get("region") for member in list_members(control)),
         follows=frozenset({"DB-FORM-001", "DB-FORM-014"}),
     )
 
 
 def _members_in_one_region() -> Fault:
-    return _members_together("database-members-in-one-region", "all database members report the same region", None, 1)
+    return _members_share_region(
+        "database-members-in-one-region", "all database members report the same region", None, 1
+    )
 
 
 def _two_members_in_one_region() -> Fault:
-    return _members_together(
+    return _members_share_region(
         "database-two-members-in-one-region",
         "two of three database members report the same region",
         1,
@@ -143,17 +145,17 @@ def _two_members_in_one_region() -> Fault:
     )
 
 
-def _members_together(name: str, summary: str, standbys: int | None, regions: int) -> Fault:
+def _members_share_region(name: str, summary: str, standbys: int | None, regions: int) -> Fault:
     """Tag `standbys` standbys (None: all) with the primary's region, which leaves `regions` distinct regions."""
     return database_fault(
         name,
         summary,
         "DB-FORM-014",
-        StandbysTagged(lambda primary: {"region": primary}, standbys),
+        TagStandbys(lambda primary: {"region": primary}, standbys),
         confirm=lambda control: (
-            len({(member.get("tags") or {}).get("region") for member in members(control)}) == regions
+            len({(member.get("tags") or {}).get("region") for member in list_members(control)}) == regions
         ),
-        follows=frozenset({"DB-FORM-001", "DB-FORM-003", "DB-FORM-018", *SERVED}),
+        follows=frozenset({"DB-FORM-001", "DB-FORM-003", "DB-FORM-018", *SQL_WRITES}),
     )
 
 
@@ -163,16 +165,16 @@ def _quorum_of_two_regions() -> Fault:
         "database-quorum-of-two-regions",
         "one DCS member cannot reach its peers, so quorum depends on both other regions",
         "DB-FORM-014",
-        StandbyFiltered(
-            f"{STORE}-0",
+        FilterStandby(
+            f"{DCS_NAME}-0",
             lambda remote_cidrs: (
                 "  chain out { type filter hook output priority 0; "
                 f"ip daddr {remote_cidrs} tcp dport {PEER_PORT} drop; "
                 f"ip daddr {remote_cidrs} tcp sport {PEER_PORT} drop; }}"
             ),
         ),
-        confirm=lambda control: len(members(control)) == len(control.plan.regions) - 1,
-        follows=DOWN,
+        confirm=lambda control: len(list_members(control)) == len(control.plan.regions) - 1,
+        follows=DATABASE_POD_DOWN,
     )
 
 
@@ -186,9 +188,9 @@ def _advertised_name_unresolvable(region: LabRegion) -> Fault:
         "database-advertised-name-unresolvable",
         f"the database of {region.name} advertises a name that does not exist",
         "DB-FORM-008",
-        Reconfigured(region.name, misspell),
-        confirm=lambda control: any(".scv." in str(member.get("host")) for member in members(control)),
-        follows=FORMED | SERVED,
+        ReconfigureMember(region.name, misspell),
+        confirm=lambda control: any(".scv." in str(member.get("host")) for member in list_members(control)),
+        follows=FORMATION_QUERIES | SQL_WRITES,
     )
 
 
@@ -197,11 +199,11 @@ def _member_hung(lab: LabTopology, region: LabRegion) -> Fault:
         "database-member-hung",
         f"the database member in {region.name} is unresponsive",
         "DB-FORM-001",
-        Hung(region.name),
+        SuspendMember(region.name),
         confirm=lambda control: (
-            sum(member.get("state") in ("running", "streaming") for member in members(control)) < len(lab.regions)
+            sum(member.get("state") in ("running", "streaming") for member in list_members(control)) < len(lab.regions)
         ),
-        follows=DOWN,
+        follows=DATABASE_POD_DOWN,
     )
 
 
@@ -210,7 +212,7 @@ def _one_direction_blocked(plan: DatabasePlan) -> Fault:
         "database-one-direction-blocked",
         f"a standby cannot connect to port {plan.sql_port} of the other members; the reverse direction works",
         "DB-FORM-010",
-        StandbyFiltered(
+        FilterStandby(
             f"{plan.service}-0",
             lambda remote_cidrs: (
                 "  chain out { type filter hook output priority 0; "
@@ -218,22 +220,22 @@ def _one_direction_blocked(plan: DatabasePlan) -> Fault:
             ),
         ),
         confirm=lambda control: (
-            rows_of(run_sql(control, primary_region(control), "SELECT count(*) FROM pg_stat_replication"))
+            parse_rows(run_sql(control, primary_region(control), "SELECT count(*) FROM pg_stat_replication"))
             == [[len(control.plan.regions) - 2]]
         ),
-        follows=DOWN,
+        follows=DATABASE_POD_DOWN,
     )
 
 
 def _console_plaintext(region: LabRegion) -> Fault:
-    console = PlainConsole(region.name, (str(region.plan.pod_cidr),))
+    console = ServePlaintextConsole(region.name, (str(region.plan.pod_cidr),))
     return database_fault(
         "database-console-plaintext",
         f"the database console in {region.name} serves plain HTTP to its own region",
         "DB-FORM-019",
         console,
         confirm=console.is_active,
-        follows=FORMED | SERVED | {"SEC-TLS-002"},
+        follows=FORMATION_QUERIES | SQL_WRITES | {"SEC-TLS-002"},
     )
 
 
@@ -242,17 +244,17 @@ def _separate_cluster(region: LabRegion) -> Fault:
         "database-separate-cluster",
         f"{region.name} runs a separate database cluster under the planned names",
         "DB-FORM-002",
-        Reconfigured(region.name, lambda settings: settings.update(scope="alone"), anew=True),
-        confirm=lambda control: len(members(control)) < len(control.plan.regions),
-        follows=DOWN,
+        ReconfigureMember(region.name, lambda settings: settings.update(scope="alone"), wipe_data=True),
+        confirm=lambda control: len(list_members(control)) < len(control.plan.regions),
+        follows=DATABASE_POD_DOWN,
     )
 
 
 def _synchronous_off() -> Fault:
-    return replicated(
+    return patroni_config_fault(
         "database-synchronous-off",
         "writes are acknowledged before they are replicated to another region",
         "DB-FORM-014",
         {"synchronous_mode": False, "synchronous_mode_strict": False},
-        follows=SERVED | {"DB-FORM-010"},
+        follows=SQL_WRITES | {"DB-FORM-010"},
     )

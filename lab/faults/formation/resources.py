@@ -13,10 +13,10 @@ from analysis.core.plan import DatabasePlan
 from analysis.formation.members import database_of
 from lab.boot.seed import PAUSE_IMAGE
 from lab.cluster.manifests import STORAGE_CLASS
-from lab.faults.expectations import KNOCKED
+from lab.faults.expectations import TLS_PROBES
 from lab.faults.model import Control, Create, Delete, Fault, FaultError, Patch
-from lab.faults.steps.database import budget_path, database_fault
-from lab.faults.steps.objects import Edited, object_is_gone, object_is_there, object_says
+from lab.faults.steps.database import database_fault, pdb_path
+from lab.faults.steps.objects import EditObject, field_equals, object_exists, object_is_absent
 from lab.kube.objects import DEFAULT_CLASS
 from lab.topology import LabRegion, LabTopology
 
@@ -51,8 +51,8 @@ def _image_differs(plan: DatabasePlan, region: LabRegion) -> Fault:
         "database-image-differs",
         f"the StatefulSet in {region.name} specifies a different image from the other regions",
         "DB-FORM-009",
-        Edited(region.name, path, change_image),
-        confirm=object_says(region.name, path, ("spec", "updateStrategy", "type"), "OnDelete"),
+        EditObject(region.name, path, change_image),
+        confirm=field_equals(region.name, path, ("spec", "updateStrategy", "type"), "OnDelete"),
     )
 
 
@@ -64,12 +64,12 @@ def _no_default_class(region: LabRegion) -> Fault:
         f"{region.name} has no default StorageClass",
         "DB-FORM-016",
         Patch(region.name, path, patch),
-        confirm=object_says(region.name, path, ("metadata", "annotations", DEFAULT_CLASS), "false"),
+        confirm=field_equals(region.name, path, ("metadata", "annotations", DEFAULT_CLASS), "false"),
     )
 
 
 @dataclass(frozen=True)
-class PodBeside:
+class CreateColocatedPod:
     """Create an idle pod with the image and node of a database pod. No Service selects it.
 
     Attributes:
@@ -80,14 +80,14 @@ class PodBeside:
 
     region: str
     pods: str
-    standing: str
+    existing: str
     name: str
 
     def apply(self, control: Control) -> None:
         """Create the pod."""
-        existing = control.get(self.region, f"{self.pods}/{self.standing}")
+        existing = control.get(self.region, f"{self.pods}/{self.existing}")
         if existing is None:
-            raise FaultError(f"{self.region}: pod {self.standing} not found")
+            raise FaultError(f"{self.region}: pod {self.existing} not found")
         image = existing["spec"]["containers"][0]["image"]
         container = {"name": "cockroachdb", "image": image, "command": ["sleep", "infinity"]}
         manifest = {
@@ -114,16 +114,16 @@ def _two_on_a_node(plan: DatabasePlan, region: LabRegion) -> Fault:
         "database-two-on-a-node",
         f"two database pods of {region.name} are on the same node",
         "DB-FORM-015",
-        PodBeside(region.name, pods, f"{plan.service}-0", name),
-        confirm=object_is_there(region.name, f"{pods}/{name}"),
+        CreateColocatedPod(region.name, pods, f"{plan.service}-0", name),
+        confirm=object_exists(region.name, f"{pods}/{name}"),
         # The extra pod has no DNS record and no listener.
-        follows=KNOCKED | {"DB-FORM-020", "NET-DNS-008", "NET-DNS-019"},
+        follows=TLS_PROBES | {"DB-FORM-020", "NET-DNS-008", "NET-DNS-019"},
         layer=Layer.HYGIENE,
     )
 
 
 def _no_capacity(region: LabRegion) -> Fault:
-    hogs = [_hog(node.name) for node in region.nodes]
+    hogs = [_cpu_hog(node.name) for node in region.nodes]
     return database_fault(
         "database-no-capacity",
         f"CPU requests exceed the allocatable capacity of every node in {region.name}",
@@ -139,7 +139,7 @@ def _no_capacity(region: LabRegion) -> Fault:
     )
 
 
-def _hog(node: str) -> dict[str, Any]:
+def _cpu_hog(node: str) -> dict[str, Any]:
     container = {"name": "hog", "image": PAUSE_IMAGE, "resources": {"requests": {"cpu": "1000"}}}
     return {
         "apiVersion": "v1",
@@ -150,26 +150,26 @@ def _hog(node: str) -> dict[str, Any]:
 
 
 def _pdb_missing(plan: DatabasePlan, region: LabRegion) -> Fault:
-    path = budget_path(plan, region)
+    path = pdb_path(plan, region)
     return database_fault(
         "database-pdb-missing",
         f"the database in {region.name} has no PodDisruptionBudget",
         "DB-FORM-020",
         Delete(region.name, path),
-        confirm=object_is_gone(region.name, path),
+        confirm=object_is_absent(region.name, path),
         layer=Layer.HYGIENE,
     )
 
 
 def _pdb_selects_no_pods(plan: DatabasePlan, region: LabRegion) -> Fault:
-    path, keys = budget_path(plan, region), ("spec", "selector", "matchLabels", "app")
+    path, keys = pdb_path(plan, region), ("spec", "selector", "matchLabels", "app")
     patch = {"spec": {"selector": {"matchLabels": {"app": "cockroach"}}}}
     return database_fault(
         "database-pdb-selects-no-pods",
         f"the PodDisruptionBudget in {region.name} selects no database pod",
         "DB-FORM-020",
         Patch(region.name, path, patch),
-        confirm=object_says(region.name, path, keys, "cockroach"),
+        confirm=field_equals(region.name, path, keys, "cockroach"),
         layer=Layer.HYGIENE,
     )
 
@@ -182,7 +182,7 @@ def _namespace_in_wrong_cluster(plan: DatabasePlan, region: LabRegion, other: La
         f"the namespace {name} also exists in {region.name}",
         "DB-FORM-021",
         Create(region.name, "/api/v1/namespaces", manifest),
-        confirm=object_is_there(region.name, f"/api/v1/namespaces/{name}"),
+        confirm=object_exists(region.name, f"/api/v1/namespaces/{name}"),
     )
 
 
@@ -196,6 +196,6 @@ def _binding_wrong_namespace(plan: DatabasePlan, region: LabRegion) -> Fault:
         f"the RoleBinding of the database in {region.name} names the namespace default",
         "DB-FORM-023",
         Patch(region.name, path, {"subjects": subjects}),
-        confirm=object_says(region.name, path, ("subjects",), subjects),
+        confirm=field_equals(region.name, path, ("subjects",), subjects),
         layer=Layer.HYGIENE,
     )

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from lab.faults.expectations import SERVED
+from lab.faults.expectations import SQL_WRITES
 from lab.faults.model import Fault
-from lab.faults.steps.database import RELOAD, Statements, database_fault
-from lab.faults.steps.database_client import primary_region, rows_of, run_sql
+from lab.faults.steps.database import RELOAD, RunSql, database_fault
+from lab.faults.steps.database_client import parse_rows, primary_region, run_sql
 from lab.topology import LabTopology
 
 
@@ -22,7 +22,7 @@ def _clock_ahead() -> Fault:
         "database-clock-ahead",
         "the primary's clock is ahead by a second",
         "DB-FORM-022",
-        Statements(
+        RunSql(
             "",
             (
                 f"CREATE SCHEMA {schema}",
@@ -33,7 +33,7 @@ def _clock_ahead() -> Fault:
             (f"ALTER ROLE {user} IN DATABASE postgres RESET search_path", f"DROP SCHEMA {schema} CASCADE"),
         ),
         confirm=lambda control: (
-            rows_of(
+            parse_rows(
                 run_sql(control, primary_region(control), "SELECT clock_timestamp() > pg_catalog.clock_timestamp()")
             )
             == [[True]]
@@ -47,9 +47,9 @@ def _writes_refused() -> Fault:
         "database-writes-refused",
         "the database is read-only",
         "DB-FORM-012",
-        Statements("", (f"ALTER SYSTEM SET {setting} = on", RELOAD), (f"ALTER SYSTEM RESET {setting}", RELOAD)),
-        confirm=lambda control: rows_of(run_sql(control, primary_region(control), f"SHOW {setting}")) == [["on"]],
-        follows=frozenset({"DB-FORM-011"}) | SERVED,
+        RunSql("", (f"ALTER SYSTEM SET {setting} = on", RELOAD), (f"ALTER SYSTEM RESET {setting}", RELOAD)),
+        confirm=lambda control: parse_rows(run_sql(control, primary_region(control), f"SHOW {setting}")) == [["on"]],
+        follows=frozenset({"DB-FORM-011"}) | SQL_WRITES,
     )
 
 
@@ -58,7 +58,7 @@ def _rows_queued() -> Fault:
 
     Replication lag would have no effect, because the stand-in's primary serves all clients.
     """
-    return _inserts_changed(
+    return _insert_trigger_fault(
         "database-rows-queued",
         "inserts are acknowledged but not visible to readers",
         "DB-FORM-011",
@@ -70,7 +70,7 @@ def _rows_queued() -> Fault:
 
 def _writes_repeated() -> Fault:
     """Simulate unsafe retries with a trigger: the workload never retries, and TLS rules out a replaying proxy."""
-    return _inserts_changed(
+    return _insert_trigger_fault(
         "database-writes-repeated",
         "a non-idempotent write is applied twice",
         "DB-SURV-005",
@@ -80,7 +80,7 @@ def _writes_repeated() -> Fault:
     )
 
 
-def _inserts_changed(name: str, summary: str, requirement: str, table: str, timing: str, body: str) -> Fault:
+def _insert_trigger_fault(name: str, summary: str, requirement: str, table: str, timing: str, body: str) -> Fault:
     """Attach a PL/pgSQL row trigger to a table of the test database, through an event trigger in `template1`."""
     template = "template1"
     # The template is copied only on creation, so make the suite recreate its database.
@@ -89,7 +89,7 @@ def _inserts_changed(name: str, summary: str, requirement: str, table: str, timi
         name,
         summary,
         requirement,
-        Statements(
+        RunSql(
             "",
             (
                 drop_database,
@@ -106,7 +106,7 @@ def _inserts_changed(name: str, summary: str, requirement: str, table: str, timi
             database=template,
         ),
         confirm=lambda control: (
-            rows_of(
+            parse_rows(
                 run_sql(
                     control,
                     primary_region(control),

@@ -7,73 +7,75 @@ import json
 from analysis.core.layer import Layer
 from analysis.formation.members import database_of
 from lab.calico.control_plane import FEDERATION_ACCOUNT, TYPHA
-from lab.calico.felix import OWN_ADDRESS_ONLY, RAW_CHAIN
+from lab.calico.felix import ANTI_SPOOFING_RULE, RAW_CHAIN
 from lab.calico.felix import TABLE as FILTER_TABLE
 from lab.calico.policy.engine import TABLE
 from lab.calico.policy.seed import NAME
-from lab.faults.expectations import BETWEEN_REGIONS, DENIALS, UNCONNECTED
-from lab.faults.model import Command, Create, Delete, Fault, Patch
+from lab.faults.expectations import CROSS_REGION_FLOWS, DENIALS, FEDERATION_DOWN
+from lab.faults.model import Create, Delete, Fault, Patch, RunCommand
 from lab.faults.policy.enforcement import (
     UNDECLARED_CIDR,
     UNDECLARED_PORT,
-    others_closed,
-    restarted_member_stopped,
+    member_restart_blocked,
+    other_pods_isolated,
     undeclared_allow_rules,
 )
 from lab.faults.steps.calico.policy import (
     DATABASE,
     POLICIES,
     POLICY,
+    CreateNetworkSet,
     Rules,
-    SetOf,
-    another,
-    blind,
-    deny,
-    edited,
-    for_both,
+    allow_port,
+    append_rules,
+    deny_policy,
+    edit_policy,
+    global_policy,
     is_misspelt,
-    misspelt,
+    misspell_field,
     port_rules,
-    selecting,
-    with_rules,
+    replace_in_selectors,
+    revoke_pod_access,
     without_dns,
 )
 from lab.faults.steps.calico.topology import CALICO, EAST, LAB, OHIO, WEST
-from lab.faults.steps.node import place
-from lab.faults.steps.objects import Edited
-from lab.faults.steps.policy import PodRestarted, all_of, database_pod, says
+from lab.faults.steps.node import node_location
+from lab.faults.steps.objects import EditObject
+from lab.faults.steps.policy import RestartPod, all_of, database_pod_path, table_has
 
 _TYPHA = f"/apis/apps/v1/namespaces/calico-system/deployments/{TYPHA}"
 _OHIO_ADDRESSES = str(OHIO.plan.pod_cidr.network_address).removesuffix("0")
 _FEDERATION_ROLE = f"/apis/rbac.authorization.k8s.io/v1/clusterroles/{FEDERATION_ACCOUNT}"
 _PLAN = database_of(LAB.plan)
 _SQL, _CONSOLE = _PLAN.sql_port, _PLAN.console_port
-_UNUSED = 26258
+_UNUSED_PORT = 26258
 _CLIENT = 'app == "cockroachdb-client"'
-_STORE = 'app == "database-store"'
+_DCS = 'app == "database-store"'
 _DEFAULT_NAMESPACE = {"namespaceSelector": 'projectcalico.org/name == "default"'}
 _IMPOSSIBLE = f'geography == "{OHIO.name}" && geography == "{WEST.name}"'
 
 _ALLOW_ALL: Rules = [{"action": "Allow"}]
 
-_SET_OF_OHIO = SetOf(EAST, OHIO, database_pod(LAB, OHIO))
+_OHIO_NETWORK_SET = CreateNetworkSet(EAST, OHIO, database_pod_path(LAB, OHIO))
 
 FAULTS: tuple[Fault, ...] = (
     Fault(
         name="policy-extra-port",
-        summary=f"{OHIO.name} allows the unplanned port TCP {_UNUSED} from the database in {EAST.name}",
+        summary=f"{OHIO.name} allows the unplanned port TCP {_UNUSED_PORT} from the database in {EAST.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-007",
-        steps=for_both("TCP", _UNUSED),
-        confirm=all_of(says(OHIO, TABLE, f"tcp dport {_UNUSED}"), says(EAST, TABLE, f"tcp dport {_UNUSED}")),
+        steps=allow_port("TCP", _UNUSED_PORT),
+        confirm=all_of(
+            table_has(OHIO, TABLE, f"tcp dport {_UNUSED_PORT}"), table_has(EAST, TABLE, f"tcp dport {_UNUSED_PORT}")
+        ),
     ),
     Fault(
         name="policy-udp-left-open",
         summary=f"{OHIO.name} allows UDP {_SQL}, in addition to TCP, from the database in {EAST.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-007",
-        steps=for_both("UDP", _SQL),
-        confirm=all_of(says(OHIO, TABLE, f"udp dport {_SQL}"), says(EAST, TABLE, f"udp dport {_SQL}")),
+        steps=allow_port("UDP", _SQL),
+        confirm=all_of(table_has(OHIO, TABLE, f"udp dport {_SQL}"), table_has(EAST, TABLE, f"udp dport {_SQL}")),
     ),
     Fault(
         name="policy-allows-unauthorized-pods",
@@ -84,7 +86,7 @@ FAULTS: tuple[Fault, ...] = (
             Create(
                 OHIO.name,
                 POLICIES,
-                another(
+                global_policy(
                     "for-a-test",
                     order=10,
                     selector=DATABASE,
@@ -93,7 +95,7 @@ FAULTS: tuple[Fault, ...] = (
                 ),
             ),
         ),
-        confirm=says(OHIO, TABLE, "gnp/for-a-test/ingress/0"),
+        confirm=table_has(OHIO, TABLE, "gnp/for-a-test/ingress/0"),
         follows=frozenset({"NET-POL-015"}),
     ),
     Fault(
@@ -101,8 +103,8 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"the policy of {EAST.name} applies only to ingress",
         layer=Layer.POLICY,
         requirement="NET-POL-013",
-        steps=(Edited(EAST.name, POLICY, lambda _policy: {"spec": {"types": ["Ingress"], "egress": None}}),),
-        confirm=says(EAST, TABLE, "chain egress", present=False),
+        steps=(EditObject(EAST.name, POLICY, lambda _policy: {"spec": {"types": ["Ingress"], "egress": None}}),),
+        confirm=table_has(EAST, TABLE, "chain egress", present=False),
         follows=frozenset({"NET-POL-007", "NET-POL-014"}),
     ),
     Fault(
@@ -111,13 +113,13 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.POLICY,
         requirement="NET-POL-013",
         steps=(
-            edited(
+            edit_policy(
                 EAST,
-                egress=with_rules(
+                egress=append_rules(
                     {
                         "action": "Allow",
                         "protocol": "TCP",
-                        "destination": {"selector": _STORE, "nets": [str(EAST.plan.pod_cidr)]},
+                        "destination": {"selector": _DCS, "nets": [str(EAST.plan.pod_cidr)]},
                     }
                 ),
             ),
@@ -130,9 +132,11 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"an ingress selector in {EAST.name} requires a pod to be in both {OHIO.name} and {WEST.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-003",
-        steps=(edited(EAST, ingress=lambda rules: [rules[0] | {"source": {"selector": _IMPOSSIBLE}}, *rules[1:]]),),
-        confirm=says(EAST, TABLE, f"gnp/{NAME}/ingress/0", present=False),
-        follows=BETWEEN_REGIONS | DENIALS | {"NET-POL-004", "NET-POL-008"},
+        steps=(
+            edit_policy(EAST, ingress=lambda rules: [rules[0] | {"source": {"selector": _IMPOSSIBLE}}, *rules[1:]]),
+        ),
+        confirm=table_has(EAST, TABLE, f"gnp/{NAME}/ingress/0", present=False),
+        follows=CROSS_REGION_FLOWS | DENIALS | {"NET-POL-004", "NET-POL-008"},
     ),
     Fault(
         name="policy-selector-matches-nothing",
@@ -140,9 +144,9 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.POLICY,
         requirement="NET-POL-004",
         steps=(
-            edited(
+            edit_policy(
                 OHIO,
-                ingress=with_rules(
+                ingress=append_rules(
                     {
                         "action": "Allow",
                         "protocol": "TCP",
@@ -161,7 +165,7 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.POLICY,
         requirement="NET-POL-014",
         steps=(Delete(WEST.name, POLICY),),
-        confirm=says(WEST, TABLE, "chain", present=False),
+        confirm=table_has(WEST, TABLE, "chain", present=False),
         follows=DENIALS,
     ),
     Fault(
@@ -183,7 +187,7 @@ FAULTS: tuple[Fault, ...] = (
             Create(
                 OHIO.name,
                 POLICIES,
-                another(
+                global_policy(
                     "migration.allow-all",
                     tier="migration",
                     order=1,
@@ -194,7 +198,7 @@ FAULTS: tuple[Fault, ...] = (
                 ),
             ),
         ),
-        confirm=says(OHIO, TABLE, "gnp/migration.allow-all/ingress/0"),
+        confirm=table_has(OHIO, TABLE, "gnp/migration.allow-all/ingress/0"),
         # The tier shadows all later rules.
         follows=DENIALS | {"NET-POL-004"},
     ),
@@ -204,10 +208,10 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.POLICY,
         requirement="NET-POL-008",
         steps=(
-            edited(
+            edit_policy(
                 EAST,
-                ingress=selecting(f'"{EAST.name}", ', ""),
-                egress=selecting(f'"{EAST.name}", ', ""),
+                ingress=replace_in_selectors(f'"{EAST.name}", ', ""),
+                egress=replace_in_selectors(f'"{EAST.name}", ', ""),
             ),
         ),
         confirm=lambda control: (
@@ -220,8 +224,8 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"database pods in {EAST.name} may query DNS only over TCP",
         layer=Layer.POLICY,
         requirement="NET-POL-009",
-        steps=(edited(EAST, egress=without_dns("UDP")),),
-        confirm=says(EAST, TABLE, "udp dport 53", present=False),
+        steps=(edit_policy(EAST, egress=without_dns("UDP")),),
+        confirm=table_has(EAST, TABLE, "udp dport 53", present=False),
         # Resolvers try UDP first, so these pods resolve no names.
         follows=frozenset({"NET-DNS-007"}),
     ),
@@ -230,16 +234,16 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"database pods in {WEST.name} may query DNS only over UDP and cannot retry truncated responses",
         layer=Layer.POLICY,
         requirement="NET-POL-009",
-        steps=(edited(WEST, egress=without_dns("TCP")),),
-        confirm=says(WEST, TABLE, "tcp dport 53", present=False),
+        steps=(edit_policy(WEST, egress=without_dns("TCP")),),
+        confirm=table_has(WEST, TABLE, "tcp dport 53", present=False),
     ),
     Fault(
         name="policy-clients-blocked",
         summary=f"{WEST.name} selects clients by a label that they do not have",
         layer=Layer.POLICY,
         requirement="NET-POL-012",
-        steps=(edited(WEST, ingress=selecting(_CLIENT, 'app == "cockroachdb-clients"')),),
-        confirm=says(WEST, TABLE, f"gnp/{NAME}/ingress/1", present=False),
+        steps=(edit_policy(WEST, ingress=replace_in_selectors(_CLIENT, 'app == "cockroachdb-clients"')),),
+        confirm=table_has(WEST, TABLE, f"gnp/{NAME}/ingress/1", present=False),
         follows=DENIALS | {"NET-POL-004"},
     ),
     Fault(
@@ -247,8 +251,8 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"{OHIO.name} denies TCP {_CONSOLE} only from the database pods in {EAST.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-006",
-        steps=(Create(OHIO.name, POLICIES, deny("ingress", "source", EAST, _CONSOLE)),),
-        confirm=says(OHIO, TABLE, f"tcp dport {_CONSOLE} counter"),
+        steps=(Create(OHIO.name, POLICIES, deny_policy("ingress", "source", EAST, _CONSOLE)),),
+        confirm=table_has(OHIO, TABLE, f"tcp dport {_CONSOLE} counter"),
         follows=DENIALS,
     ),
     Fault(
@@ -256,22 +260,22 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"SQL from database pods in {EAST.name} to {WEST.name} is denied; the reverse is allowed",
         layer=Layer.POLICY,
         requirement="NET-POL-005",
-        steps=(Create(EAST.name, POLICIES, deny("egress", "destination", WEST, _SQL)),),
-        confirm=says(EAST, TABLE, f"tcp dport {_SQL} counter"),
+        steps=(Create(EAST.name, POLICIES, deny_policy("egress", "destination", WEST, _SQL)),),
+        confirm=table_has(EAST, TABLE, f"tcp dport {_SQL} counter"),
         follows=DENIALS,
     ),
     *undeclared_allow_rules(
         EAST,
         POLICY,
-        namespace=edited(EAST, ingress=with_rules({"action": "Allow", "source": _DEFAULT_NAMESPACE})),
-        address=edited(EAST, egress=with_rules({"action": "Allow", "destination": {"nets": [UNDECLARED_CIDR]}})),
-        port=edited(EAST, **port_rules("TCP", UNDECLARED_PORT)),
+        namespace=edit_policy(EAST, ingress=append_rules({"action": "Allow", "source": _DEFAULT_NAMESPACE})),
+        address=edit_policy(EAST, egress=append_rules({"action": "Allow", "destination": {"nets": [UNDECLARED_CIDR]}})),
+        port=edit_policy(EAST, **port_rules("TCP", UNDECLARED_PORT)),
     ),
-    others_closed(
+    other_pods_isolated(
         OHIO,
         EAST,
         POLICIES,
-        another(
+        global_policy(
             "quarantine",
             order=500,
             selector='!has(app) && projectcalico.org/namespace == "meshproof"',
@@ -293,14 +297,14 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"the API server pruned a misspelt field from the policy of {OHIO.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-022",
-        steps=(Edited(OHIO.name, POLICY, misspelt),),
+        steps=(EditObject(OHIO.name, POLICY, misspell_field),),
         confirm=is_misspelt,
     ),
-    restarted_member_stopped(
+    member_restart_blocked(
         LAB,
         OHIO,
-        edited(OHIO, egress=lambda rules: rules[:2]),
-        says(OHIO, TABLE, f"gnp/{NAME}/egress/2", present=False),
+        edit_policy(OHIO, egress=lambda rules: rules[:2]),
+        table_has(OHIO, TABLE, f"gnp/{NAME}/egress/2", present=False),
     ),
     Fault(
         name="federation-cannot-read-pods",
@@ -308,20 +312,20 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.CONTROL,
         requirement="NET-POL-016",
         steps=(
-            Edited(OHIO.name, _FEDERATION_ROLE, blind),
+            EditObject(OHIO.name, _FEDERATION_ROLE, revoke_pod_access),
             # RBAC changes do not affect an open watch, so restart Typha.
             Patch(EAST.name, _TYPHA, {"spec": {"template": {"metadata": {"annotations": {"restarted": "now"}}}}}),
         ),
-        confirm=says(EAST, TABLE, _OHIO_ADDRESSES, present=False),
-        follows=UNCONNECTED,
+        confirm=table_has(EAST, TABLE, _OHIO_ADDRESSES, present=False),
+        follows=FEDERATION_DOWN,
     ),
     Fault(
         name="policy-network-set-stale",
         summary=f"a GlobalNetworkSet in {EAST.name} has the previous IP of a database pod in {OHIO.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-016",
-        steps=(_SET_OF_OHIO, PodRestarted(OHIO, database_pod(LAB, OHIO))),
-        confirm=_SET_OF_OHIO.is_stale,
+        steps=(_OHIO_NETWORK_SET, RestartPod(OHIO, database_pod_path(LAB, OHIO))),
+        confirm=_OHIO_NETWORK_SET.is_stale,
         follows=frozenset({"NET-POL-011", "NET-POL-013"}),
     ),
     Fault(
@@ -330,13 +334,13 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.POLICY,
         requirement="NET-POL-011",
         steps=tuple(
-            Command(
-                place(node),
-                breaking=("nft", "flush", "chain", *FILTER_TABLE.split(), RAW_CHAIN),
-                mending=("nft", "add", "rule", *FILTER_TABLE.split(), RAW_CHAIN, OWN_ADDRESS_ONLY),
+            RunCommand(
+                node_location(node),
+                inject=("nft", "flush", "chain", *FILTER_TABLE.split(), RAW_CHAIN),
+                revert=("nft", "add", "rule", *FILTER_TABLE.split(), RAW_CHAIN, ANTI_SPOOFING_RULE),
             )
             for node in WEST.nodes
         ),
-        confirm=says(WEST, FILTER_TABLE, "spoofed", present=False),
+        confirm=table_has(WEST, FILTER_TABLE, "spoofed", present=False),
     ),
 )

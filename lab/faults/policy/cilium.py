@@ -12,11 +12,11 @@ from lab.faults.model import Create, Delete, Fault, Patch, Step
 from lab.faults.policy.enforcement import (
     UNDECLARED_CIDR,
     UNDECLARED_PORT,
-    others_closed,
-    restarted_member_stopped,
+    member_restart_blocked,
+    other_pods_isolated,
     undeclared_allow_rules,
 )
-from lab.faults.steps.cilium.components import AGENT, Restarted
+from lab.faults.steps.cilium.components import AGENT, WithRestart
 from lab.faults.steps.cilium.policy import (
     FROM_CLIENTS,
     FROM_DATABASE,
@@ -24,34 +24,34 @@ from lab.faults.steps.cilium.policy import (
     POLICY,
     TO_DATABASE,
     TO_DNS,
-    a_peer_is_lost,
-    api_has,
-    changed,
-    comment,
-    denial,
-    for_a_scraper,
-    line_says,
-    misspelt_as_applied,
-    node_lacks,
-    node_says,
-    of_any_protocol,
-    of_anybody,
-    of_no_cluster,
-    only_dns,
-    polices_nothing,
-    unless,
+    add_scraper_rule,
+    apply_misspelt_policy,
+    deny_policy,
+    edit_policy,
+    excluding,
+    ingress_is_edited,
+    keep_only_dns,
+    peer_is_unknown,
+    remove_cluster_label,
+    rule_comment,
+    rule_has,
+    ruleset_has,
+    ruleset_is_empty,
+    ruleset_lacks,
+    with_any_protocol,
     with_port,
-    without,
+    without_pod_labels,
     without_port,
+    without_rule,
 )
 from lab.faults.steps.cilium.topology import CILIUM, CONFIG, EASTUS, EUROPE, LAB, WESTUS
-from lab.faults.steps.objects import object_is_there
+from lab.faults.steps.objects import object_exists
 from lab.topology import LabRegion
 
 _STRAY_PORT = "26258"
 _NAMESPACED = f"{CILIUM}/namespaces/{EASTUS.name}/ciliumnetworkpolicies"
 
-DATABASE_SHUT_OUT = frozenset(
+_DATABASE_ISOLATED = frozenset(
     {
         "DB-FORM-001",
         "DB-FORM-002",
@@ -71,20 +71,20 @@ DATABASE_SHUT_OUT = frozenset(
 """Affected when database pods cannot reach their peers, the DCS or DNS."""
 
 
-def _restarted(region: LabRegion, **settings: str) -> Step:
+def _restart_with(region: LabRegion, **settings: str) -> Step:
     """Change cilium-config and restart the agents, which read it only at start-up."""
-    return Restarted(Patch(region.name, CONFIG, {"data": settings}), region.name, (AGENT,))
+    return WithRestart(Patch(region.name, CONFIG, {"data": settings}), region.name, (AGENT,))
 
 
-_DENIAL = denial({"matchLabels": {"app": "cockroachdb"}}, WESTUS, 26257)
+_DENY_SQL = deny_policy({"matchLabels": {"app": "cockroachdb"}}, WESTUS, 26257)
 _DEFAULT_NAMESPACE = {"matchLabels": {NAMESPACE_KEY: "default", CLUSTER_KEY: str(EASTUS.plan.cluster_name)}}
-_STRANGERS = {
+_UNLABELLED_PODS = {
     "matchLabels": {NAMESPACE_KEY: "meshproof"},
     "matchExpressions": [{"key": "app", "operator": "DoesNotExist"}],
 }
-_QUARANTINE = denial(_STRANGERS, EASTUS, 8080, ingress=[{"fromEntities": ["all"]}])
+_QUARANTINE = deny_policy(_UNLABELLED_PODS, EASTUS, 8080, ingress=[{"fromEntities": ["all"]}])
 
-_LET_CLIENTS_IN: dict[str, Any] = {
+_ALLOW_CLIENTS: dict[str, Any] = {
     "apiVersion": "cilium.io/v2",
     "kind": "CiliumNetworkPolicy",
     "metadata": {"name": "allow-clients"},
@@ -113,17 +113,19 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.POLICY,
         requirement="NET-POL-007",
         steps=(
-            changed(WESTUS, ingress=with_port(FROM_DATABASE, _STRAY_PORT), egress=with_port(TO_DATABASE, _STRAY_PORT)),
+            edit_policy(
+                WESTUS, ingress=with_port(FROM_DATABASE, _STRAY_PORT), egress=with_port(TO_DATABASE, _STRAY_PORT)
+            ),
         ),
-        confirm=line_says(WESTUS, "egress", TO_DATABASE, _STRAY_PORT),
+        confirm=rule_has(WESTUS, "egress", TO_DATABASE, _STRAY_PORT),
     ),
     Fault(
         name="policy-allows-unlabelled-pods",
         summary=f"the policy of {EASTUS.name} selects clients only by cluster and namespace",
         layer=Layer.POLICY,
         requirement="NET-POL-011",
-        steps=(changed(EASTUS, ingress=of_anybody(FROM_CLIENTS)),),
-        confirm=api_has(EASTUS, of_anybody(FROM_CLIENTS)),
+        steps=(edit_policy(EASTUS, ingress=without_pod_labels(FROM_CLIENTS)),),
+        confirm=ingress_is_edited(EASTUS, without_pod_labels(FROM_CLIENTS)),
         # The pods of the label change test are allowed before they get the label.
         follows=frozenset({"NET-POL-015"}),
     ),
@@ -132,8 +134,8 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"the policy of {EUROPE.name} opens the database's ports for any protocol",
         layer=Layer.POLICY,
         requirement="NET-POL-007",
-        steps=(changed(EUROPE, ingress=of_any_protocol(FROM_DATABASE), egress=of_any_protocol(TO_DATABASE)),),
-        confirm=line_says(EUROPE, "egress", TO_DATABASE, "udp"),
+        steps=(edit_policy(EUROPE, ingress=with_any_protocol(FROM_DATABASE), egress=with_any_protocol(TO_DATABASE)),),
+        confirm=rule_has(EUROPE, "egress", TO_DATABASE, "udp"),
     ),
     Fault(
         name="policy-without-egress",
@@ -141,7 +143,7 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.POLICY,
         requirement="NET-POL-013",
         steps=(Patch(WESTUS.name, POLICY, {"spec": {"egress": None}}),),
-        confirm=node_lacks(WESTUS, "chain egress-"),
+        confirm=ruleset_lacks(WESTUS, "chain egress-"),
         follows=frozenset({"NET-POL-007", "NET-POL-014"}),
     ),
     Fault(
@@ -150,13 +152,13 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.POLICY,
         requirement="NET-POL-003",
         steps=(
-            changed(
+            edit_policy(
                 EASTUS,
-                ingress=unless(FROM_DATABASE, "geography", *(region.name for region in LAB.regions)),
+                ingress=excluding(FROM_DATABASE, "geography", *(region.name for region in LAB.regions)),
             ),
         ),
-        confirm=node_lacks(EASTUS, comment("ingress", FROM_DATABASE)),
-        follows=DATABASE_SHUT_OUT | DENIALS | {"NET-POL-005", "NET-POL-006", "NET-POL-008"},
+        confirm=ruleset_lacks(EASTUS, rule_comment("ingress", FROM_DATABASE)),
+        follows=_DATABASE_ISOLATED | DENIALS | {"NET-POL-005", "NET-POL-006", "NET-POL-008"},
     ),
     Fault(
         name="policy-missing-in-a-cluster",
@@ -164,7 +166,7 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.POLICY,
         requirement="NET-POL-014",
         steps=(Delete(EUROPE.name, POLICY),),
-        confirm=polices_nothing(EUROPE),
+        confirm=ruleset_is_empty(EUROPE),
         follows=DENIALS,
     ),
     Fault(
@@ -172,30 +174,30 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"{WESTUS.name} selects the metrics scraper by a label that no pod has",
         layer=Layer.POLICY,
         requirement="NET-POL-004",
-        steps=(changed(WESTUS, ingress=for_a_scraper),),
-        confirm=api_has(WESTUS, for_a_scraper),
+        steps=(edit_policy(WESTUS, ingress=add_scraper_rule),),
+        confirm=ingress_is_edited(WESTUS, add_scraper_rule),
         follows=frozenset({"NET-POL-011"}),
     ),
     *undeclared_allow_rules(
         EASTUS,
         POLICY,
-        namespace=changed(EASTUS, ingress=lambda rules: rules.append({"fromEndpoints": [_DEFAULT_NAMESPACE]})),
-        address=changed(EASTUS, egress=lambda rules: rules.append({"toCIDR": [UNDECLARED_CIDR]})),
-        port=changed(
+        namespace=edit_policy(EASTUS, ingress=lambda rules: rules.append({"fromEndpoints": [_DEFAULT_NAMESPACE]})),
+        address=edit_policy(EASTUS, egress=lambda rules: rules.append({"toCIDR": [UNDECLARED_CIDR]})),
+        port=edit_policy(
             EASTUS,
             ingress=with_port(FROM_DATABASE, str(UNDECLARED_PORT)),
             egress=with_port(TO_DATABASE, str(UNDECLARED_PORT)),
         ),
     ),
-    others_closed(WESTUS, EASTUS, POLICIES, _QUARANTINE),
-    restarted_member_stopped(LAB, WESTUS, changed(WESTUS, egress=only_dns), node_lacks(WESTUS, "dport 2379")),
+    other_pods_isolated(WESTUS, EASTUS, POLICIES, _QUARANTINE),
+    member_restart_blocked(LAB, WESTUS, edit_policy(WESTUS, egress=keep_only_dns), ruleset_lacks(WESTUS, "dport 2379")),
     Fault(
         name="policy-only-audited",
         summary=f"agents in {WESTUS.name} run in policy audit mode",
         layer=Layer.POLICY,
         requirement="NET-POL-011",
-        steps=(_restarted(WESTUS, **{"policy-audit-mode": "true"}),),
-        confirm=polices_nothing(WESTUS),
+        steps=(_restart_with(WESTUS, **{"policy-audit-mode": "true"}),),
+        confirm=ruleset_is_empty(WESTUS),
         follows=DENIALS,
     ),
     Fault(
@@ -203,8 +205,8 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"policy enforcement is disabled in {EASTUS.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-013",
-        steps=(_restarted(EASTUS, **{"enable-policy": "never"}),),
-        confirm=polices_nothing(EASTUS),
+        steps=(_restart_with(EASTUS, **{"enable-policy": "never"}),),
+        confirm=ruleset_is_empty(EASTUS),
         follows=DENIALS,
     ),
     Fault(
@@ -212,8 +214,8 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"peer selectors in the policy of {WESTUS.name} omit the cluster",
         layer=Layer.POLICY,
         requirement="NET-POL-019",
-        steps=(changed(WESTUS, ingress=of_no_cluster, egress=of_no_cluster),),
-        confirm=api_has(WESTUS, of_no_cluster),
+        steps=(edit_policy(WESTUS, ingress=remove_cluster_label, egress=remove_cluster_label),),
+        confirm=ingress_is_edited(WESTUS, remove_cluster_label),
         # Egress rules for local peers then match peers in every cluster.
         follows=frozenset({"NET-POL-013"}),
     ),
@@ -222,8 +224,8 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"a client selector in {EASTUS.name} omits the namespace, so it defaults to the policy's own",
         layer=Layer.POLICY,
         requirement="NET-POL-020",
-        steps=(Create(EASTUS.name, _NAMESPACED, _LET_CLIENTS_IN),),
-        confirm=object_is_there(EASTUS.name, f"{_NAMESPACED}/{_LET_CLIENTS_IN['metadata']['name']}"),
+        steps=(Create(EASTUS.name, _NAMESPACED, _ALLOW_CLIENTS),),
+        confirm=object_exists(EASTUS.name, f"{_NAMESPACED}/{_ALLOW_CLIENTS['metadata']['name']}"),
         follows=frozenset({"NET-POL-004"}),
     ),
     Fault(
@@ -231,54 +233,54 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"the policy of {EASTUS.name} allows remote database pods but not local ones",
         layer=Layer.POLICY,
         requirement="NET-POL-008",
-        steps=(changed(EASTUS, ingress=unless(FROM_DATABASE, "geography", EASTUS.name)),),
-        confirm=api_has(EASTUS, unless(FROM_DATABASE, "geography", EASTUS.name)),
-        follows=DATABASE_SHUT_OUT | DENIALS,
+        steps=(edit_policy(EASTUS, ingress=excluding(FROM_DATABASE, "geography", EASTUS.name)),),
+        confirm=ingress_is_edited(EASTUS, excluding(FROM_DATABASE, "geography", EASTUS.name)),
+        follows=_DATABASE_ISOLATED | DENIALS,
     ),
     Fault(
         name="policy-blocks-dns",
         summary=f"the policy of {WESTUS.name} has no rule for DNS",
         layer=Layer.POLICY,
         requirement="NET-POL-009",
-        steps=(changed(WESTUS, egress=without(TO_DNS)),),
-        confirm=node_lacks(WESTUS, "dport 53"),
-        follows=DATABASE_SHUT_OUT | {"NET-DNS-007"},
+        steps=(edit_policy(WESTUS, egress=without_rule(TO_DNS)),),
+        confirm=ruleset_lacks(WESTUS, "dport 53"),
+        follows=_DATABASE_ISOLATED | {"NET-DNS-007"},
     ),
     Fault(
         name="policy-blocks-clients",
         summary=f"the policy of {EUROPE.name} has no ingress rule for clients",
         layer=Layer.POLICY,
         requirement="NET-POL-012",
-        steps=(changed(EUROPE, ingress=without(FROM_CLIENTS)),),
-        confirm=node_lacks(EUROPE, comment("ingress", FROM_CLIENTS)),
-        follows=DATABASE_SHUT_OUT | DENIALS,
+        steps=(edit_policy(EUROPE, ingress=without_rule(FROM_CLIENTS)),),
+        confirm=ruleset_lacks(EUROPE, rule_comment("ingress", FROM_CLIENTS)),
+        follows=_DATABASE_ISOLATED | DENIALS,
     ),
     Fault(
         name="policy-blocks-sql-one-way",
         summary=f"database pods in {EASTUS.name} may not connect to port 26257",
         layer=Layer.POLICY,
         requirement="NET-POL-005",
-        steps=(changed(EASTUS, egress=without_port(TO_DATABASE, 26257)),),
-        confirm=line_says(EASTUS, "egress", TO_DATABASE, "26257", present=False),
-        follows=DATABASE_SHUT_OUT | DENIALS | {"NET-POL-008"},
+        steps=(edit_policy(EASTUS, egress=without_port(TO_DATABASE, 26257)),),
+        confirm=rule_has(EASTUS, "egress", TO_DATABASE, "26257", present=False),
+        follows=_DATABASE_ISOLATED | DENIALS | {"NET-POL-008"},
     ),
     Fault(
         name="policy-blocks-console-one-way",
         summary=f"database pods in {WESTUS.name} deny port 8080 from other database pods",
         layer=Layer.POLICY,
         requirement="NET-POL-006",
-        steps=(changed(WESTUS, ingress=without_port(FROM_DATABASE, 8080)),),
-        confirm=line_says(WESTUS, "ingress", FROM_DATABASE, "8080", present=False),
-        follows=DATABASE_SHUT_OUT | DENIALS | {"NET-POL-008"},
+        steps=(edit_policy(WESTUS, ingress=without_port(FROM_DATABASE, 8080)),),
+        confirm=rule_has(WESTUS, "ingress", FROM_DATABASE, "8080", present=False),
+        follows=_DATABASE_ISOLATED | DENIALS | {"NET-POL-008"},
     ),
     Fault(
         name="policy-denied-by-another",
         summary=f"a deny policy in {EASTUS.name} overrides the rule that allows SQL from {WESTUS.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-005",
-        steps=(Create(EASTUS.name, POLICIES, _DENIAL),),
-        confirm=node_says(EASTUS, '"ccnp/quarantine/ingressDeny/0"'),
-        follows=DATABASE_SHUT_OUT | DENIALS | {"NET-POL-012"},
+        steps=(Create(EASTUS.name, POLICIES, _DENY_SQL),),
+        confirm=ruleset_has(EASTUS, '"ccnp/quarantine/ingressDeny/0"'),
+        follows=_DATABASE_ISOLATED | DENIALS | {"NET-POL-012"},
     ),
     Fault(
         name="policy-remote-pods-unknown",
@@ -292,16 +294,16 @@ FAULTS: tuple[Fault, ...] = (
                 {"metadata": {"annotations": {NAMESPACE_ANNOTATION: "false"}}},
             ),
         ),
-        confirm=a_peer_is_lost(EASTUS, WESTUS),
-        follows=DATABASE_SHUT_OUT | {"NET-POL-005", "NET-POL-006"},
+        confirm=peer_is_unknown(EASTUS, WESTUS),
+        follows=_DATABASE_ISOLATED | {"NET-POL-005", "NET-POL-006"},
     ),
     Fault(
         name="policy-with-a-misspelt-field",
         summary=f"the API server pruned a misspelt peer selector from the policy of {EUROPE.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-022",
-        steps=(misspelt_as_applied(EUROPE),),
-        confirm=line_says(EUROPE, "ingress", FROM_CLIENTS, "saddr", present=False),
+        steps=(apply_misspelt_policy(EUROPE),),
+        confirm=rule_has(EUROPE, "ingress", FROM_CLIENTS, "saddr", present=False),
         follows=frozenset({"NET-POL-011", "NET-POL-015"}),
     ),
 )

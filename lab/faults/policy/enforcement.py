@@ -9,25 +9,25 @@ from analysis.core.plan import Cni, PolicyPlan
 from analysis.formation.members import database_of
 from lab.calico.policy.engine import TABLE as CALICO_TABLE
 from lab.cilium.policy.enforcer import TABLE as CILIUM_TABLE
-from lab.faults.expectations import BETWEEN_REGIONS, DENIALS, DOWN
+from lab.faults.expectations import CROSS_REGION_FLOWS, DATABASE_POD_DOWN, DENIALS
 from lab.faults.model import Confirm, Create, Fault, Patch, Step
-from lab.faults.steps.node import between, dropped_in, filtered_in, place, table_is_loaded
-from lab.faults.steps.objects import object_is_there, object_says
+from lab.faults.steps.node import drop_in_region, filter_region, match_pod_traffic, node_location, table_is_loaded
+from lab.faults.steps.objects import field_equals, object_exists
 from lab.faults.steps.policy import (
-    FLUSHER,
-    KEEPER,
-    LET_IN,
-    LET_IN_FIRST,
-    Meddling,
-    PodRestarted,
+    ACCEPT_NODEPORT_SCRIPT,
+    FLUSH_SCRIPT,
+    FREEZE_SCRIPT,
+    NODEPORT_COMMENT,
+    RestartPod,
+    TamperWithTable,
     all_of,
-    database_pod,
+    database_pod_path,
     is_not_ready,
-    says,
+    table_has,
 )
 from lab.topology import LabRegion, LabTopology
 
-MEMBER_STOPPED = BETWEEN_REGIONS | {
+_MEMBER_BLOCKED = CROSS_REGION_FLOWS | {
     "NET-DNS-006",
     "NET-DNS-008",
     "NET-DNS-009",
@@ -37,7 +37,7 @@ MEMBER_STOPPED = BETWEEN_REGIONS | {
 }
 """DNS and policy requirements affected when policy prevents a database member from starting."""
 
-_USUAL_PORT = 5432
+_POSTGRESQL_PORT = 5432
 
 UNDECLARED_CIDR, UNDECLARED_PORT = "198.51.100.77/32", 41234
 
@@ -59,7 +59,7 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
 
 
 def _label_missing_from_template(lab: LabTopology, region: LabRegion) -> Fault:
-    plan, label = database_of(lab.plan), _label(lab)
+    plan, label = database_of(lab.plan), _region_label(lab)
     path = f"/apis/apps/v1/namespaces/{plan.namespace(region.name)}/statefulsets/{plan.service}"
     keys = ("spec", "template", "metadata", "labels")
     return Fault(
@@ -72,21 +72,21 @@ def _label_missing_from_template(lab: LabTopology, region: LabRegion) -> Fault:
             Patch(region.name, path, {"spec": {"updateStrategy": {"type": "OnDelete"}}}),
             Patch(region.name, path, {"spec": {"template": {"metadata": {"labels": {label: None}}}}}),
         ),
-        confirm=object_says(region.name, path, (*keys, label), None),
+        confirm=field_equals(region.name, path, (*keys, label), None),
     )
 
 
 def _label_missing_on_a_pod(lab: LabTopology, region: LabRegion) -> Fault:
-    label = _label(lab)
+    label = _region_label(lab)
     return Fault(
         name="policy-label-missing-on-a-pod",
         summary=f"a database pod in {region.name} lacks the label {label}, so the policy does not select it",
         layer=Layer.POLICY,
         requirement="NET-POL-002",
-        steps=(Patch(region.name, database_pod(lab, region), {"metadata": {"labels": {label: None}}}),),
-        confirm=object_says(region.name, database_pod(lab, region), ("metadata", "labels", label), None),
+        steps=(Patch(region.name, database_pod_path(lab, region), {"metadata": {"labels": {label: None}}}),),
+        confirm=field_equals(region.name, database_pod_path(lab, region), ("metadata", "labels", label), None),
         # Its peers may no longer connect to it, and unauthorized clients may.
-        follows=BETWEEN_REGIONS | DENIALS | {"NET-POL-004", "NET-POL-008", "NET-POL-012", "NET-POL-014"},
+        follows=CROSS_REGION_FLOWS | DENIALS | {"NET-POL-004", "NET-POL-008", "NET-POL-012", "NET-POL-014"},
     )
 
 
@@ -96,8 +96,8 @@ def _not_enforced(region: LabRegion, table: str) -> Fault:
         summary=f"a firewall script on the nodes of {region.name} flushes the policy rules",
         layer=Layer.POLICY,
         requirement="NET-POL-011",
-        steps=tuple(Meddling(node, table, FLUSHER) for node in region.nodes),
-        confirm=says(region, table, "chain", present=False),
+        steps=tuple(TamperWithTable(node, table, FLUSH_SCRIPT) for node in region.nodes),
+        confirm=table_has(region, table, "chain", present=False),
         follows=DENIALS,
     )
 
@@ -112,10 +112,10 @@ def _rules_stuck(region: LabRegion, table: str) -> Fault:
         summary=f"a script on the nodes of {region.name} reverts every update of the policy rules",
         layer=Layer.POLICY,
         requirement="NET-POL-015",
-        steps=tuple(Meddling(target, table, KEEPER) for target in region.nodes),
-        confirm=lambda control: control.run(place(node), ["sh", "-c", probe], check=False).code == 0,
+        steps=tuple(TamperWithTable(target, table, FREEZE_SCRIPT) for target in region.nodes),
+        confirm=lambda control: control.run(node_location(node), ["sh", "-c", probe], check=False).code == 0,
         # The frozen rules deny all pods created later, including the test pods.
-        follows=BETWEEN_REGIONS | DENIALS - {"NET-POL-015"} | {"NET-POL-008", "NET-POL-012"},
+        follows=CROSS_REGION_FLOWS | DENIALS - {"NET-POL-015"} | {"NET-POL-008", "NET-POL-012"},
     )
 
 
@@ -126,9 +126,9 @@ def _open_through_node_ports(region: LabRegion, table: str) -> Fault:
         summary=f"nodes in {region.name} accept NodePort traffic before evaluating policy",
         layer=Layer.POLICY,
         requirement="NET-POL-011",
-        steps=tuple(Meddling(node, table, LET_IN_FIRST) for node in region.nodes),
+        steps=tuple(TamperWithTable(node, table, ACCEPT_NODEPORT_SCRIPT) for node in region.nodes),
         # A node has no rules until it runs a pod that a policy selects.
-        confirm=says(region, table, LET_IN),
+        confirm=table_has(region, table, NODEPORT_COMMENT),
     )
 
 
@@ -136,25 +136,25 @@ def _masked_host_firewall(source: LabRegion, target: LabRegion) -> Fault:
     """Drop a port that the policy also denies, which becomes visible only when the policy is removed."""
     return Fault(
         name="policy-masks-host-firewall",
-        summary=f"a host firewall in {source.name} drops TCP {_USUAL_PORT} to {target.name}",
+        summary=f"a host firewall in {source.name} drops TCP {_POSTGRESQL_PORT} to {target.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-017",
-        steps=dropped_in(source, f"{between(source, target)} tcp dport {_USUAL_PORT}"),
-        confirm=table_is_loaded(place(source.nodes[1])),
+        steps=drop_in_region(source, f"{match_pod_traffic(source, target)} tcp dport {_POSTGRESQL_PORT}"),
+        confirm=table_is_loaded(node_location(source.nodes[1])),
         follows=frozenset({"NET-POL-001", "NET-POL-015"}),
     )
 
 
 def _source_nat(lab: LabTopology, source: LabRegion, target: LabRegion) -> Fault:
     ports = ", ".join(map(str, database_of(lab.plan).ports))
-    rule = f"{between(source, target)} tcp dport {{ {ports} }} counter masquerade"
+    rule = f"{match_pod_traffic(source, target)} tcp dport {{ {ports} }} counter masquerade"
     return Fault(
         name="policy-source-nat",
         summary=f"nodes in {source.name} apply SNAT to traffic for the database in {target.name}",
         layer=Layer.POLICY,
         requirement="NET-POL-005",
-        steps=filtered_in(source, f"  chain postrouting {{ type nat hook postrouting priority 90; {rule}; }}"),
-        confirm=table_is_loaded(place(source.nodes[1])),
+        steps=filter_region(source, f"  chain postrouting {{ type nat hook postrouting priority 90; {rule}; }}"),
+        confirm=table_is_loaded(node_location(source.nodes[1])),
         # SNAT also affects remote clients, and unauthorized clients are denied for the wrong reason.
         follows=DENIALS | {"NET-POL-006", "NET-POL-001", "NET-POL-012", "NET-POD-004"},
     )
@@ -168,8 +168,8 @@ def _readiness_blocked(lab: LabTopology, region: LabRegion, pod_devices: str) ->
         summary=f"kubelets in {region.name} cannot reach the readiness port of their pods",
         layer=Layer.POLICY,
         requirement="NET-POL-010",
-        steps=filtered_in(region, f"  chain output {{ type filter hook output priority -10; {rule}; }}"),
-        confirm=is_not_ready(database_pod(lab, region), region),
+        steps=filter_region(region, f"  chain output {{ type filter hook output priority -10; {rule}; }}"),
+        confirm=is_not_ready(database_pod_path(lab, region), region),
         follows=frozenset({"DB-FORM-002", "DB-FORM-003", "DB-FORM-004", "DB-FORM-018", "NET-POL-021"}),
         database=True,
     )
@@ -205,7 +205,7 @@ def undeclared_allow_rules(
     )
 
 
-def others_closed(
+def other_pods_isolated(
     region: LabRegion, source: LabRegion, policies: str, policy: dict[str, Any], follows: frozenset[str] = frozenset()
 ) -> Fault:
     """Return a fault that denies traffic from `source` to non-database pods in `region`.
@@ -219,29 +219,29 @@ def others_closed(
         layer=Layer.POLICY,
         requirement="NET-POL-001",
         steps=(Create(region.name, policies, policy),),
-        confirm=object_is_there(region.name, f"{policies}/{name}"),
+        confirm=object_exists(region.name, f"{policies}/{name}"),
         # The selector may briefly match no pod.
         follows=DENIALS | follows | {"NET-POL-004"},
     )
 
 
-def restarted_member_stopped(lab: LabTopology, region: LabRegion, only_dns: Step, enforced: Confirm) -> Fault:
+def member_restart_blocked(lab: LabTopology, region: LabRegion, only_dns: Step, enforced: Confirm) -> Fault:
     """Return a fault whose policy spares established connections but prevents a member from restarting.
 
     `only_dns` restricts egress to DNS, and `enforced` confirms that the nodes have programmed it.
     """
-    pod = database_pod(lab, region)
+    pod = database_pod_path(lab, region)
     return Fault(
         name="policy-stops-a-restarted-member",
         summary=f"the policy of {region.name} allows only DNS egress, so a restarted member never becomes Ready",
         layer=Layer.POLICY,
         requirement="NET-POL-021",
-        steps=(only_dns, PodRestarted(region, pod)),
+        steps=(only_dns, RestartPod(region, pod)),
         confirm=all_of(enforced, is_not_ready(pod, region)),
-        follows=DOWN | MEMBER_STOPPED | DENIALS,
+        follows=DATABASE_POD_DOWN | _MEMBER_BLOCKED | DENIALS,
         database=True,
     )
 
 
-def _label(lab: LabTopology) -> str:
+def _region_label(lab: LabTopology) -> str:
     return (lab.plan.policy or PolicyPlan((), ())).region_label

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from analysis.core.layer import Layer
 from lab.calico.birdconfig import TUNNEL_DEVICE
-from lab.faults.expectations import REMOTE_NAMES
-from lab.faults.model import Command, Fault, Patch
+from lab.faults.expectations import REMOTE_DNS
+from lab.faults.model import Fault, Patch, RunCommand
 from lab.faults.steps.calico.topology import CALICO, EAST, OHIO, WEST
-from lab.faults.steps.node import command_succeeds, filtered_in, place, table_is_loaded
-from lab.faults.steps.objects import object_says
+from lab.faults.steps.node import command_succeeds, filter_region, node_location, table_is_loaded
+from lab.faults.steps.objects import field_equals
 
 _A, _, _LAST = EAST.nodes[1:]
-_HERE = ("dev", "lo", "table", "main", "metric", "1")
+_LOCAL_ROUTE = ("dev", "lo", "table", "main", "metric", "1")
 
 FAULTS: tuple[Fault, ...] = (
     Fault(
@@ -19,13 +19,13 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"{OHIO.name} drops traffic from other clusters to its ClusterIPs",
         layer=Layer.SERVICE,
         requirement="NET-POD-008",
-        steps=filtered_in(
+        steps=filter_region(
             OHIO,
             "  chain prerouting { type filter hook prerouting priority -200; "
             f'iifname "{TUNNEL_DEVICE}" ip daddr {OHIO.plan.service_cidr} counter drop; }}',
         ),
-        confirm=table_is_loaded(place(OHIO.nodes[-1])),
-        follows=REMOTE_NAMES,
+        confirm=table_is_loaded(node_location(OHIO.nodes[-1])),
+        follows=REMOTE_DNS,
     ),
     Fault(
         name="egress-not-masqueraded",
@@ -33,7 +33,7 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.POLICY,
         requirement="NET-POD-009",
         steps=(Patch(WEST.name, f"{CALICO}/ippools/default-ipv4-ippool", {"spec": {"natOutgoing": False}}),),
-        confirm=object_says(WEST.name, f"{CALICO}/ippools/default-ipv4-ippool", ("spec", "natOutgoing"), False),
+        confirm=field_equals(WEST.name, f"{CALICO}/ippools/default-ipv4-ippool", ("spec", "natOutgoing"), False),
         follows=frozenset({"NET-MTU-005", "NET-DNS-012"}),
     ),
     Fault(
@@ -42,12 +42,12 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.FIB,
         requirement="NET-POD-011",
         steps=(
-            Command(
-                place(_LAST),
-                ("ip", "route", "add", "local", str(_LAST.block), *_HERE),
-                ("ip", "route", "del", "local", str(_LAST.block), *_HERE),
+            RunCommand(
+                node_location(_LAST),
+                ("ip", "route", "add", "local", str(_LAST.block), *_LOCAL_ROUTE),
+                ("ip", "route", "del", "local", str(_LAST.block), *_LOCAL_ROUTE),
             ),
         ),
-        confirm=command_succeeds(place(_A), ("ping", "-c", "1", "-W", "1", str(_LAST.block[-2]))),
+        confirm=command_succeeds(node_location(_A), ("ping", "-c", "1", "-W", "1", str(_LAST.block[-2]))),
     ),
 )

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from analysis.core.layer import Layer
 from lab.cilium.datapath import HOST_DEVICE
-from lab.faults.model import Fault, Filter
+from lab.faults.model import Fault, NftFilter
 from lab.faults.steps.cilium.topology import EASTUS, EUROPE, WESTUS
-from lab.faults.steps.node import command_succeeds, filtered_in, place, table_is_loaded
+from lab.faults.steps.node import command_succeeds, filter_region, node_location, table_is_loaded
 from lab.topology import EGRESS
 
 _A, _, _LAST = EASTUS.nodes
@@ -17,13 +17,13 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"traffic to kube-dns in {EASTUS.name} is redirected to DNS in {WESTUS.name}",
         layer=Layer.SERVICE,
         requirement="NET-POD-008",
-        steps=filtered_in(
+        steps=filter_region(
             EASTUS,
             "  chain services { type nat hook prerouting priority dstnat - 10; "
             f"ip daddr {EASTUS.plan.dns_address} meta l4proto {{ tcp, udp }} th dport 53 "
             f"dnat ip to {WESTUS.nodes[0].address}:{WESTUS.dns_port}; }}",
         ),
-        confirm=table_is_loaded(place(EASTUS.nodes[-1])),
+        confirm=table_is_loaded(node_location(EASTUS.nodes[-1])),
         # The wrong cluster answers queries for local names.
         follows=frozenset({"NET-DNS-007", "NET-DNS-018"}),
     ),
@@ -34,14 +34,14 @@ FAULTS: tuple[Fault, ...] = (
         requirement="NET-POD-009",
         steps=tuple(
             # NAT does not apply to untracked packets.
-            Filter(
-                place(node),
+            NftFilter(
+                node_location(node),
                 "  chain egress { type filter hook prerouting priority raw; "
                 f"ip saddr {node.block} ip daddr {EGRESS.address} notrack; }}",
             )
             for node in EUROPE.nodes
         ),
-        confirm=table_is_loaded(place(EUROPE.nodes[-1])),
+        confirm=table_is_loaded(node_location(EUROPE.nodes[-1])),
     ),
     Fault(
         name="freed-addresses-answer",
@@ -49,12 +49,12 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.FIB,
         requirement="NET-POD-011",
         steps=(
-            Filter(
-                place(_LAST),
+            NftFilter(
+                node_location(_LAST),
                 "  chain freed { type nat hook prerouting priority dstnat - 10; "
                 f'ip daddr {_LAST.block} fib daddr oifname "{HOST_DEVICE}" dnat ip to {_LAST.tunnel_address}; }}',
             ),
         ),
-        confirm=command_succeeds(place(_A), ("ping", "-c", "1", "-W", "1", str(_LAST.block[-2]))),
+        confirm=command_succeeds(node_location(_A), ("ping", "-c", "1", "-W", "1", str(_LAST.block[-2]))),
     ),
 )

@@ -10,15 +10,22 @@ from analysis.core.layer import Layer
 from analysis.core.plan import Cni
 from lab.calico import birdconfig
 from lab.cilium import datapath
-from lab.faults.expectations import MESH_PATHS, REMOTE_NAMES, SENDERS_HIDDEN
-from lab.faults.model import Command, Confirm, Control, Create, Fault, Filter
-from lab.faults.steps.node import FullMap, between, dropped, dropped_in, place, table_is_loaded
-from lab.faults.steps.objects import PODS, object_is_there, stray_pod
-from lab.faults.steps.tun_relay import Detour, is_led_astray, tunnels_to
+from lab.faults.expectations import MESH_PATHS, POD_SNAT, REMOTE_DNS
+from lab.faults.model import Confirm, Control, Create, Fault, NftFilter, RunCommand
+from lab.faults.steps.node import (
+    FillEndpointMap,
+    drop_in_region,
+    drop_on_node,
+    match_pod_traffic,
+    node_location,
+    table_is_loaded,
+)
+from lab.faults.steps.objects import PODS, object_exists, pause_pod
+from lab.faults.steps.tun_relay import TunRelay, relay_is_active, tunnels_to
 from lab.topology import CILIUM_PORT, VXLAN_PORT, LabNode, LabRegion, LabTopology
 
 _RUN_LABEL = "meshproof/run"
-_SLOW = "tbf rate 2mbit burst 16kb latency 400ms"
+_RATE_LIMIT = "tbf rate 2mbit burst 16kb latency 400ms"
 
 
 def faults(lab: LabTopology) -> tuple[Fault, ...]:
@@ -48,8 +55,8 @@ def _one_way_drop(source: LabRegion, target: LabRegion) -> Fault:
         summary=f"new pod connections from {source.name} to {target.name} are dropped; the reverse direction works",
         layer=Layer.POLICY,
         requirement="NET-POD-001",
-        steps=dropped_in(source, f"{between(source, target)} ct state new"),
-        confirm=table_is_loaded(place(source.nodes[-1])),
+        steps=drop_in_region(source, f"{match_pod_traffic(source, target)} ct state new"),
+        confirm=table_is_loaded(node_location(source.nodes[-1])),
         follows=MESH_PATHS
         | {"NET-ROUTE-014", "NET-POD-010", "NET-POD-011", "NET-POD-012", "NET-POD-013", "MESH-CP-010", "MESH-CP-011"},
     )
@@ -61,8 +68,8 @@ def _tcp_blocked(source: LabRegion, target: LabRegion) -> Fault:
         summary=f"TCP from pods of {source.name} to pods of {target.name} is dropped; ping works",
         layer=Layer.POLICY,
         requirement="NET-POD-002",
-        steps=dropped_in(source, f"{between(source, target)} meta l4proto tcp ct state new"),
-        confirm=table_is_loaded(place(source.nodes[-1])),
+        steps=drop_in_region(source, f"{match_pod_traffic(source, target)} meta l4proto tcp ct state new"),
+        confirm=table_is_loaded(node_location(source.nodes[-1])),
         follows=frozenset(
             {
                 "NET-POD-004",
@@ -85,8 +92,8 @@ def _udp_blocked(source: LabRegion, target: LabRegion) -> Fault:
         summary=f"UDP from pods of {source.name} to pods of {target.name} is dropped; TCP and ping work",
         layer=Layer.POLICY,
         requirement="NET-POD-003",
-        steps=dropped_in(source, f"{between(source, target)} meta l4proto udp ct state new"),
-        confirm=table_is_loaded(place(source.nodes[-1])),
+        steps=drop_in_region(source, f"{match_pod_traffic(source, target)} meta l4proto udp ct state new"),
+        confirm=table_is_loaded(node_location(source.nodes[-1])),
         follows=frozenset({"NET-POD-004", "NET-POD-005"}),
     )
 
@@ -98,16 +105,16 @@ def _source_nat(node: LabNode, source: LabRegion, target: LabRegion, tunnel_devi
         layer=Layer.POLICY,
         requirement="NET-POD-004",
         steps=(
-            Filter(
-                place(node),
+            NftFilter(
+                node_location(node),
                 "  chain postrouting { type nat hook postrouting priority 90; "
-                f'oifname "{tunnel_device}" {between(source, target)} '
+                f'oifname "{tunnel_device}" {match_pod_traffic(source, target)} '
                 f"counter snat ip to {node.tunnel_address}; }}",
             ),
         ),
-        confirm=table_is_loaded(place(node)),
+        confirm=table_is_loaded(node_location(node)),
         # NET-ROUTE-014 judges the same observed source addresses.
-        follows=SENDERS_HIDDEN | {"NET-ROUTE-014"},
+        follows=POD_SNAT | {"NET-ROUTE-014"},
     )
 
 
@@ -117,8 +124,8 @@ def _one_node_pair_dropped(node: LabNode, remote: LabNode) -> Fault:
         summary=f"{node.name} drops pod traffic to {remote.name} only",
         layer=Layer.POLICY,
         requirement="NET-POD-005",
-        steps=(dropped(node, f"ip saddr {node.block} ip daddr {remote.block}"),),
-        confirm=table_is_loaded(place(node)),
+        steps=(drop_on_node(node, f"ip saddr {node.block} ip daddr {remote.block}"),),
+        confirm=table_is_loaded(node_location(node)),
         follows=MESH_PATHS,
     )
 
@@ -129,10 +136,10 @@ def _neighbour_dropped(node: LabNode, neighbour: LabNode) -> Fault:
         summary=f"{node.name} and {neighbour.name} of one cluster cannot exchange pod traffic",
         layer=Layer.POLICY,
         requirement="NET-POD-006",
-        steps=(dropped(node, f"ip saddr {node.block} ip daddr {neighbour.block}"),),
-        confirm=table_is_loaded(place(node)),
+        steps=(drop_on_node(node, f"ip saddr {node.block} ip daddr {neighbour.block}"),),
+        confirm=table_is_loaded(node_location(node)),
         # The affected pods include DNS servers.
-        follows=REMOTE_NAMES | {"NET-POD-005", "NET-POD-008", "NET-DNS-012", "NET-DNS-015"},
+        follows=REMOTE_DNS | {"NET-POD-005", "NET-POD-008", "NET-DNS-012", "NET-DNS-015"},
     )
 
 
@@ -143,8 +150,8 @@ def _hidden_hop(node: LabNode, other: LabRegion, tunnel: str) -> Fault:
         layer=Layer.FIB,
         requirement="NET-POD-007",
         # Match on the input device: a match on the destination would also divert reverse path lookups and fail RPF.
-        steps=(Detour(node, f"iif {tunnel} from {other.plan.pod_cidr} ipproto icmp"),),
-        confirm=is_led_astray(node),
+        steps=(TunRelay(node, f"iif {tunnel} from {other.plan.pod_cidr} ipproto icmp"),),
+        confirm=relay_is_active(node),
     )
 
 
@@ -155,8 +162,8 @@ def _endpoint_map_full(node: LabNode) -> Fault:
         summary=f"the endpoint map of {node.name} is full: existing pods are reachable, new pods are not",
         layer=Layer.FIB,
         requirement="NET-POD-010",
-        steps=(FullMap(node),),
-        confirm=table_is_loaded(place(node)),
+        steps=(FillEndpointMap(node),),
+        confirm=table_is_loaded(node_location(node)),
     )
 
 
@@ -167,17 +174,21 @@ def _slow_tunnel(source: LabRegion, target: LabRegion, port: int) -> Fault:
         summary=f"tunnels from {source.name} to {target.name} add 20 ms of latency over the underlay",
         layer=Layer.ENCAPSULATION,
         requirement="NET-POD-012",
-        steps=tuple(Detour(node, tunnels_to(target, port), delay=timedelta(milliseconds=20)) for node in source.nodes),
-        confirm=_takes_longer_than(sender, target.nodes[0].tunnel_address, milliseconds=15),
+        steps=tuple(
+            TunRelay(node, tunnels_to(target, port), delay=timedelta(milliseconds=20)) for node in source.nodes
+        ),
+        confirm=_rtt_exceeds(sender, target.nodes[0].tunnel_address, milliseconds=15),
         follows=frozenset({"NET-POD-013"}),
     )
 
 
-def _takes_longer_than(node: LabNode, address: object, milliseconds: int) -> Confirm:
+def _rtt_exceeds(node: LabNode, address: object, milliseconds: int) -> Confirm:
 
     def confirm(control: Control) -> bool:
         ping = control.run(
-            place(node), ["ping", "-c", "1", "-W", "1", "-I", str(node.tunnel_address), str(address)], check=False
+            node_location(node),
+            ["ping", "-c", "1", "-W", "1", "-I", str(node.tunnel_address), str(address)],
+            check=False,
         )
         rtt = re.search(r"time=([\d.]+) ms", ping.out)
         return rtt is not None and float(rtt[1]) > milliseconds
@@ -192,27 +203,27 @@ def _throttled_tunnel(nodes: Sequence[LabNode], tunnel_device: str) -> Fault:
         layer=Layer.ENCAPSULATION,
         requirement="NET-POD-013",
         steps=tuple(
-            Command(
-                place(node),
-                ("tc", "qdisc", "add", "dev", tunnel_device, "root", *_SLOW.split()),
+            RunCommand(
+                node_location(node),
+                ("tc", "qdisc", "add", "dev", tunnel_device, "root", *_RATE_LIMIT.split()),
                 ("tc", "qdisc", "del", "dev", tunnel_device, "root"),
             )
             for node in nodes
         ),
         confirm=lambda control: (
-            "tbf" in control.run(place(nodes[0]), ["tc", "qdisc", "show", "dev", tunnel_device]).out
+            "tbf" in control.run(node_location(nodes[0]), ["tc", "qdisc", "show", "dev", tunnel_device]).out
         ),
         follows=frozenset({"NET-POD-012", "NET-MTU-003"}),
     )
 
 
 def _probe_pod_left_behind(node: LabNode) -> Fault:
-    pod = stray_pod(node, "network-test-1", labels={_RUN_LABEL: "run-of-last-month"})
+    pod = pause_pod(node, "network-test-1", labels={_RUN_LABEL: "run-of-last-month"})
     return Fault(
         name="probe-pod-left-behind",
         summary=f"a probe pod of an earlier run is still in {node.region}",
         layer=Layer.HYGIENE,
         requirement="NET-POD-014",
         steps=(Create(node.region, PODS, pod),),
-        confirm=object_is_there(node.region, f"{PODS}/network-test-1"),
+        confirm=object_exists(node.region, f"{PODS}/network-test-1"),
     )

@@ -7,37 +7,44 @@ from analysis.core.plan import REFLECTOR_LABEL
 from lab.boot.images import BIRD_CONFIG
 from lab.calico.birdconfig import TUNNEL_DEVICE
 from lab.calico.resources import REFLECTOR_ANNOTATION
-from lab.faults.expectations import CUT_OFF, MESH_PATHS, REMOTE_NAMES
-from lab.faults.model import Command, Delete, Fault, Filter, Patch
+from lab.faults.expectations import BGP_DOWN, MESH_PATHS, REMOTE_DNS
+from lab.faults.model import Delete, Fault, NftFilter, Patch, RunCommand
 from lab.faults.steps.calico.bird import (
     BIRDCL,
-    Birdcl,
-    BirdConfig,
-    Signal,
+    EditBirdConfig,
+    RunBirdcl,
+    SuspendBird,
     birdcl,
-    protocol,
-    refusal,
+    reject_statement,
+    rejects_after_restart,
     session_is,
     session_is_absent,
-    will_refuse,
+    session_name,
 )
 from lab.faults.steps.calico.topology import CALICO, EAST, OHIO, WEST
-from lab.faults.steps.node import WhileCordoned, place, route_is_gone, route_is_there, table_is_loaded, when_cordoned
-from lab.faults.steps.objects import object_is_gone, object_says
+from lab.faults.steps.node import (
+    WhileCordoned,
+    node_location,
+    route_exists,
+    route_is_absent,
+    table_is_loaded,
+    when_cordoned,
+)
+from lab.faults.steps.objects import field_equals, object_is_absent
 from lab.topology import LabNode
 
 _BGP = f"{CALICO}/bgpconfigurations/default"
 _FELIX = f"{CALICO}/felixconfigurations/default"
-_VACANT = "192.168.130.0/26"
+_UNALLOCATED_BLOCK = "192.168.130.0/26"
 """An unallocated block in the third region's pod CIDR."""
 
-_EXPORT_BEGINS = "filter calico_export_to_bgp_peers {"
-_IMPORT_BEGINS = "filter calico_next_hops {"
+_EXPORT_FILTER = "filter calico_export_to_bgp_peers {"
+_IMPORT_FILTER = "filter calico_next_hops {"
 
 _TO_OHIO = f"{CALICO}/bgppeers/remote-rr-{OHIO.name}"
 _TO_WEST = f"{CALICO}/bgppeers/remote-rr-{WEST.name}"
 
-_OWN_ROUTES = "static1"
+_STATIC_PROTOCOL = "static1"
 """The BIRD protocol that originates a node's blocks."""
 
 _EAST_RR, _EAST_A, _EAST_B, _EAST_LAST = EAST.nodes
@@ -60,18 +67,20 @@ _NO_NEW_BGP = "\n".join(
 )
 
 
-def _announce(prefix: str) -> BirdConfig:
+def _advertise(prefix: str) -> EditBirdConfig:
     """Advertise a foreign prefix from a worker in the first region."""
-    return BirdConfig(
+    return EditBirdConfig(
         _EAST_A,
         append=f"protocol static planted {{ ipv4; route {prefix} blackhole; }}",
-        replace=((_EXPORT_BEGINS, f"{_EXPORT_BEGINS}\n  if net = {prefix} then accept;"),),
+        replace=((_EXPORT_FILTER, f"{_EXPORT_FILTER}\n  if net = {prefix} then accept;"),),
     )
 
 
-def _refuses(node: LabNode, prefix: object, *, loaded: bool = True) -> BirdConfig:
+def _reject_import(node: LabNode, prefix: object, *, loaded: bool = True) -> EditBirdConfig:
     """Reject a prefix in a node's import filter."""
-    return BirdConfig(node, replace=((_IMPORT_BEGINS, f"{_IMPORT_BEGINS}\n  {refusal(prefix)}"),), loaded=loaded)
+    return EditBirdConfig(
+        node, replace=((_IMPORT_FILTER, f"{_IMPORT_FILTER}\n  {reject_statement(prefix)}"),), loaded=loaded
+    )
 
 
 FAULTS: tuple[Fault, ...] = (
@@ -81,8 +90,8 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.CONTROL,
         requirement="NET-ROUTE-001",
         steps=(Patch(OHIO.name, _BGP, {"spec": {"asNumber": EAST.plan.as_number}}),),
-        confirm=session_is(_EAST_RR, protocol(_OHIO_RR), up=False),
-        follows=CUT_OFF | {"NET-ROUTE-005", "NET-ROUTE-006"},
+        confirm=session_is(_EAST_RR, session_name(_OHIO_RR), up=False),
+        follows=BGP_DOWN | {"NET-ROUTE-005", "NET-ROUTE-006"},
     ),
     Fault(
         name="full-node-mesh-on",
@@ -104,7 +113,7 @@ FAULTS: tuple[Fault, ...] = (
                 {"metadata": {"annotations": {REFLECTOR_ANNOTATION: EAST.plan.cluster_id}}},
             ),
         ),
-        confirm=object_says(
+        confirm=field_equals(
             OHIO.name,
             f"/api/v1/nodes/{_OHIO_RR.name}",
             ("metadata", "annotations", REFLECTOR_ANNOTATION),
@@ -118,26 +127,26 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.CONTROL,
         requirement="NET-ROUTE-004",
         steps=(Patch(OHIO.name, f"/api/v1/nodes/{_OHIO_RR.name}", {"metadata": {"labels": {REFLECTOR_LABEL: None}}}),),
-        confirm=session_is_absent(_OHIO_A, protocol(_OHIO_RR)),
-        follows=CUT_OFF | {"NET-ROUTE-003", "NET-ROUTE-005", "NET-ROUTE-006", "NET-ROUTE-007", "MESH-CP-016"},
+        confirm=session_is_absent(_OHIO_A, session_name(_OHIO_RR)),
+        follows=BGP_DOWN | {"NET-ROUTE-003", "NET-ROUTE-005", "NET-ROUTE-006", "NET-ROUTE-007", "MESH-CP-016"},
     ),
     Fault(
         name="worker-session-down",
         summary=f"{_EAST_A.name} has disabled its BGP session to the route reflector",
         layer=Layer.SESSION,
         requirement="NET-ROUTE-005",
-        steps=(Birdcl(_EAST_A, ("disable", protocol(_EAST_RR)), ("enable", protocol(_EAST_RR))),),
-        confirm=route_is_gone(_EAST_A, _OHIO_A.block),
-        follows=CUT_OFF,
+        steps=(RunBirdcl(_EAST_A, ("disable", session_name(_EAST_RR)), ("enable", session_name(_EAST_RR))),),
+        confirm=route_is_absent(_EAST_A, _OHIO_A.block),
+        follows=BGP_DOWN,
     ),
     Fault(
         name="reflector-lost",
         summary=f"BIRD hangs on the route reflector of {WEST.name}",
         layer=Layer.SESSION,
         requirement="NET-ROUTE-005",
-        steps=(Signal(_WEST_RR),),
-        confirm=session_is(_WEST_A, protocol(_WEST_RR), up=False),
-        follows=CUT_OFF
+        steps=(SuspendBird(_WEST_RR),),
+        confirm=session_is(_WEST_A, session_name(_WEST_RR), up=False),
+        follows=BGP_DOWN
         | {"NET-ROUTE-002", "NET-ROUTE-006", "NET-ROUTE-009", "NET-ROUTE-012", "NET-ROUTE-016", "MESH-CP-016"},
     ),
     Fault(
@@ -145,8 +154,8 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"the BGP session between the route reflectors of {EAST.name} and {WEST.name} is disabled",
         layer=Layer.SESSION,
         requirement="NET-ROUTE-006",
-        steps=(Birdcl(_EAST_RR, ("disable", protocol(_WEST_RR)), ("enable", protocol(_WEST_RR))),),
-        confirm=session_is(_WEST_RR, protocol(_EAST_RR), up=False),
+        steps=(RunBirdcl(_EAST_RR, ("disable", session_name(_WEST_RR)), ("enable", session_name(_WEST_RR))),),
+        confirm=session_is(_WEST_RR, session_name(_EAST_RR), up=False),
         follows=_NO_PEERING,
     ),
     Fault(
@@ -155,7 +164,7 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.SESSION,
         requirement="NET-ROUTE-006",
         steps=(Patch(EAST.name, _TO_WEST, {"spec": {"asNumber": 64599}}),),
-        confirm=session_is(_EAST_RR, protocol(_WEST_RR), up=False),
+        confirm=session_is(_EAST_RR, session_name(_WEST_RR), up=False),
         follows=_NO_PEERING,
     ),
     Fault(
@@ -164,7 +173,7 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.CONTROL,
         requirement="NET-ROUTE-006",
         steps=(Delete(OHIO.name, _TO_WEST),),
-        confirm=session_is_absent(_OHIO_RR, protocol(_WEST_RR)),
+        confirm=session_is_absent(_OHIO_RR, session_name(_WEST_RR)),
         follows=_NO_PEERING | {"NET-ROUTE-007"},
     ),
     Fault(
@@ -173,7 +182,7 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.CONTROL,
         requirement="NET-ROUTE-007",
         steps=(Patch(EAST.name, _TO_WEST, {"spec": {"peerIP": "10.2.1.99"}}),),
-        confirm=session_is_absent(_EAST_RR, protocol(_WEST_RR)),
+        confirm=session_is_absent(_EAST_RR, session_name(_WEST_RR)),
         follows=_NO_PEERING | {"NET-ROUTE-006"},
     ),
     Fault(
@@ -181,8 +190,8 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"{_EAST_A.name} rejects one block of {OHIO.name}; every other node has it",
         layer=Layer.RIB,
         requirement="NET-ROUTE-008",
-        steps=(_refuses(_EAST_A, _OHIO_A.block),),
-        confirm=route_is_gone(_EAST_A, _OHIO_A.block),
+        steps=(_reject_import(_EAST_A, _OHIO_A.block),),
+        confirm=route_is_absent(_EAST_A, _OHIO_A.block),
         follows=MESH_PATHS | {"NET-MTU-005"},
     ),
     Fault(
@@ -191,13 +200,13 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.FIB,
         requirement="NET-ROUTE-008",
         steps=(
-            Command(
-                place(_EAST_B),
+            RunCommand(
+                node_location(_EAST_B),
                 ("ip", "route", "add", "unreachable", str(_WEST_A.block), "metric", "1"),
                 ("ip", "route", "del", "unreachable", str(_WEST_A.block), "metric", "1"),
             ),
         ),
-        confirm=route_is_there(_EAST_B, _WEST_A.block),
+        confirm=route_exists(_EAST_B, _WEST_A.block),
         follows=MESH_PATHS | {"NET-ROUTE-009", "NET-ROUTE-010"} | _LEARNED,
     ),
     Fault(
@@ -217,14 +226,14 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.ENCAPSULATION,
         requirement="NET-ROUTE-010",
         steps=(
-            Command(
-                place(_EAST_A),
+            RunCommand(
+                node_location(_EAST_A),
                 ("ip", "route", "add", str(_OHIO_A.block), "via", str(EAST.gateway), "metric", "1"),
                 ("ip", "route", "del", str(_OHIO_A.block), "via", str(EAST.gateway), "metric", "1"),
             ),
         ),
         confirm=lambda control: (
-            "eth0" in control.run(place(_EAST_A), ["ip", "route", "get", str(_OHIO_A.block[2])]).out
+            "eth0" in control.run(node_location(_EAST_A), ["ip", "route", "get", str(_OHIO_A.block[2])]).out
         ),
         follows=MESH_PATHS | {"NET-ROUTE-009", "NET-MTU-005"} | _LEARNED,
     ),
@@ -234,8 +243,8 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.RIB,
         requirement="NET-ROUTE-011",
         steps=(Patch(OHIO.name, _BGP, {"spec": {"serviceClusterIPs": []}}),),
-        confirm=route_is_gone(_EAST_A, OHIO.plan.service_cidr),
-        follows=REMOTE_NAMES | {"NET-POD-008"},
+        confirm=route_is_absent(_EAST_A, OHIO.plan.service_cidr),
+        follows=REMOTE_DNS | {"NET-POD-008"},
     ),
     Fault(
         name="local-service-cidr-in-fib",
@@ -243,12 +252,12 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.FIB,
         requirement="NET-ROUTE-012",
         steps=(
-            BirdConfig(
+            EditBirdConfig(
                 _EAST_A,
                 replace=((f'  if proto = "static1" && net ~ {EAST.plan.service_cidr} then reject;\n', ""),),
             ),
         ),
-        confirm=route_is_there(_EAST_A, EAST.plan.service_cidr),
+        confirm=route_exists(_EAST_A, EAST.plan.service_cidr),
     ),
     Fault(
         name="remote-pool-missing",
@@ -256,8 +265,8 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.RIB,
         requirement="NET-ROUTE-013",
         steps=(Delete(EAST.name, f"{CALICO}/ippools/fed-ipv4-clusterb"),),
-        confirm=object_is_gone(EAST.name, f"{CALICO}/ippools/fed-ipv4-clusterb"),
-        follows=CUT_OFF | {"NET-ROUTE-009", "NET-ROUTE-010", "NET-ROUTE-014"},
+        confirm=object_is_absent(EAST.name, f"{CALICO}/ippools/fed-ipv4-clusterb"),
+        follows=BGP_DOWN | {"NET-ROUTE-009", "NET-ROUTE-010", "NET-ROUTE-014"},
     ),
     Fault(
         name="remote-pool-enabled",
@@ -265,7 +274,7 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.ADDRESSING,
         requirement="NET-ROUTE-013",
         steps=(Patch(EAST.name, f"{CALICO}/ippools/fed-ipv4-clusterc", {"spec": {"disabled": False}}),),
-        confirm=object_says(EAST.name, f"{CALICO}/ippools/fed-ipv4-clusterc", ("spec", "disabled"), False),
+        confirm=field_equals(EAST.name, f"{CALICO}/ippools/fed-ipv4-clusterc", ("spec", "disabled"), False),
         follows=frozenset({"NET-ADDR-003", "NET-ADDR-005"}),
     ),
     Fault(
@@ -274,7 +283,7 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.POLICY,
         requirement="NET-ROUTE-014",
         steps=(Patch(EAST.name, f"{CALICO}/ippools/fed-ipv4-clusterc", {"spec": {"natOutgoing": True}}),),
-        confirm=object_says(EAST.name, f"{CALICO}/ippools/fed-ipv4-clusterc", ("spec", "natOutgoing"), True),
+        confirm=field_equals(EAST.name, f"{CALICO}/ippools/fed-ipv4-clusterc", ("spec", "natOutgoing"), True),
         follows=frozenset({"NET-ROUTE-013"}),
     ),
     Fault(
@@ -285,22 +294,22 @@ FAULTS: tuple[Fault, ...] = (
         steps=(Patch(EAST.name, _FELIX, {"spec": {"externalNodesList": [str(OHIO.plan.node_cidr)]}}),),
         confirm=lambda control: (
             control.run(
-                place(_WEST_A),
+                node_location(_WEST_A),
                 ["ping", "-c", "1", "-W", "1", "-I", str(_WEST_A.tunnel_address), str(_EAST_A.tunnel_address)],
                 check=False,
             ).code
             != 0
         ),
-        follows=CUT_OFF,
+        follows=BGP_DOWN,
     ),
     Fault(
         name="default-route-exchanged",
         summary=f"{_EAST_A.name} advertises a default route",
         layer=Layer.RIB,
         requirement="NET-ROUTE-016",
-        steps=(_announce("0.0.0.0/0"),),
+        steps=(_advertise("0.0.0.0/0"),),
         confirm=lambda control: (
-            "0.0.0.0/0" in birdcl(control, _EAST_RR, "show", "route", "protocol", protocol(_EAST_A))
+            "0.0.0.0/0" in birdcl(control, _EAST_RR, "show", "route", "protocol", session_name(_EAST_A))
         ),
     ),
     Fault(
@@ -308,9 +317,9 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"{_EAST_A.name} advertises the unplanned prefix 203.0.113.0/24",
         layer=Layer.RIB,
         requirement="NET-ROUTE-016",
-        steps=(_announce("203.0.113.0/24"),),
+        steps=(_advertise("203.0.113.0/24"),),
         confirm=lambda control: (
-            "203.0.113.0/24" in birdcl(control, _EAST_RR, "show", "route", "protocol", protocol(_EAST_A))
+            "203.0.113.0/24" in birdcl(control, _EAST_RR, "show", "route", "protocol", session_name(_EAST_A))
         ),
     ),
     Fault(
@@ -318,8 +327,8 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"{_EAST_A.name} advertises half of a block that {_OHIO_A.name} owns",
         layer=Layer.RIB,
         requirement="NET-ROUTE-016",
-        steps=(_announce(str(next(_OHIO_A.block.subnets(prefixlen_diff=1)))),),
-        confirm=route_is_there(_EAST_B, next(_OHIO_A.block.subnets(prefixlen_diff=1))),
+        steps=(_advertise(str(next(_OHIO_A.block.subnets(prefixlen_diff=1)))),),
+        confirm=route_exists(_EAST_B, next(_OHIO_A.block.subnets(prefixlen_diff=1))),
         follows=MESH_PATHS
         | {"NET-POD-006", "NET-POD-008", "NET-ROUTE-008", "NET-ROUTE-009", "NET-DNS-015", "NET-POL-008", "NET-POL-009"},
     ),
@@ -329,13 +338,23 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.FIB,
         requirement="NET-ROUTE-016",
         steps=(
-            Command(
-                place(_EAST_B),
-                ("ip", "route", "add", _VACANT, "via", str(_WEST_A.tunnel_address), "dev", TUNNEL_DEVICE, "onlink"),
-                ("ip", "route", "del", _VACANT),
+            RunCommand(
+                node_location(_EAST_B),
+                (
+                    "ip",
+                    "route",
+                    "add",
+                    _UNALLOCATED_BLOCK,
+                    "via",
+                    str(_WEST_A.tunnel_address),
+                    "dev",
+                    TUNNEL_DEVICE,
+                    "onlink",
+                ),
+                ("ip", "route", "del", _UNALLOCATED_BLOCK),
             ),
         ),
-        confirm=route_is_there(_EAST_B, _VACANT),
+        confirm=route_exists(_EAST_B, _UNALLOCATED_BLOCK),
         follows=frozenset({"NET-ROUTE-009"}),
     ),
     Fault(
@@ -344,18 +363,18 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.RIB,
         requirement="NET-ROUTE-017",
         steps=(
-            BirdConfig(
+            EditBirdConfig(
                 _EAST_RR,
                 replace=(
                     (
-                        _EXPORT_BEGINS,
-                        f"{_EXPORT_BEGINS}\n  if net ~ {EAST.plan.pod_cidr} && "
+                        _EXPORT_FILTER,
+                        f"{_EXPORT_FILTER}\n  if net ~ {EAST.plan.pod_cidr} && "
                         f"!(net ~ [ {', '.join(str(node.block) for node in EAST.nodes)} ]) then reject;",
                     ),
                 ),
             ),
         ),
-        confirm=lambda control: "then reject" in control.run(place(_EAST_RR), ["cat", BIRD_CONFIG]).out,
+        confirm=lambda control: "then reject" in control.run(node_location(_EAST_RR), ["cat", BIRD_CONFIG]).out,
     ),
     Fault(
         name="cordoned-node-withdrawn",
@@ -367,28 +386,28 @@ FAULTS: tuple[Fault, ...] = (
                 _EAST_LAST,
                 EAST,
                 _EAST_LAST,
-                lambda _: ((*BIRDCL, "disable", _OWN_ROUTES), (*BIRDCL, "enable", _OWN_ROUTES)),
+                lambda _: ((*BIRDCL, "disable", _STATIC_PROTOCOL), (*BIRDCL, "enable", _STATIC_PROTOCOL)),
             ),
         ),
-        confirm=when_cordoned(_EAST_LAST, route_is_gone(_OHIO_A, _EAST_LAST.block)),
+        confirm=when_cordoned(_EAST_LAST, route_is_absent(_OHIO_A, _EAST_LAST.block)),
     ),
     Fault(
         name="agent-cannot-reconnect",
         summary=f"{_EAST_LAST.name} drops new BGP connections; the established session persists",
         layer=Layer.SESSION,
         requirement="NET-ROUTE-021",
-        steps=(Filter(place(_EAST_LAST), _NO_NEW_BGP),),
-        confirm=table_is_loaded(place(_EAST_LAST)),
+        steps=(NftFilter(node_location(_EAST_LAST), _NO_NEW_BGP),),
+        confirm=table_is_loaded(node_location(_EAST_LAST)),
         # Checks run concurrently; those after the restart observe a node without sessions.
-        follows=CUT_OFF | {"NET-ROUTE-005", "NET-ROUTE-009"},
+        follows=BGP_DOWN | {"NET-ROUTE-005", "NET-ROUTE-009"},
     ),
     Fault(
         name="route-lost-on-restart",
         summary=f"{_EAST_LAST.name} rejects a block of {OHIO.name} after its next BIRD restart",
         layer=Layer.RIB,
         requirement="NET-ROUTE-021",
-        steps=(_refuses(_EAST_LAST, _OHIO_A.block, loaded=False),),
-        confirm=will_refuse(_EAST_LAST, _OHIO_A.block),
+        steps=(_reject_import(_EAST_LAST, _OHIO_A.block, loaded=False),),
+        confirm=rejects_after_restart(_EAST_LAST, _OHIO_A.block),
         # No consequences: the restart comes after all other checks of a trial.
     ),
     Fault(
@@ -397,12 +416,12 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.RIB,
         requirement="NET-ROUTE-018",
         steps=(
-            BirdConfig(
+            EditBirdConfig(
                 _EAST_RR,
                 replace=(
                     (
-                        _IMPORT_BEGINS,
-                        f"{_IMPORT_BEGINS}\n"
+                        _IMPORT_FILTER,
+                        f"{_IMPORT_FILTER}\n"
                         f"  if bgp_path.len = 1 && net ~ {OHIO.plan.pod_cidr} then bgp_local_pref = 50;",
                     ),
                 ),

@@ -6,20 +6,20 @@ from analysis.core.layer import Layer
 from lab.cilium.datapath import HOST_DEVICE, ROUTE_MTU, TUNNEL_DEVICE
 from lab.cilium.keys import NODES
 from lab.cilium.names import CLUSTERMESH_SECRET
-from lab.faults.expectations import LOST_ON_RESTART, MESH_PATHS, SENDERS_HIDDEN, UNREACHED_STORE
-from lab.faults.model import Command, Create, Delete, Fault, Filter, Patch
+from lab.faults.expectations import KVSTORE_UNREACHABLE, MESH_PATHS, POD_SNAT, REMOTE_STATE_LOST
+from lab.faults.model import Create, Delete, Fault, NftFilter, Patch, RunCommand
 from lab.faults.steps.cilium.components import (
     AGENT,
-    STORE,
-    AddressesKept,
-    IdentitiesForgotten,
-    Restarted,
-    StoreCopied,
-    TunnelMapEntry,
-    leads_to_copy,
-    taken_out_of_store,
-    tunnel,
-    tunnel_map_says,
+    KVSTORE,
+    CleanUpIdentities,
+    MirrorKvstore,
+    RetainStaleAddresses,
+    SetTunnelMapEntry,
+    WithRestart,
+    key_removal_commands,
+    redirect_to_mirror,
+    tunnel_map_has,
+    tunnel_route,
 )
 from lab.faults.steps.cilium.topology import (
     CONFIG,
@@ -29,10 +29,17 @@ from lab.faults.steps.cilium.topology import (
     IDENTITIES,
     SYSTEM,
     WESTUS,
-    cilium_node,
+    cilium_node_path,
 )
-from lab.faults.steps.node import WhileCordoned, command_succeeds, place, route_is_there, table_is_loaded, when_cordoned
-from lab.faults.steps.objects import SecretChanged, object_is_gone, object_is_there, object_says, secret_says
+from lab.faults.steps.node import (
+    WhileCordoned,
+    command_succeeds,
+    node_location,
+    route_exists,
+    table_is_loaded,
+    when_cordoned,
+)
+from lab.faults.steps.objects import EditSecret, field_equals, object_exists, object_is_absent, secret_contains
 from lab.topology import API_SERVER_PORT, LabNode
 
 _A, _B, _C = EASTUS.nodes
@@ -40,11 +47,11 @@ _WEST_A, _WEST_B = WESTUS.nodes[0], WESTUS.nodes[1]
 _REPLACED = EUROPE.nodes[1]
 _OLD_ADDRESS = EUROPE.plan.node_cidr[99]
 _OUTSIDE = "10.200.1.7"
-_KEPT_ADDRESSES = AddressesKept(EASTUS)
+_STALE_ADDRESSES = RetainStaleAddresses(EASTUS)
 
-_NO_NEW_STORE = (
+_DROP_KVSTORE_SYN = (
     "  chain output { type filter hook output priority -10; "
-    f"tcp dport {WESTUS.store_port}-{EUROPE.store_port} tcp flags & (syn | ack) == syn counter drop; }}"
+    f"tcp dport {WESTUS.kvstore_port}-{EUROPE.kvstore_port} tcp flags & (syn | ack) == syn counter drop; }}"
 )
 
 
@@ -55,15 +62,15 @@ def _addresses(internal: object, node: LabNode) -> list[dict[str, str]]:
     ]
 
 
-def _moved(node: LabNode, address: object, name: str, summary: str, requirement: str, *follows: str) -> Fault:
+def _wrong_vtep(node: LabNode, address: object, name: str, summary: str, requirement: str, *follows: str) -> Fault:
     """Publish a wrong VTEP address in a CiliumNode."""
     return Fault(
         name=name,
         summary=summary,
         layer=Layer.RIB,
         requirement=requirement,
-        steps=(Patch(node.region, cilium_node(node), {"spec": {"addresses": _addresses(address, node)}}),),
-        confirm=tunnel_map_says(_A, node.block, f"dst {address} "),
+        steps=(Patch(node.region, cilium_node_path(node), {"spec": {"addresses": _addresses(address, node)}}),),
+        confirm=tunnel_map_has(_A, node.block, f"dst {address} "),
         follows=MESH_PATHS.union(
             follows,
             {
@@ -90,7 +97,7 @@ def _moved(node: LabNode, address: object, name: str, summary: str, requirement:
     )
 
 
-_WITHOUT_WEST_B = StoreCopied(_C, WESTUS, f"{NODES}/{WESTUS.plan.cluster_name}/{_WEST_B.name}")
+_WITHOUT_WEST_B = MirrorKvstore(_C, WESTUS, f"{NODES}/{WESTUS.plan.cluster_name}/{_WEST_B.name}")
 
 FAULTS: tuple[Fault, ...] = (
     Fault(
@@ -99,15 +106,15 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.CONTROL,
         requirement="NET-ROUTE-001",
         steps=(
-            IdentitiesForgotten(WESTUS.name),
-            Restarted(
+            CleanUpIdentities(WESTUS.name),
+            WithRestart(
                 Patch(WESTUS.name, CONFIG, {"data": {"cluster-id": str(EASTUS.plan.cluster_id)}}),
                 WESTUS.name,
                 (AGENT,),
             ),
         ),
-        confirm=object_says(WESTUS.name, CONFIG, ("data", "cluster-id"), str(EASTUS.plan.cluster_id)),
-        follows=LOST_ON_RESTART,
+        confirm=field_equals(WESTUS.name, CONFIG, ("data", "cluster-id"), str(EASTUS.plan.cluster_id)),
+        follows=REMOTE_STATE_LOST,
     ),
     Fault(
         name="cluster-name-misspelt",
@@ -115,13 +122,13 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.CONTROL,
         requirement="NET-ROUTE-001",
         steps=(
-            IdentitiesForgotten(WESTUS.name),
-            Restarted(
+            CleanUpIdentities(WESTUS.name),
+            WithRestart(
                 Patch(WESTUS.name, CONFIG, {"data": {"cluster-name": "crdb-cilium-wetsus"}}), WESTUS.name, (AGENT,)
             ),
         ),
-        confirm=object_says(WESTUS.name, CONFIG, ("data", "cluster-name"), "crdb-cilium-wetsus"),
-        follows=LOST_ON_RESTART,
+        confirm=field_equals(WESTUS.name, CONFIG, ("data", "cluster-name"), "crdb-cilium-wetsus"),
+        follows=REMOTE_STATE_LOST,
     ),
     Fault(
         name="agent-reads-one-remote-only",
@@ -129,19 +136,19 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.UNDERLAY,
         requirement="NET-ROUTE-006",
         steps=(
-            Restarted(
-                Filter(
-                    place(_B),
+            WithRestart(
+                NftFilter(
+                    node_location(_B),
                     "  chain output { type filter hook output priority -10; "
-                    f"tcp dport {WESTUS.store_port} counter drop; }}",
+                    f"tcp dport {WESTUS.kvstore_port} counter drop; }}",
                 ),
                 EASTUS.name,
                 (AGENT,),
                 node=_B,
             ),
         ),
-        confirm=table_is_loaded(place(_B)),
-        follows=LOST_ON_RESTART | {"NET-UNDR-011"},
+        confirm=table_is_loaded(node_location(_B)),
+        follows=REMOTE_STATE_LOST | {"NET-UNDR-011"},
     ),
     Fault(
         name="kvstore-port-outdated",
@@ -149,28 +156,28 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.CONTROL,
         requirement="NET-ROUTE-007",
         steps=(
-            SecretChanged(
+            EditSecret(
                 EASTUS.name,
                 f"{SYSTEM}/secrets/{CLUSTERMESH_SECRET}",
                 lambda values, _: {
                     str(WESTUS.plan.cluster_name): values[str(WESTUS.plan.cluster_name)].replace(
-                        f":{WESTUS.store_port}".encode(), b":32399"
+                        f":{WESTUS.kvstore_port}".encode(), b":32399"
                     )
                 },
             ),
         ),
-        confirm=secret_says(
+        confirm=secret_contains(
             EASTUS.name, f"{SYSTEM}/secrets/{CLUSTERMESH_SECRET}", str(WESTUS.plan.cluster_name), b":32399"
         ),
-        follows=LOST_ON_RESTART,
+        follows=REMOTE_STATE_LOST,
     ),
     Fault(
         name="tunnel-map-entry-missing",
         summary=f"the tunnel map of {_A.name} has no entry for the pods of {_WEST_A.name}",
         layer=Layer.FIB,
         requirement="NET-ROUTE-008",
-        steps=(TunnelMapEntry(_A, _WEST_A.block, None),),
-        confirm=tunnel_map_says(_A, _WEST_A.block, None),
+        steps=(SetTunnelMapEntry(_A, _WEST_A.block, None),),
+        confirm=tunnel_map_has(_A, _WEST_A.block, None),
         follows=MESH_PATHS | {"NET-ROUTE-010", "NET-POD-012", "NET-POD-013", "NET-POD-010", "MESH-CP-015"},
     ),
     Fault(
@@ -178,8 +185,8 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"{_A.name} tunnels traffic for pods on {_WEST_A.name} to {_WEST_B.name}",
         layer=Layer.FIB,
         requirement="NET-ROUTE-009",
-        steps=(TunnelMapEntry(_A, _WEST_A.block, tunnel(_A, _WEST_B)),),
-        confirm=tunnel_map_says(_A, _WEST_A.block, f"dst {_WEST_B.address} "),
+        steps=(SetTunnelMapEntry(_A, _WEST_A.block, tunnel_route(_A, _WEST_B)),),
+        confirm=tunnel_map_has(_A, _WEST_A.block, f"dst {_WEST_B.address} "),
         # The wrong node forwards the traffic with SNAT.
         follows=MESH_PATHS
         | {"NET-ROUTE-014", "NET-POD-004", "NET-POD-007", "NET-POD-012", "NET-POD-013", "MESH-CP-015"},
@@ -190,9 +197,9 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.ENCAPSULATION,
         requirement="NET-ROUTE-010",
         steps=(
-            TunnelMapEntry(_A, _WEST_A.block, None),
-            Command(
-                place(_A),
+            SetTunnelMapEntry(_A, _WEST_A.block, None),
+            RunCommand(
+                node_location(_A),
                 ("ip", "route", "replace", str(_WEST_A.block), "via", str(EASTUS.gateway), "dev", "eth0"),
                 (
                     *("ip", "route", "replace", str(_WEST_A.block), "via", str(_A.tunnel_address), "dev", HOST_DEVICE),
@@ -201,12 +208,12 @@ FAULTS: tuple[Fault, ...] = (
             ),
         ),
         confirm=lambda control: (
-            "eth0" in control.run(place(_A), ["ip", "route", "get", str(_WEST_A.block[9])], check=False).out
+            "eth0" in control.run(node_location(_A), ["ip", "route", "get", str(_WEST_A.block[9])], check=False).out
         ),
         follows=MESH_PATHS
         | {"NET-ROUTE-008", "NET-ROUTE-009", "NET-POD-012", "NET-POD-013", "NET-MTU-005", "MESH-CP-015"},
     ),
-    _moved(
+    _wrong_vtep(
         EUROPE.nodes[2],
         _OUTSIDE,
         "vtep-outside-the-mesh",
@@ -214,7 +221,7 @@ FAULTS: tuple[Fault, ...] = (
         "NET-ROUTE-015",
         "NET-ROUTE-019",
     ),
-    _moved(
+    _wrong_vtep(
         _REPLACED,
         _OLD_ADDRESS,
         "vtep-stale",
@@ -228,9 +235,9 @@ FAULTS: tuple[Fault, ...] = (
         requirement="NET-ROUTE-019",
         steps=(
             _WITHOUT_WEST_B,
-            Restarted(leads_to_copy(_C, WESTUS), EASTUS.name, (AGENT,), node=_C),
+            WithRestart(redirect_to_mirror(_C, WESTUS), EASTUS.name, (AGENT,), node=_C),
         ),
-        confirm=tunnel_map_says(_C, _WEST_B.block, None),
+        confirm=tunnel_map_has(_C, _WEST_B.block, None),
         # Packets to the missing node leave unencapsulated. The mirror has no RBAC, so its clients can write.
         follows=MESH_PATHS
         | {
@@ -264,7 +271,7 @@ FAULTS: tuple[Fault, ...] = (
                 },
             ),
         ),
-        confirm=object_is_there(WESTUS.name, f"{IDENTITIES}/{(int(str(WESTUS.plan.cluster_id)) << 16) + 60000}"),
+        confirm=object_exists(WESTUS.name, f"{IDENTITIES}/{(int(str(WESTUS.plan.cluster_id)) << 16) + 60000}"),
         follows=frozenset({"MESH-CP-003"}),
     ),
     Fault(
@@ -273,13 +280,13 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.FIB,
         requirement="NET-ROUTE-011",
         steps=(
-            Command(
-                place(_A),
+            RunCommand(
+                node_location(_A),
                 ("ip", "route", "add", str(EASTUS.plan.service_cidr), "via", str(EASTUS.gateway)),
                 ("ip", "route", "del", str(EASTUS.plan.service_cidr), "via", str(EASTUS.gateway)),
             ),
         ),
-        confirm=route_is_there(_A, EASTUS.plan.service_cidr),
+        confirm=route_exists(_A, EASTUS.plan.service_cidr),
     ),
     Fault(
         name="mesh-masqueraded",
@@ -287,23 +294,23 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.POLICY,
         requirement="NET-ROUTE-014",
         steps=(
-            Filter(
-                place(_B),
+            NftFilter(
+                node_location(_B),
                 "  chain postrouting { type nat hook postrouting priority 90; "
                 f'oifname "{TUNNEL_DEVICE}" ip saddr {_B.block} counter snat ip to {_B.tunnel_address}; }}',
             ),
         ),
-        confirm=table_is_loaded(place(_B)),
-        follows=SENDERS_HIDDEN,
+        confirm=table_is_loaded(node_location(_B)),
+        follows=POD_SNAT,
     ),
     Fault(
         name="kvstore-not-deployed",
         summary=f"{EUROPE.name} has no clustermesh API server",
         layer=Layer.CONTROL,
         requirement="NET-ROUTE-004",
-        steps=(Delete(EUROPE.name, f"{DEPLOYMENTS}/{STORE}"),),
-        confirm=object_is_gone(EUROPE.name, f"{DEPLOYMENTS}/{STORE}"),
-        follows=LOST_ON_RESTART | {"MESH-CP-001"},
+        steps=(Delete(EUROPE.name, f"{DEPLOYMENTS}/{KVSTORE}"),),
+        confirm=object_is_absent(EUROPE.name, f"{DEPLOYMENTS}/{KVSTORE}"),
+        follows=REMOTE_STATE_LOST | {"MESH-CP-001"},
     ),
     Fault(
         name="cordoned-node-withdrawn",
@@ -312,37 +319,40 @@ FAULTS: tuple[Fault, ...] = (
         requirement="NET-ROUTE-017",
         steps=(
             WhileCordoned(
-                _C, EASTUS, EASTUS.nodes[0], taken_out_of_store(EASTUS, f"{NODES}/{EASTUS.plan.cluster_name}/{_C.name}")
+                _C,
+                EASTUS,
+                EASTUS.nodes[0],
+                key_removal_commands(EASTUS, f"{NODES}/{EASTUS.plan.cluster_name}/{_C.name}"),
             ),
         ),
-        confirm=when_cordoned(_C, tunnel_map_says(_WEST_A, _C.block, None)),
+        confirm=when_cordoned(_C, tunnel_map_has(_WEST_A, _C.block, None)),
     ),
     Fault(
         name="stale-ipcache-entries",
         summary=f"a script restores deleted pod IPs in the kvstore of {EASTUS.name}",
         layer=Layer.RIB,
         requirement="NET-ROUTE-017",
-        steps=(_KEPT_ADDRESSES,),
-        confirm=_KEPT_ADDRESSES.come_back,
+        steps=(_STALE_ADDRESSES,),
+        confirm=_STALE_ADDRESSES.is_active,
     ),
     Fault(
         name="agent-cannot-reconnect",
         summary=f"{EASTUS.nodes[-1].name} drops new connections to remote kvstores; established ones persist",
         layer=Layer.UNDERLAY,
         requirement="NET-ROUTE-021",
-        steps=(Filter(place(EASTUS.nodes[-1]), _NO_NEW_STORE),),
-        confirm=table_is_loaded(place(EASTUS.nodes[-1])),
-        follows=UNREACHED_STORE | {"NET-UNDR-011"},
+        steps=(NftFilter(node_location(EASTUS.nodes[-1]), _DROP_KVSTORE_SYN),),
+        confirm=table_is_loaded(node_location(EASTUS.nodes[-1])),
+        follows=KVSTORE_UNREACHABLE | {"NET-UNDR-011"},
     ),
     Fault(
         name="route-lost-on-restart",
         summary=f"after its next restart, the agent on {_C.name} reads a kvstore mirror that lacks {_WEST_B.name}",
         layer=Layer.RIB,
         requirement="NET-ROUTE-021",
-        steps=(_WITHOUT_WEST_B, leads_to_copy(_C, WESTUS)),
+        steps=(_WITHOUT_WEST_B, redirect_to_mirror(_C, WESTUS)),
         confirm=lambda control: (
-            _WITHOUT_WEST_B.is_what_newcomers_read(control)
-            and tunnel_map_says(_C, _WEST_B.block, f"dst {_WEST_B.address} ")(control)
+            _WITHOUT_WEST_B.serves_new_clients(control)
+            and tunnel_map_has(_C, _WEST_B.block, f"dst {_WEST_B.address} ")(control)
         ),
         # No consequences: the restart comes after all other checks of a trial.
     ),
@@ -352,14 +362,14 @@ FAULTS: tuple[Fault, ...] = (
         layer=Layer.UNDERLAY,
         requirement="NET-ROUTE-005",
         steps=(
-            Filter(
-                place(_B),
+            NftFilter(
+                node_location(_B),
                 "  chain output { type filter hook output priority -10; "
                 f"ip daddr {_A.address} tcp dport {API_SERVER_PORT} counter drop; }}",
             ),
         ),
         confirm=command_succeeds(
-            place(_B),
+            node_location(_B),
             ("timeout", "1", "bash", "-c", f": < /dev/tcp/{_A.address}/{API_SERVER_PORT}"),
             succeeds=False,
         ),

@@ -12,22 +12,22 @@ from lab.faults.steps.node import kernel_routes
 from lab.network.cloud import TABLE, rule_text, security_group
 from lab.topology import LabRegion, LabTopology
 
-Change = Callable[[str], str]
+ChainEdit = Callable[[str], str]
 """Transforms the `nft list chain` output of a chain."""
 
 
 @dataclass(frozen=True)
-class RulesChanged:
+class EditRouterChain:
     """Edit an nftables chain on a VPC router."""
 
     region: LabRegion
     family: str
     chain: str
-    change: Change
+    change: ChainEdit
 
     def apply(self, control: Control) -> str:
         """Edit the chain and return its previous listing."""
-        before = listed(control, self.region, self.family, self.chain)
+        before = list_chain(control, self.region, self.family, self.chain)
         self._load(control, self.change(before))
         return before
 
@@ -37,11 +37,11 @@ class RulesChanged:
 
     def _load(self, control: Control, text: str) -> None:
         flush = f"flush chain {self.family} {TABLE} {self.chain}\n"
-        control.run(router(self.region), ["nft", "-f", "-"], text=flush + text)
+        control.run(router_location(self.region), ["nft", "-f", "-"], text=flush + text)
 
 
 @dataclass(frozen=True)
-class RouteChanged:
+class ChangeVpcRoute:
     """Point a VPC route at the peering with `via`, or delete it if `via` is None."""
 
     region: LabRegion
@@ -50,7 +50,7 @@ class RouteChanged:
 
     def apply(self, control: Control) -> str:
         """Change the route and return the previous one."""
-        location = router(self.region)
+        location = router_location(self.region)
         before = control.run(location, ["ip", "-4", "route", "show", "exact", self.destination]).out.strip()
         control.run(location, ["ip", "route", "del", *before.split()])
         if self.via is not None:
@@ -60,11 +60,11 @@ class RouteChanged:
 
     def heal(self, control: Control, saved: str) -> None:
         """Restore the route."""
-        control.run(router(self.region), ["ip", "route", "replace", *saved.split()])
+        control.run(router_location(self.region), ["ip", "route", "replace", *saved.split()])
 
 
 @dataclass(frozen=True)
-class LinkShut:
+class SetLinkDown:
     """Set a link of a VPC router down, which also removes its routes."""
 
     region: LabRegion
@@ -72,7 +72,7 @@ class LinkShut:
 
     def apply(self, control: Control) -> list[str]:
         """Set the link down and return its routes."""
-        location = router(self.region)
+        location = router_location(self.region)
         routes = control.run(location, ["ip", "-4", "route", "show", "dev", self.device, "proto", "boot"]).out
         control.run(location, ["ip", "link", "set", self.device, "down"])
         return routes.splitlines()
@@ -80,53 +80,53 @@ class LinkShut:
     def heal(self, control: Control, saved: list[str]) -> None:
         """Set the link up and restore its routes."""
         commands = [f"link set {self.device} up", *(f"route replace {route} dev {self.device}" for route in saved)]
-        control.run(router(self.region), ["ip", "-batch", "-"], text="\n".join(commands) + "\n")
+        control.run(router_location(self.region), ["ip", "-batch", "-"], text="\n".join(commands) + "\n")
 
 
-def router(region: LabRegion) -> str:
+def router_location(region: LabRegion) -> str:
     """Return the `Control.run` location of a region's VPC router."""
     return f"{region.name}/vpc"
 
 
-def listed(control: Control, region: LabRegion, family: str, chain: str) -> str:
+def list_chain(control: Control, region: LabRegion, family: str, chain: str) -> str:
     """Return the `nft` listing of a chain on a VPC router."""
-    return control.run(router(region), ["nft", "-n", "list", "chain", family, TABLE, chain]).out
+    return control.run(router_location(region), ["nft", "-n", "list", "chain", family, TABLE, chain]).out
 
 
-def with_rule(rule: SecurityRule) -> Change:
+def with_rule(rule: SecurityRule) -> ChainEdit:
     """Return an edit that inserts a rule at the top of the chain."""
     return lambda text: re.sub(r"(\tchain .*\{\n)", rf"\g<1>\t\t{rule_text(rule)}\n", text, count=1)
 
 
-def without_rule(name: str) -> Change:
+def without_rule(name: str) -> ChainEdit:
     """Return an edit that deletes the named rules, regardless of priority."""
-    return lambda text: "".join(line for line in text.splitlines(keepends=True) if not _is(line, name))
+    return lambda text: "".join(line for line in text.splitlines(keepends=True) if not is_rule(line, name))
 
 
-def from_sources(name: str, sources: str) -> Change:
+def with_sources(name: str, sources: str) -> ChainEdit:
     """Return an edit that sets the sources of a rule, in nftables syntax; "" matches any source."""
     match = f"ip saddr {sources} " if sources else ""
 
     def change(text: str) -> str:
         return "".join(
-            re.sub(r"ip saddr (\{[^}]*\}|\S+) ", match, line) if _is(line, name) else line
+            re.sub(r"ip saddr (\{[^}]*\}|\S+) ", match, line) if is_rule(line, name) else line
             for line in text.splitlines(keepends=True)
         )
 
     return change
 
 
-def group_changed(lab: LabTopology, region: LabRegion, change: Change) -> RulesChanged:
+def edit_security_group(lab: LabTopology, region: LabRegion, change: ChainEdit) -> EditRouterChain:
     """Return a step that edits the security group of a region's nodes."""
-    return RulesChanged(region, "bridge", security_group(lab, region).name, change)
+    return EditRouterChain(region, "bridge", security_group(lab, region).name, change)
 
 
-def group_says(lab: LabTopology, region: LabRegion, pattern: str, *, says: bool = True) -> Confirm:
+def security_group_has(lab: LabTopology, region: LabRegion, pattern: str, *, present: bool = True) -> Confirm:
     """Confirm that a regular expression matches, or does not match, the listing of a region's security group."""
     group = security_group(lab, region).name
-    return lambda control: bool(re.search(pattern, listed(control, region, "bridge", group))) is says
+    return lambda control: bool(re.search(pattern, list_chain(control, region, "bridge", group))) is present
 
 
-def _is(line: str, name: str) -> bool:
+def is_rule(line: str, name: str) -> bool:
     """Return whether a line of an `nft` listing is the named rule."""
     return re.search(rf'comment "(\d+ )?{re.escape(name)}"', line) is not None

@@ -19,22 +19,29 @@ from analysis.core.layer import Layer
 from analysis.core.plan import DatabasePlan
 from analysis.formation.members import database_of
 from lab.faults.control import wait_for
-from lab.faults.model import Confirm, Control, Fault, FaultError, Filter, Step
-from lab.faults.steps.database_client import ask_patroni, pod_place, primary_region, rows_of, run_sql, standby_regions
+from lab.faults.model import Confirm, Control, Fault, FaultError, NftFilter, Step
+from lab.faults.steps.database_client import (
+    call_patroni,
+    parse_rows,
+    pod_location,
+    primary_region,
+    run_sql,
+    standby_regions,
+)
 from lab.kube.objects import is_ready
 from lab.topology import LabRegion
 
 PEM = serialization.Encoding.PEM
 RELOAD = "SELECT pg_reload_conf()"
-_DATA = "/cockroach/cockroach-data/pgdata"
-ACCESS_FILE = "pg_hba.conf"
+_DATA_DIRECTORY = "/cockroach/cockroach-data/pgdata"
+HBA_FILE = "pg_hba.conf"
 
 
 # --- members ------------------------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True)
-class Statements:
+class RunSql:
     """Run SQL statements in autocommit mode to inject a fault, and others to revert it.
 
     Attributes:
@@ -43,28 +50,28 @@ class Statements:
     """
 
     region: str
-    breaking: tuple[str, ...]
-    mending: tuple[str, ...]
+    inject: tuple[str, ...]
+    revert: tuple[str, ...]
     replicated: bool = False
     database: str = "postgres"
 
     def apply(self, control: Control) -> str:
         """Run `inject` and return the region in which it ran."""
         region = self.region or primary_region(control)
-        run_sql(control, region, *self.breaking, database=self.database)
+        run_sql(control, region, *self.inject, database=self.database)
         return region
 
     def heal(self, control: Control, saved: str) -> None:
         """Run `revert`."""
         region = primary_region(control) if self.replicated else saved
-        run_sql(control, region, *self.mending, database=self.database)
+        run_sql(control, region, *self.revert, database=self.database)
 
 
-MOST_READ = 1_000_000
+_MAX_FILE_BYTES = 1_000_000
 
 
 @dataclass(frozen=True)
-class MemberFile:
+class WriteMemberFile:
     """Write a file in a member's container through SQL, then reload the configuration.
 
     Attributes:
@@ -80,8 +87,8 @@ class MemberFile:
     def apply(self, control: Control) -> str | None:
         """Write the file and return its previous content."""
         # Before PostgreSQL 16, `missing_ok` requires an offset and a length.
-        query = f"SELECT pg_read_file('{self.path}', 0, {MOST_READ}, true)"
-        rows = rows_of(run_sql(control, self.region, query))
+        query = f"SELECT pg_read_file('{self.path}', 0, {_MAX_FILE_BYTES}, true)"
+        rows = parse_rows(run_sql(control, self.region, query))
         before: str | None = rows[0][0]
         self._write(control, self.change(control, before))
         return before
@@ -89,7 +96,7 @@ class MemberFile:
     def heal(self, control: Control, saved: str | None) -> None:
         """Restore or remove the file."""
         if saved is None:
-            run_sql(control, self.region, _program(f"rm -f {self.path}"), RELOAD)
+            run_sql(control, self.region, _copy_to_program(f"rm -f {self.path}"), RELOAD)
         else:
             self._write(control, saved)
 
@@ -101,45 +108,45 @@ class MemberFile:
         run_sql(control, self.region, statement, RELOAD)
 
 
-def access_rules(region: str, *rules: str) -> MemberFile:
+def prepend_hba_rules(region: str, *rules: str) -> WriteMemberFile:
     """Return a step that prepends rules to a member's pg_hba.conf."""
-    return MemberFile(region, ACCESS_FILE, lambda _control, old: "\n".join([*rules, old or ""]) + "\n")
+    return WriteMemberFile(region, HBA_FILE, lambda _control, old: "\n".join([*rules, old or ""]) + "\n")
 
 
-def has_rule(region: str, kind: str, method: str) -> Confirm:
+def has_hba_rule(region: str, kind: str, method: str) -> Confirm:
     """Confirm that pg_hba.conf has a rule of this connection type ("hostssl") and method ("trust")."""
     query = f"SELECT count(*) FROM pg_hba_file_rules WHERE type = '{kind}' AND auth_method = '{method}'"  # noqa: S608
-    return lambda control: rows_of(run_sql(control, region, query, check=False)) not in ([], [[0]])
+    return lambda control: parse_rows(run_sql(control, region, query, check=False)) not in ([], [[0]])
 
 
-def in_container(region: str, inject: str, revert: str) -> Statements:
+def run_in_container(region: str, inject: str, revert: str) -> RunSql:
     """Return a step that runs shell commands in a member's container as the server's user."""
-    return Statements(region, (_program(inject),), (_program(revert),))
+    return RunSql(region, (_copy_to_program(inject),), (_copy_to_program(revert),))
 
 
-def ends_well(region: str, command: str) -> Confirm:
+def succeeds_in_container(region: str, command: str) -> Confirm:
     """Confirm that a shell command exits with 0 in a member's container."""
-    return lambda control: run_sql(control, region, _program(command), check=False).code == 0
+    return lambda control: run_sql(control, region, _copy_to_program(command), check=False).code == 0
 
 
-def _program(command: str) -> str:
+def _copy_to_program(command: str) -> str:
     return f"COPY (SELECT 1) TO PROGRAM '{command}'"
 
 
 @dataclass(frozen=True)
-class PlainConsole:
+class ServePlaintextConsole:
     """Serve plain HTTP on a member's console port to clients in `cidrs`, like a TLS-terminating proxy."""
 
     region: str
-    networks: tuple[str, ...]
+    cidrs: tuple[str, ...]
 
     def apply(self, control: Control) -> str:
         """Start an HTTP server in the pod, redirect the clients to it, and return its PID."""
         plan = database_of(control.plan)
-        location = pod_place(plan, self.region)
+        location = pod_location(plan, self.region)
         launcher = 'setsid "$0" -I -S -c "$1" < /dev/null > /dev/null 2>&1 & echo $!'
         pid = control.run(location, ["sh", "-c", launcher, sys.executable, _PLAIN_SERVER]).out.strip()
-        sources = ", ".join(self.networks)
+        sources = ", ".join(self.cidrs)
         rule = f"ip saddr {{ {sources} }} tcp dport {plan.console_port} redirect to :{_PLAIN_PORT}"
         chain = f"chain in {{ type nat hook prerouting priority dstnat; {rule}; }}"
         control.run(location, ["nft", "-f", "-"], text=f"table ip {_PLAIN_TABLE} {{\n{chain}\n}}\n")
@@ -147,13 +154,13 @@ class PlainConsole:
 
     def heal(self, control: Control, saved: str) -> None:
         """Remove the redirect and stop the server."""
-        location = pod_place(database_of(control.plan), self.region)
+        location = pod_location(database_of(control.plan), self.region)
         control.run(location, ["nft", "delete", "table", "ip", _PLAIN_TABLE], check=False)
         control.run(location, ["kill", saved], check=False)
 
     def is_active(self, control: Control) -> bool:
         """Confirm that the redirect is loaded."""
-        location = pod_place(database_of(control.plan), self.region)
+        location = pod_location(database_of(control.plan), self.region)
         return control.run(location, ["nft", "list", "table", "ip", _PLAIN_TABLE], check=False).code == 0
 
 
@@ -173,21 +180,21 @@ http.server.ThreadingHTTPServer(("", {_PLAIN_PORT}), Handler).serve_forever()
 
 
 @dataclass(frozen=True)
-class Issued:
+class IssuedCertificate:
     """A certificate and its private key in PEM format."""
 
     certificate: bytes
     key: bytes
 
 
-def issue(
+def issue_certificate(
     control: Control,
     common_name: str,
     names: Iterable[str],
     *,
     days: int = 365,
     usages: Sequence[x509.ObjectIdentifier] = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH),
-) -> Issued:
+) -> IssuedCertificate:
     """Issue a certificate from the database CA with `names` and 127.0.0.1 as SANs, expiring in `days` days."""
     directory = control.pki / "database"
     ca = x509.load_pem_x509_certificate((directory / "ca.pem").read_bytes())
@@ -202,16 +209,16 @@ def issue(
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         .sign(ca_key, hashes.SHA256())
     )
-    return Issued(certificate.public_bytes(PEM), _private(key))
+    return IssuedCertificate(certificate.public_bytes(PEM), _key_pem(key))
 
 
-def foreign_authority(name: str) -> Issued:
+def create_ca(name: str) -> IssuedCertificate:
     """Create a self-signed CA."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     constraints = x509.BasicConstraints(ca=True, path_length=0)
     certificate = _builder(name, subject, key, 365).add_extension(constraints, critical=True).sign(key, hashes.SHA256())
-    return Issued(certificate.public_bytes(PEM), _private(key))
+    return IssuedCertificate(certificate.public_bytes(PEM), _key_pem(key))
 
 
 def _builder(name: str, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, days: int) -> x509.CertificateBuilder:
@@ -227,7 +234,7 @@ def _builder(name: str, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, days
     )
 
 
-def _private(key: ec.EllipticCurvePrivateKey) -> bytes:
+def _key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
     return key.private_bytes(PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
 
 
@@ -235,35 +242,35 @@ def _private(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 
 @dataclass(frozen=True)
-class Replication:
+class PatchPatroniConfig:
     """Change Patroni's dynamic configuration, which all members share."""
 
     settings: Mapping[str, Any]
 
     def apply(self, control: Control) -> dict[str, Any]:
         """Patch the settings and return their previous values."""
-        before = self._ask(control, "GET", None)
-        self._ask(control, "PATCH", dict(self.settings))
+        before = self._request(control, "GET", None)
+        self._request(control, "PATCH", dict(self.settings))
         return {name: before.get(name) for name in self.settings}
 
     def heal(self, control: Control, saved: dict[str, Any]) -> None:
         """Restore the previous values."""
-        self._ask(control, "PATCH", saved)
+        self._request(control, "PATCH", saved)
 
-    def in_force(self, control: Control) -> bool:
+    def is_active(self, control: Control) -> bool:
         """Confirm that Patroni reports the settings."""
-        config = self._ask(control, "GET", None)
+        config = self._request(control, "GET", None)
         return all(config.get(name) == value for name, value in self.settings.items())
 
-    def _ask(self, control: Control, method: str, body: dict[str, Any] | None) -> dict[str, Any]:
+    def _request(self, control: Control, method: str, body: dict[str, Any] | None) -> dict[str, Any]:
         for region in control.plan.regions:
-            if config := ask_patroni(control, region.name, "/config", method=method, body=body):
+            if config := call_patroni(control, region.name, "/config", method=method, body=body):
                 return config
         raise FaultError("no database member responds on the Patroni REST API")
 
 
 @dataclass(frozen=True)
-class Reconfigured:
+class ReconfigureMember:
     """Restart a member with an edited Patroni configuration file.
 
     Attributes:
@@ -273,7 +280,7 @@ class Reconfigured:
 
     region: str
     change: Callable[[dict[str, Any]], None]
-    anew: bool = False
+    wipe_data: bool = False
 
     def apply(self, control: Control) -> dict[str, Any]:
         """Edit the ConfigMap, recreate the pod, and return the previous ConfigMap."""
@@ -300,19 +307,19 @@ class Reconfigured:
         plan = database_of(control.plan)
         pod = f"/api/v1/namespaces/{plan.namespace(self.region)}/pods/{plan.service}-0"
         before = _uid(control.get(self.region, pod))
-        if self.anew:
-            run_sql(control, self.region, _program(f"rm -rf {_DATA}/*"), check=False)
+        if self.wipe_data:
+            run_sql(control, self.region, _copy_to_program(f"rm -rf {_DATA_DIRECTORY}/*"), check=False)
         control.delete(self.region, pod)
 
         def recreated() -> bool:
             current = control.get(self.region, pod)
             return _uid(current) not in ("", before) and is_ready(current or {})
 
-        wait_for(recreated, RESTART_WITHIN, f"{self.region}/{plan.service}-0 to become Ready")
+        wait_for(recreated, RESTART_TIMEOUT, f"{self.region}/{plan.service}-0 to become Ready")
 
 
 @dataclass(frozen=True)
-class StandbysTagged:
+class TagStandbys:
     """Restart the current standbys with additional Patroni tags.
 
     Attributes:
@@ -321,24 +328,24 @@ class StandbysTagged:
     """
 
     tags: Callable[[str], Mapping[str, Any]]
-    most: int | None = None
+    limit: int | None = None
 
     def apply(self, control: Control) -> dict[str, dict[str, Any]]:
         """Restart the standbys and return their previous ConfigMaps by region."""
         tags = self.tags(primary_region(control))
         return {
-            region: Reconfigured(region, lambda settings: settings["tags"].update(tags)).apply(control)
-            for region in standby_regions(control)[: self.most]
+            region: ReconfigureMember(region, lambda settings: settings["tags"].update(tags)).apply(control)
+            for region in standby_regions(control)[: self.limit]
         }
 
     def heal(self, control: Control, saved: dict[str, dict[str, Any]]) -> None:
         """Restart the standbys with their previous tags."""
         for region, before in saved.items():
-            Reconfigured(region, lambda settings: None).heal(control, before)
+            ReconfigureMember(region, lambda settings: None).heal(control, before)
 
 
 @dataclass(frozen=True)
-class StandbyFiltered:
+class FilterStandby:
     """Load an nftables filter in a pod of the last region that currently has a standby.
 
     Attributes:
@@ -357,15 +364,15 @@ class StandbyFiltered:
             raise FaultError("the database has no standby")
         location = f"{region}/{database_of(control.plan).namespace(region)}/{self.pod}"
         remote_cidrs = ", ".join(str(item.pod_cidr) for item in control.plan.others(region))
-        Filter(location, self.chains(f"{{ {remote_cidrs} }}")).apply(control)
+        NftFilter(location, self.chains(f"{{ {remote_cidrs} }}")).apply(control)
         return location
 
     def heal(self, control: Control, saved: str) -> None:
         """Remove the filter."""
-        Filter(saved, "").heal(control, None)
+        NftFilter(saved, "").heal(control, None)
 
 
-RESTART_WITHIN = timedelta(seconds=90)
+RESTART_TIMEOUT = timedelta(seconds=90)
 
 
 def _uid(manifest: dict[str, Any] | None) -> str:
@@ -373,7 +380,7 @@ def _uid(manifest: dict[str, Any] | None) -> str:
 
 
 @dataclass(frozen=True)
-class Hung:
+class SuspendMember:
     """Suspend Patroni and PostgreSQL in a region without closing their connections."""
 
     region: str
@@ -387,10 +394,12 @@ class Hung:
         self._signal(control, "SIGCONT")
 
     def _signal(self, control: Control, name: str) -> None:
-        control.run(pod_place(database_of(control.plan), self.region), [sys.executable, "-I", "-c", _SIGNAL, name])
+        control.run(
+            pod_location(database_of(control.plan), self.region), [sys.executable, "-I", "-c", _SIGNAL_SCRIPT, name]
+        )
 
 
-_SIGNAL = """
+_SIGNAL_SCRIPT = """
 import os, pathlib, signal, sys
 netns = os.readlink("/proc/self/ns/net")
 for folder in pathlib.Path("/proc").iterdir():
@@ -406,7 +415,7 @@ for folder in pathlib.Path("/proc").iterdir():
 
 
 @dataclass(frozen=True)
-class ClientsKeptAtHome:
+class BlockClientFailover:
     """Drop new SQL connections from the primary's region to other regions, except the member's own.
 
     Attributes:
@@ -427,17 +436,19 @@ class ClientsKeptAtHome:
             f"tcp dport {plan.sql_port} tcp flags & (syn | ack) == syn"
         )
         for node in self.nodes[region]:
-            Filter(node, f"  chain forward {{ type filter hook forward priority -10; {match} drop; }}").apply(control)
+            NftFilter(node, f"  chain forward {{ type filter hook forward priority -10; {match} drop; }}").apply(
+                control
+            )
         return region
 
     def heal(self, control: Control, saved: str) -> None:
         """Remove the filter."""
         for node in self.nodes[saved]:
-            Filter(node, "").heal(control, None)
+            NftFilter(node, "").heal(control, None)
 
 
 @dataclass(frozen=True)
-class EndsWithOthers:
+class KillOnPeerLoss:
     """Run a script that kills a member when the member in `other` has been unreachable for 2 s.
 
     A single failed connection is ignored, because a busy host can cause it.
@@ -452,15 +463,24 @@ class EndsWithOthers:
         path = f"/api/v1/namespaces/{plan.namespace(self.other)}/pods/{plan.service}-0"
         address = ((control.get(self.other, path) or {}).get("status") or {}).get("podIP", "")
         launcher = 'setsid "$0" -I -c "$1" "$2" "$3" "$4" < /dev/null > /dev/null 2>&1 & echo $!'
-        argv = ["sh", "-c", launcher, sys.executable, _ENDS, address, str(plan.sql_port), _SIGNAL]
-        return control.run(pod_place(plan, self.region), argv).out.strip()
+        argv = [
+            "sh",
+            "-c",
+            launcher,
+            sys.executable,
+            _KILL_ON_PEER_LOSS_SCRIPT,
+            address,
+            str(plan.sql_port),
+            _SIGNAL_SCRIPT,
+        ]
+        return control.run(pod_location(plan, self.region), argv).out.strip()
 
     def heal(self, control: Control, saved: str) -> None:
         """Stop the script."""
-        control.run(pod_place(database_of(control.plan), self.region), ["kill", saved], check=False)
+        control.run(pod_location(database_of(control.plan), self.region), ["kill", saved], check=False)
 
 
-_ENDS = """
+_KILL_ON_PEER_LOSS_SCRIPT = """
 import socket, subprocess, sys, time
 address, port, script = sys.argv[1:]
 down_since, killed = None, False
@@ -477,7 +497,7 @@ while True:
 """
 
 
-def replicated(
+def patroni_config_fault(
     name: str,
     summary: str,
     requirement: str,
@@ -487,8 +507,8 @@ def replicated(
     layer: Layer | None = None,
 ) -> Fault:
     """Return a fault that changes Patroni's dynamic configuration."""
-    step = Replication(settings)
-    return database_fault(name, summary, requirement, step, confirm=step.in_force, follows=follows, layer=layer)
+    step = PatchPatroniConfig(settings)
+    return database_fault(name, summary, requirement, step, confirm=step.is_active, follows=follows, layer=layer)
 
 
 def database_fault(
@@ -510,6 +530,6 @@ def stateful_set_path(plan: DatabasePlan, region: LabRegion) -> str:
     return f"/apis/apps/v1/namespaces/{plan.namespace(region.name)}/statefulsets/{plan.service}"
 
 
-def budget_path(plan: DatabasePlan, region: LabRegion) -> str:
+def pdb_path(plan: DatabasePlan, region: LabRegion) -> str:
     """Return the API path of the database's PodDisruptionBudget."""
     return f"/apis/policy/v1/namespaces/{plan.namespace(region.name)}/poddisruptionbudgets/{plan.service}-budget"

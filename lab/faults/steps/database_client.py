@@ -11,21 +11,21 @@ from analysis.core.plan import DatabasePlan
 from analysis.facts import COCKROACHDB
 from analysis.formation.members import database_of
 from lab.database.certificates import SUPERUSER
-from lab.faults.model import Control, Finished
+from lab.faults.model import CommandOutput, Control
 from lab.kube.objects import is_ready
 
-HOLDING = ("running", "streaming")
+_HEALTHY_STATES = ("running", "streaming")
 """Patroni states of a healthy primary or standby."""
 
 
-def pod_place(plan: DatabasePlan, region: str) -> str:
+def pod_location(plan: DatabasePlan, region: str) -> str:
     """Return the `Control.run` location of a region's first database pod."""
     return f"{region}/{plan.namespace(region)}/{plan.service}-0"
 
 
 def run_sql(
     control: Control, region: str, *statements: str, check: bool = True, database: str = "postgres"
-) -> Finished:
+) -> CommandOutput:
     """Run statements on a region's member as the superuser, in autocommit mode. Stdout has one JSON row per line.
 
     The loopback connection does not verify the server certificate, because a fault may have replaced it.
@@ -33,7 +33,7 @@ def run_sql(
     plan = database_of(control.plan)
     directory = control.pki / "database"
     params = {
-        "host": plan.pod_name(region, f"{plan.service}-0"),
+        "host": plan.pod_fqdn(region, f"{plan.service}-0"),
         "port": plan.sql_port,
         "user": SUPERUSER,
         "database": database,
@@ -43,16 +43,16 @@ def run_sql(
         },
         "statements": statements,
     }
-    argv = [sys.executable, "-I", "-c", _SQL]
-    return control.run(pod_place(plan, region), argv, text=json.dumps(params), check=check)
+    argv = [sys.executable, "-I", "-c", _SQL_SCRIPT]
+    return control.run(pod_location(plan, region), argv, text=json.dumps(params), check=check)
 
 
-def rows_of(result: Finished) -> list[list[Any]]:
+def parse_rows(result: CommandOutput) -> list[list[Any]]:
     """Parse the rows from `run_sql`; return none if it failed."""
     return [json.loads(line) for line in result.out.splitlines()] if result.code == 0 else []
 
 
-def ask_patroni(control: Control, region: str, path: str, *, method: str = "GET", body: Any = None) -> dict[str, Any]:
+def call_patroni(control: Control, region: str, path: str, *, method: str = "GET", body: Any = None) -> dict[str, Any]:
     """Call a member's Patroni REST API with the node certificate. Return the JSON response, or {} if there is none."""
     plan = database_of(control.plan)
     directory = control.pki / "database"
@@ -65,7 +65,7 @@ def ask_patroni(control: Control, region: str, path: str, *, method: str = "GET"
         "body": body,
     }
     result = control.run(
-        pod_place(plan, region), [sys.executable, "-I", "-c", _HTTP], text=json.dumps(params), check=False
+        pod_location(plan, region), [sys.executable, "-I", "-c", _HTTP_SCRIPT], text=json.dumps(params), check=False
     )
     try:
         response: dict[str, Any] = json.loads(result.out)
@@ -74,28 +74,28 @@ def ask_patroni(control: Control, region: str, path: str, *, method: str = "GET"
     return response
 
 
-def members(control: Control) -> list[dict[str, Any]]:
+def list_members(control: Control) -> list[dict[str, Any]]:
     """Return the `members` of Patroni's /cluster from the first member that responds."""
     for region in control.plan.regions:
-        if entries := ask_patroni(control, region.name, "/cluster").get("members"):
+        if entries := call_patroni(control, region.name, "/cluster").get("members"):
             return list(entries)
     return []
 
 
 def primary_region(control: Control) -> str:
     """Return the primary's region, or "" if there is no primary."""
-    leaders = (member for member in members(control) if member.get("role") in ("leader", "primary", "master"))
+    leaders = (member for member in list_members(control) if member.get("role") in ("leader", "primary", "master"))
     return next((member["name"].partition(".")[2] for member in leaders), "")
 
 
 def standby_regions(control: Control) -> Sequence[str]:
     """Return the regions of the standbys."""
     leader = primary_region(control)
-    regions = [member["name"].partition(".")[2] for member in members(control)]
+    regions = [member["name"].partition(".")[2] for member in list_members(control)]
     return [region for region in regions if region != leader]
 
 
-def missing_of_database(control: Control) -> str:
+def database_health_error(control: Control) -> str:
     """Return why the database is not healthy and fully replicated, or "" if it is."""
     plan = database_of(control.plan)
     for region in control.plan.regions:
@@ -105,10 +105,12 @@ def missing_of_database(control: Control) -> str:
                 return f"pod {region.name}/{plan.service}-{ordinal} is not ready"
     if plan.engine == COCKROACHDB:
         return ""
-    cluster = members(control)
+    cluster = list_members(control)
     if len(cluster) < len(control.plan.regions):
         return f"{len(cluster)} of {len(control.plan.regions)} members are known"
-    lagging = [member["name"] for member in cluster if member.get("state") not in HOLDING or member.get("lag", 0) != 0]
+    lagging = [
+        member["name"] for member in cluster if member.get("state") not in _HEALTHY_STATES or member.get("lag", 0) != 0
+    ]
     if lagging:
         return f"{lagging[0]} is lagging or not streaming"
     if len({member.get("timeline") for member in cluster}) != 1:
@@ -118,7 +120,7 @@ def missing_of_database(control: Control) -> str:
     return "" if primary_region(control) else "there is no primary"
 
 
-_SQL = """
+_SQL_SCRIPT = """
 import json, psycopg, sys
 params = json.load(sys.stdin)
 with psycopg.connect(
@@ -130,7 +132,7 @@ with psycopg.connect(
         for row in cursor.fetchall() if cursor.description else ():
             print(json.dumps(row, default=str))
 """
-_HTTP = """
+_HTTP_SCRIPT = """
 import json, ssl, sys, urllib.error, urllib.request
 params = json.load(sys.stdin)
 context = ssl.create_default_context(cafile=params["ca"])

@@ -10,12 +10,12 @@ from ipaddress import IPv4Address
 from typing import Any
 
 from lab.faults.control import wait_for
-from lab.faults.model import PLANTED_TABLE, Confirm, Control, Filter
+from lab.faults.model import PLANTED_TABLE, Confirm, Control, NftFilter
 from lab.runtime.identities import ADMIN
 from lab.topology import API_SERVER_PORT, LabNode, LabRegion
 
 
-def place(node: LabNode) -> str:
+def node_location(node: LabNode) -> str:
     """Return the `Control.run` location of a node."""
     return f"{node.region}/{node.alias}"
 
@@ -27,16 +27,16 @@ def kernel_routes(control: Control, location: str, prefix: str | None = None) ->
     return routes
 
 
-def route_is_gone(node: LabNode, prefix: object) -> Confirm:
+def route_is_absent(node: LabNode, prefix: object) -> Confirm:
     """Confirm that a node's FIB has no unicast route for a prefix."""
     return lambda control: all(
-        route.get("type", "unicast") != "unicast" for route in kernel_routes(control, place(node), str(prefix))
+        route.get("type", "unicast") != "unicast" for route in kernel_routes(control, node_location(node), str(prefix))
     )
 
 
-def route_is_there(node: LabNode, prefix: object) -> Confirm:
+def route_exists(node: LabNode, prefix: object) -> Confirm:
     """Confirm that a node's FIB has a route of any type for a prefix."""
-    return lambda control: bool(kernel_routes(control, place(node), str(prefix)))
+    return lambda control: bool(kernel_routes(control, node_location(node), str(prefix)))
 
 
 def table_is_loaded(location: str) -> Confirm:
@@ -49,32 +49,32 @@ def command_succeeds(location: str, argv: Sequence[str], *, succeeds: bool = Tru
     return lambda control: (control.run(location, argv, check=False).code == 0) is succeeds
 
 
-def dropped(node: LabNode, match: str) -> Filter:
+def drop_on_node(node: LabNode, match: str) -> NftFilter:
     """Return a step that drops matching forwarded packets on a node."""
-    return Filter(place(node), _drops(match))
+    return NftFilter(node_location(node), _drop_chain(match))
 
 
-def dropped_in(region: LabRegion, match: str) -> tuple[Filter, ...]:
+def drop_in_region(region: LabRegion, match: str) -> tuple[NftFilter, ...]:
     """Return steps that drop matching forwarded packets on every node of a region."""
-    return filtered_in(region, _drops(match))
+    return filter_region(region, _drop_chain(match))
 
 
-def _drops(match: str) -> str:
+def _drop_chain(match: str) -> str:
     return f"  chain forward {{ type filter hook forward priority -10; {match} counter drop; }}"
 
 
-def filtered_in(region: LabRegion, chains: str) -> tuple[Filter, ...]:
+def filter_region(region: LabRegion, chains: str) -> tuple[NftFilter, ...]:
     """Return steps that load nftables chains on every node of a region."""
-    return tuple(Filter(place(node), chains) for node in region.nodes)
+    return tuple(NftFilter(node_location(node), chains) for node in region.nodes)
 
 
-def between(source: LabRegion, target: LabRegion) -> str:
+def match_pod_traffic(source: LabRegion, target: LabRegion) -> str:
     """Return the nftables match for pod traffic from one region to another."""
     return f"ip saddr {source.plan.pod_cidr} ip daddr {target.plan.pod_cidr}"
 
 
 @dataclass(frozen=True)
-class FullMap:
+class FillEndpointMap:
     """Simulate a full BPF map, ipset or neighbour table: new pods on the node are unreachable.
 
     One entry is left free for the suite's long-lived probe pod.
@@ -105,12 +105,12 @@ class FullMap:
         """Remove the filter."""
         self._filter("").heal(control, None)
 
-    def _filter(self, body: str) -> Filter:
-        return Filter(place(self.node), body)
+    def _filter(self, body: str) -> NftFilter:
+        return NftFilter(node_location(self.node), body)
 
 
 @dataclass(frozen=True)
-class DropsUnlessServed:
+class ForwardingWatchdog:
     """Run a health script that stops forwarding on a node while all `addresses` refuse `port` or are unreachable.
 
     A timeout does not count as a failure. Addresses with an established connection are not probed: with graceful
@@ -123,29 +123,29 @@ class DropsUnlessServed:
     node: LabNode
     addresses: tuple[IPv4Address, ...]
     port: int
-    settled: timedelta = timedelta(0)
+    hold_down: timedelta = timedelta(0)
 
     def apply(self, control: Control) -> str:
         """Start the script and return its PID."""
-        args = (str(self.port), str(self.settled.total_seconds()), *map(str, self.addresses))
-        return begin(control, place(self.node), _WATCHDOG, *args)
+        args = (str(self.port), str(self.hold_down.total_seconds()), *map(str, self.addresses))
+        return start_script(control, node_location(self.node), _WATCHDOG_SCRIPT, *args)
 
     def heal(self, control: Control, saved: str) -> None:
         """Stop the script and restore forwarding."""
-        control.run(place(self.node), ["kill", saved], check=False)
-        Filter(place(self.node), "").heal(control, None)
+        control.run(node_location(self.node), ["kill", saved], check=False)
+        NftFilter(node_location(self.node), "").heal(control, None)
 
 
 WATCHDOG_NAME = "forwarding-watchdog"
 
 
-def begin(control: Control, location: str, program: str, *args: str) -> str:
+def start_script(control: Control, location: str, program: str, *args: str) -> str:
     """Start Python source code in a new session at a location and return its PID."""
     script = 'setsid python3 -I -S -c "$0" "$@" < /dev/null > /dev/null 2>&1 & echo $!'
     return control.run(location, ["sh", "-c", script, program, *args]).out.strip()
 
 
-_WATCHDOG = f"""
+_WATCHDOG_SCRIPT = f"""
 # {WATCHDOG_NAME}
 import socket, subprocess, sys, time
 table = "{" ".join(PLANTED_TABLE)}"
@@ -183,7 +183,7 @@ while True:
 """
 
 
-CORDON_WITHIN = timedelta(seconds=10)
+CORDON_TIMEOUT = timedelta(seconds=10)
 """How long a cordon or uncordon may take to have its effect."""
 
 
@@ -206,11 +206,11 @@ class WhileCordoned:
         """Start the script and return its PID."""
         server, tokens = self.region.nodes[0].address, control.pki / self.region.name / "tokens.json"
         args = [str(server), API_SERVER_PORT, str(tokens), ADMIN.user, node_path(self.node), *self.commands(control)]
-        return begin(control, place(self.host), _FOLLOW_CORDON, json.dumps(args))
+        return start_script(control, node_location(self.host), _WATCH_CORDON_SCRIPT, json.dumps(args))
 
     def heal(self, control: Control, saved: str) -> None:
         """Stop the script, which reverts its change."""
-        control.run(place(self.host), ["kill", saved], check=False)
+        control.run(node_location(self.host), ["kill", saved], check=False)
 
 
 def node_path(node: LabNode) -> str:
@@ -227,10 +227,10 @@ def when_cordoned(node: LabNode, effect: Confirm) -> Confirm:
     def confirm(control: Control) -> bool:
         cordon(control, unschedulable=True)
         try:
-            wait_for(lambda: effect(control), CORDON_WITHIN, f"the cordon of {node.name} to take effect")
+            wait_for(lambda: effect(control), CORDON_TIMEOUT, f"the cordon of {node.name} to take effect")
         finally:
             cordon(control, unschedulable=None)
-        wait_for(lambda: not effect(control), CORDON_WITHIN, f"the uncordon of {node.name} to take effect")
+        wait_for(lambda: not effect(control), CORDON_TIMEOUT, f"the uncordon of {node.name} to take effect")
         return True
 
     return confirm
@@ -253,18 +253,18 @@ class WhileRefused:
     def apply(self, control: Control) -> str:
         """Start the script and return its PID."""
         args = [str(self.address), self.port, *self.commands(control)]
-        return begin(control, place(self.host), _FOLLOW_PORT, json.dumps(args))
+        return start_script(control, node_location(self.host), _WATCH_PORT_SCRIPT, json.dumps(args))
 
     def heal(self, control: Control, saved: str) -> None:
         """Stop the script, which reverts its change."""
-        control.run(place(self.host), ["kill", saved], check=False)
+        control.run(node_location(self.host), ["kill", saved], check=False)
 
-    def runs(self, control: Control) -> bool:
+    def is_active(self, control: Control) -> bool:
         """Confirm that the script is running."""
-        return control.run(place(self.host), ["pgrep", "-f", FOLLOWER_NAME], check=False).code == 0
+        return control.run(node_location(self.host), ["pgrep", "-f", _PORT_WATCHER_NAME], check=False).code == 0
 
 
-_FOLLOW = """
+_WATCH_LOOP = """
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 active = False
 try:
@@ -279,10 +279,10 @@ finally:
 """
 """Runs `inject` when `condition()` becomes true, and `revert` when it becomes false or on SIGTERM."""
 
-FOLLOWER_NAME = "refused-port-watcher"
+_PORT_WATCHER_NAME = "refused-port-watcher"
 
-_FOLLOW_PORT = f"""
-# {FOLLOWER_NAME}
+_WATCH_PORT_SCRIPT = f"""
+# {_PORT_WATCHER_NAME}
 import json, signal, socket, subprocess, sys, time
 address, port, inject, revert = json.loads(sys.argv[1])
 def condition():
@@ -293,9 +293,9 @@ def condition():
     except OSError:
         return active
     return False
-{_FOLLOW}"""
+{_WATCH_LOOP}"""
 
-_FOLLOW_CORDON = f"""
+_WATCH_CORDON_SCRIPT = f"""
 import http.client, json, signal, ssl, subprocess, sys, time
 server, port, tokens, user, path, inject, revert = json.loads(sys.argv[1])
 token = next(each["token"] for each in json.load(open(tokens)) if each["user"] == user)
@@ -303,4 +303,4 @@ api = http.client.HTTPSConnection(server, port, context=ssl._create_unverified_c
 def condition():
     api.request("GET", path, headers={{"Authorization": "Bearer " + token}})
     return bool(json.load(api.getresponse())["spec"].get("unschedulable"))
-{_FOLLOW}"""
+{_WATCH_LOOP}"""

@@ -15,7 +15,7 @@ PODS = "/api/v1/namespaces/default/pods"
 SERVICES = "/api/v1/namespaces/default/services"
 
 
-def object_says(region: str, path: str, keys: Sequence[str], value: object) -> Confirm:
+def field_equals(region: str, path: str, keys: Sequence[str], value: object) -> Confirm:
     """Confirm that the field at the key path `keys` equals `value`. A missing field equals None."""
 
     def confirm(control: Control) -> bool:
@@ -27,34 +27,34 @@ def object_says(region: str, path: str, keys: Sequence[str], value: object) -> C
     return confirm
 
 
-def object_is_there(region: str, path: str) -> Confirm:
+def object_exists(region: str, path: str) -> Confirm:
     """Confirm that an object exists."""
     return lambda control: control.get(region, path) is not None
 
 
-def object_is_gone(region: str, path: str) -> Confirm:
+def object_is_absent(region: str, path: str) -> Confirm:
     """Confirm that an object does not exist."""
     return lambda control: control.get(region, path) is None
 
 
-Values = Mapping[str, bytes]
+SecretData = Mapping[str, bytes]
 """The decoded data of a Secret."""
 
 
 @dataclass(frozen=True)
-class SecretChanged:
+class EditSecret:
     """Edit a Secret. `change` maps its decoded data to the keys to set; a value of None deletes the key."""
 
     region: str
     path: str
-    change: Callable[[Values, Control], Mapping[str, bytes | None]]
+    change: Callable[[SecretData, Control], Mapping[str, bytes | None]]
 
     def apply(self, control: Control) -> dict[str, Any]:
         """Patch the Secret and return its previous content."""
         before = control.get(self.region, self.path)
         if before is None:
             raise FaultError(f"{self.region}: cannot edit {self.path}: not found")
-        updates = self.change(secret_values(control, self.region, self.path), control)
+        updates = self.change(read_secret(control, self.region, self.path), control)
         data = {key: None if value is None else b64encode(value).decode() for key, value in updates.items()}
         control.patch(self.region, self.path, {"data": data})
         return before
@@ -64,19 +64,19 @@ class SecretChanged:
         control.replace(self.region, self.path, saved)
 
 
-def secret_values(control: Control, region: str, path: str) -> dict[str, bytes]:
+def read_secret(control: Control, region: str, path: str) -> dict[str, bytes]:
     """Return the decoded data of a Secret, or {} if it does not exist."""
     secret = control.get(region, path) or {}
     return {key: b64decode(value) for key, value in (secret.get("data") or {}).items()}
 
 
-def secret_says(region: str, path: str, key: str, text: bytes) -> Confirm:
+def secret_contains(region: str, path: str, key: str, text: bytes) -> Confirm:
     """Confirm that a value of a Secret contains `text`."""
-    return lambda control: text in secret_values(control, region, path).get(key, b"")
+    return lambda control: text in read_secret(control, region, path).get(key, b"")
 
 
 @dataclass(frozen=True)
-class Edited:
+class EditObject:
     """Edit an object with the merge patch that `change` computes from its current content."""
 
     region: str
@@ -96,16 +96,16 @@ class Edited:
         control.replace(self.region, self.path, saved)
 
 
-def retagged(region: str, path: str, tag: str) -> Edited:
+def set_image_tag(region: str, path: str, tag: str) -> EditObject:
     """Return a step that sets the tag of all images of a workload."""
 
     def change(container: dict[str, Any]) -> dict[str, Any]:
         return {"image": f"{container['image'].rpartition(':')[0]}:{tag}"}
 
-    return Edited(region, path, lambda workload: _containers(workload, change))
+    return EditObject(region, path, lambda workload: _patch_containers(workload, change))
 
 
-def started_without(region: str, path: str, name: str, *options: str) -> Edited:
+def remove_options(region: str, path: str, name: str, *options: str) -> EditObject:
     """Return a step that removes options from the command of a workload's container `name`."""
 
     def change(container: dict[str, Any]) -> dict[str, Any]:
@@ -113,10 +113,10 @@ def started_without(region: str, path: str, name: str, *options: str) -> Edited:
             return {}
         return {"command": [arg for arg in container["command"] if arg.partition("=")[0] not in options]}
 
-    return Edited(region, path, lambda workload: _containers(workload, change))
+    return EditObject(region, path, lambda workload: _patch_containers(workload, change))
 
 
-def _containers(workload: dict[str, Any], change: Callable[[dict[str, Any]], dict[str, Any]]) -> dict[str, Any]:
+def _patch_containers(workload: dict[str, Any], change: Callable[[dict[str, Any]], dict[str, Any]]) -> dict[str, Any]:
     containers = [container | change(container) for container in workload["spec"]["template"]["spec"]["containers"]]
     return {"spec": {"template": {"spec": {"containers": containers}}}}
 
@@ -143,7 +143,7 @@ def runs_image_with_tag(region: str, path: str, tag: str) -> Confirm:
     return confirm
 
 
-def stray_pod(node: LabNode, name: str, **metadata: Any) -> dict[str, Any]:
+def pause_pod(node: LabNode, name: str, **metadata: Any) -> dict[str, Any]:
     """Return the manifest of a pause pod bound to a node."""
     return {
         "apiVersion": "v1",

@@ -7,25 +7,25 @@ from dataclasses import dataclass
 
 from analysis.formation.members import database_of
 from lab.faults.model import Confirm, Control
-from lab.faults.steps.node import begin, place
+from lab.faults.steps.node import node_location, start_script
 from lab.topology import LabNode, LabRegion, LabTopology
 
-APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
+LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 
 
-def rules_on(control: Control, node: LabNode, table: str) -> str:
+def node_ruleset(control: Control, node: LabNode, table: str) -> str:
     """Return the listing of an nftables table ("FAMILY NAME") on a node, or "" if it is absent."""
-    return control.run(place(node), ["nft", "list", "table", *table.split()], check=False).out
+    return control.run(node_location(node), ["nft", "list", "table", *table.split()], check=False).out
 
 
-def rules_in(control: Control, region: LabRegion, table: str) -> str:
+def region_ruleset(control: Control, region: LabRegion, table: str) -> str:
     """Return the listings from all nodes of a region, because a check may have moved a pod to another node."""
-    return "".join(rules_on(control, node, table) for node in region.nodes)
+    return "".join(node_ruleset(control, node, table) for node in region.nodes)
 
 
-def says(region: LabRegion, table: str, text: str, *, present: bool = True) -> Confirm:
+def table_has(region: LabRegion, table: str, text: str, *, present: bool = True) -> Confirm:
     """Confirm that `text` occurs, or does not occur, in an nftables table of a region's nodes."""
-    return lambda control: (text in rules_in(control, region, table)) is present
+    return lambda control: (text in region_ruleset(control, region, table)) is present
 
 
 def all_of(*confirms: Confirm) -> Confirm:
@@ -45,7 +45,7 @@ def is_not_ready(path: str, region: LabRegion) -> Confirm:
 
 
 @dataclass(frozen=True)
-class PodRestarted:
+class RestartPod:
     """Delete a pod, so that its controller recreates it under the current policy."""
 
     region: LabRegion
@@ -60,7 +60,7 @@ class PodRestarted:
 
 
 @dataclass(frozen=True)
-class Meddling:
+class TamperWithTable:
     """Run a script that alters an nftables table whenever the CNI agent writes it.
 
     Attributes:
@@ -73,18 +73,18 @@ class Meddling:
 
     def apply(self, control: Control) -> tuple[str, str]:
         """Start the script and return its PID and the table's previous listing."""
-        rules = rules_on(control, self.node, self.table)
-        return begin(control, place(self.node), self.program, *self.table.split()), rules
+        rules = node_ruleset(control, self.node, self.table)
+        return start_script(control, node_location(self.node), self.program, *self.table.split()), rules
 
     def heal(self, control: Control, saved: tuple[str, str]) -> None:
         """Kill the script's process group and restore the table, which the agent does not resync."""
         pid, rules = saved
-        control.run(place(self.node), ["kill", "--", f"-{pid}"], check=False)
+        control.run(node_location(self.node), ["kill", "--", f"-{pid}"], check=False)
         script = f"table {self.table}\ndelete table {self.table}\n{rules}"
-        control.run(place(self.node), ["nft", "-f", "-"], text=script)
+        control.run(node_location(self.node), ["nft", "-f", "-"], text=script)
 
 
-FLUSHER = """
+FLUSH_SCRIPT = """
 # A script that reloads a firewall.
 import subprocess, sys
 table = sys.argv[1:]
@@ -96,7 +96,7 @@ for event in events.stdout:
 """
 """Deletes the table whenever it is created."""
 
-KEEPER = """
+FREEZE_SCRIPT = """
 import subprocess, sys
 table = sys.argv[1:]
 def list_table():
@@ -110,17 +110,17 @@ for event in events.stdout:
 """
 """Restores the initial table whenever it changes."""
 
-LET_IN = "accept NodePort traffic"
+NODEPORT_COMMENT = "accept NodePort traffic"
 """The comment of the rule that `ACCEPT_NODEPORT_SCRIPT` inserts."""
 
-LET_IN_FIRST = f"""
+ACCEPT_NODEPORT_SCRIPT = f"""
 # kube-proxy marks NodePort traffic with 0x4000 for later SNAT.
 import subprocess, sys
 table = sys.argv[1:]
-rule = [*table, *"forward meta mark and 0x4000 != 0 counter accept comment".split(), '"{LET_IN}"']
+rule = [*table, *"forward meta mark and 0x4000 != 0 counter accept comment".split(), '"{NODEPORT_COMMENT}"']
 def insert_rule():
     listing = subprocess.run(["nft", "list", "chain", *table, "forward"], capture_output=True, text=True)
-    if listing.returncode == 0 and "{LET_IN}" not in listing.stdout:
+    if listing.returncode == 0 and "{NODEPORT_COMMENT}" not in listing.stdout:
         subprocess.run(["nft", "insert", "rule", *rule])
 events = subprocess.Popen(["nft", "monitor", "new", "tables"], stdout=subprocess.PIPE, text=True)
 insert_rule()
@@ -130,7 +130,7 @@ for event in events.stdout:
 """
 
 
-def database_pod(lab: LabTopology, region: LabRegion) -> str:
+def database_pod_path(lab: LabTopology, region: LabRegion) -> str:
     """Return the API path of a region's first database pod."""
     plan = database_of(lab.plan)
     return f"/api/v1/namespaces/{plan.namespace(region.name)}/pods/{plan.service}-0"

@@ -9,17 +9,17 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from lab.faults.model import Confirm, Control
-from lab.faults.steps.node import begin, place
+from lab.faults.steps.node import node_location, start_script
 from lab.topology import LabNode, LabRegion
 
 _DEVICE = "relay0"
 _TABLE = 99
-_RETURN, _LEAVE, _GO_ON = 10, 11, 12
+_SKIP, _DIVERT, _RESUME = 10, 11, 12
 """Rule preferences. Reinjected packets skip the rule that diverts packets to the relay."""
 
 
 @dataclass(frozen=True)
-class Detour:
+class TunRelay:
     """Relay packets of a node through a TUN device. The second forwarding pass decrements their TTL.
 
     Attributes:
@@ -29,14 +29,16 @@ class Detour:
     """
 
     node: LabNode
-    which: str
+    selector: str
     delay: timedelta = timedelta(0)
-    whole: bool = False
+    set_df: bool = False
 
     def apply(self, control: Control) -> str:
         """Start the relay, divert the packets to it, and return its PID."""
-        location = place(self.node)
-        pid = begin(control, location, _RELAY, _DEVICE, str(self.delay.total_seconds()), str(int(self.whole)))
+        location = node_location(self.node)
+        pid = start_script(
+            control, location, _RELAY_SCRIPT, _DEVICE, str(self.delay.total_seconds()), str(int(self.set_df))
+        )
         ready = f"until ip link set {_DEVICE} up mtu 9000 2> /dev/null; do kill -0 {pid} || exit; sleep 0.05; done"
         settings = f"/proc/sys/net/ipv4/conf/{_DEVICE}"
         control.run(
@@ -46,17 +48,17 @@ class Detour:
                 "-ec",
                 f"{ready}; echo 1 > {settings}/accept_local; echo 0 > {settings}/rp_filter; "
                 f"ip route add default dev {_DEVICE} src {self.node.address} table {_TABLE}; "
-                f"ip rule add preference {_GO_ON} nop; "
-                f"ip rule add preference {_RETURN} iif {_DEVICE} goto {_GO_ON}; "
-                f"ip rule add preference {_LEAVE} {self.which} lookup {_TABLE}",
+                f"ip rule add preference {_RESUME} nop; "
+                f"ip rule add preference {_SKIP} iif {_DEVICE} goto {_RESUME}; "
+                f"ip rule add preference {_DIVERT} {self.selector} lookup {_TABLE}",
             ],
         )
         return pid
 
     def heal(self, control: Control, saved: str) -> None:
         """Remove the routing rules and stop the relay."""
-        rules = "; ".join(f"ip rule del preference {preference}" for preference in (_LEAVE, _RETURN, _GO_ON))
-        control.run(place(self.node), ["sh", "-c", f"{rules}; kill {saved}; true"])
+        rules = "; ".join(f"ip rule del preference {preference}" for preference in (_DIVERT, _SKIP, _RESUME))
+        control.run(node_location(self.node), ["sh", "-c", f"{rules}; kill {saved}; true"])
 
 
 def tunnels_to(target: LabRegion, port: int) -> str:
@@ -64,12 +66,12 @@ def tunnels_to(target: LabRegion, port: int) -> str:
     return f"to {target.plan.node_cidr} ipproto udp dport {port}"
 
 
-def is_led_astray(node: LabNode) -> Confirm:
+def relay_is_active(node: LabNode) -> Confirm:
     """Confirm that a node diverts packets to the relay."""
-    return lambda control: f"lookup {_TABLE}" in control.run(place(node), ["ip", "rule"]).out
+    return lambda control: f"lookup {_TABLE}" in control.run(node_location(node), ["ip", "rule"]).out
 
 
-_RELAY = """
+_RELAY_SCRIPT = """
 import collections, fcntl, os, select, struct, sys, time
 name, delay, set_df = sys.argv[1], float(sys.argv[2]), sys.argv[3] == "1"
 tun = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)

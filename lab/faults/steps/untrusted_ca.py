@@ -13,12 +13,12 @@ from cryptography.x509.oid import NameOID
 
 
 @cache
-def foreign_authority() -> x509.Certificate:
+def untrusted_ca() -> x509.Certificate:
     """Return the certificate of the untrusted CA."""
-    return _certificate(_foreign_key(), "Untrusted CA", ())
+    return _certificate(_ca_key(), "Untrusted CA", ())
 
 
-def foreign_certificate(names: Sequence[str]) -> tuple[bytes, bytes]:
+def untrusted_certificate(names: Sequence[str]) -> tuple[bytes, bytes]:
     """Issue a server certificate with these SANs. Return the certificate and its key in PEM format."""
     key = ec.generate_private_key(ec.SECP256R1())
     return _pem(_certificate(key, names[0], names)), key.private_bytes(
@@ -26,18 +26,18 @@ def foreign_certificate(names: Sequence[str]) -> tuple[bytes, bytes]:
     )
 
 
-def foreign_authority_pem() -> bytes:
+def untrusted_ca_pem() -> bytes:
     """Return the CA certificate in PEM format."""
-    return _pem(foreign_authority())
+    return _pem(untrusted_ca())
 
 
-def is_foreign(certificate: bytes) -> bool:
+def is_untrusted(certificate: bytes) -> bool:
     """Return whether the issuer of a PEM certificate is the untrusted CA."""
-    return x509.load_pem_x509_certificate(certificate).issuer == foreign_authority().subject
+    return x509.load_pem_x509_certificate(certificate).issuer == untrusted_ca().subject
 
 
 @cache
-def _foreign_key() -> ec.EllipticCurvePrivateKey:
+def _ca_key() -> ec.EllipticCurvePrivateKey:
     return ec.generate_private_key(ec.SECP256R1())
 
 
@@ -54,7 +54,7 @@ def _certificate(key: ec.EllipticCurvePrivateKey, name: str, names: Sequence[str
     )
     if names:
         builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(san) for san in names]), False)
-    return builder.sign(_foreign_key(), hashes.SHA256())
+    return builder.sign(_ca_key(), hashes.SHA256())
 
 
 def _pem(certificate: x509.Certificate) -> bytes:

@@ -8,21 +8,28 @@ from ipaddress import IPv4Address
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni
 from lab.boot.images import python_interpreter
-from lab.faults.expectations import MESH_PATHS, SEVERED
-from lab.faults.model import Command, Confirm, Control, Fault, Filter, Patch
-from lab.faults.steps.cloud import RulesChanged, from_sources, group_changed, group_says, router, without_rule
-from lab.faults.steps.node import command_succeeds, place, table_is_loaded
-from lab.faults.steps.objects import object_says
+from lab.faults.expectations import MESH_PATHS, UNDERLAY_DOWN
+from lab.faults.model import Confirm, Control, Fault, NftFilter, Patch, RunCommand
+from lab.faults.steps.cloud import (
+    EditRouterChain,
+    edit_security_group,
+    router_location,
+    security_group_has,
+    with_sources,
+    without_rule,
+)
+from lab.faults.steps.node import command_succeeds, node_location, table_is_loaded
+from lab.faults.steps.objects import field_equals
 from lab.network.cloud import NOT_TRANSITIVE
 from lab.runtime.agents_config import host_tree
 from lab.runtime.node_files import SYSCTL_FILE
-from lab.topology import API_SERVER_PORT, AWS, CILIUM_PORT, OPERATOR, VXLAN_PORT, LabNode, LabRegion, LabTopology
+from lab.topology import ADMIN_ADDRESS, API_SERVER_PORT, AWS, CILIUM_PORT, VXLAN_PORT, LabNode, LabRegion, LabTopology
 
-_KUBELET, _SSH = 10250, 22
+_KUBELET_PORT, _SSH_PORT = 10250, 22
 _PUBLIC_HOP = IPv4Address("203.0.113.7")
-_TOO_SMALL = "300m"
+_INSUFFICIENT_CPU = "300m"
 _SECONDS_AHEAD = 30
-_PYTHON_OF_ANOTHER_TIME = """\
+_CLOCK_OFFSET_WRAPPER = """\
 #!/bin/sh
 # python3 -I -S -c PROGRAM ARGUMENTS, as probes are started
 program="$4"; shift 4
@@ -37,7 +44,7 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
     return (
         _node_pair_cut(first, second),
         _public_hop(first, second),
-        _way_round(first, second, third),
+        _transit_bypasses_peering(first, second, third),
         *_bgp_closed(lab, third),
         _mesh_port_filtered(lab, second, first),
         _tunnel_filtered(first.nodes[-2], third.nodes[2], VXLAN_PORT if lab.cni is Cni.CALICO_BGP else CILIUM_PORT),
@@ -45,16 +52,16 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
         _no_forwarding_after_a_reboot(second.nodes[-1]),
         _kubelet_filtered(first.nodes[-1]),
         _small_node(third.nodes[-1]),
-        _wrong_time(second.nodes[-1]),
+        _clock_ahead(second.nodes[-1]),
     )
 
 
-def _cut(region: LabRegion, a: LabNode, b: LabNode) -> Filter:
+def _drop_between(region: LabRegion, a: LabNode, b: LabNode) -> NftFilter:
     """Drop all packets between two nodes on a VPC router, in a table separate from the cloud's rules."""
     rules = "; ".join(
         f"ip saddr {source.address} ip daddr {target.address} counter drop" for source, target in ((a, b), (b, a))
     )
-    return Filter(router(region), f"  chain forward {{ type filter hook forward priority -10; {rules}; }}")
+    return NftFilter(router_location(region), f"  chain forward {{ type filter hook forward priority -10; {rules}; }}")
 
 
 def _node_pair_cut(region: LabRegion, other: LabRegion) -> Fault:
@@ -64,15 +71,15 @@ def _node_pair_cut(region: LabRegion, other: LabRegion) -> Fault:
         summary=f"the VPC of {region.name} drops all traffic between {a.name} and {b.name}",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-006",
-        steps=(_cut(region, a, b),),
-        confirm=command_succeeds(place(a), ("ping", "-c", "1", "-W", "1", str(b.address)), succeeds=False),
-        follows=SEVERED | {"NET-UNDR-010", "NET-UNDR-011", "NET-MTU-002", "MESH-CP-012", "MESH-CP-015"},
+        steps=(_drop_between(region, a, b),),
+        confirm=command_succeeds(node_location(a), ("ping", "-c", "1", "-W", "1", str(b.address)), succeeds=False),
+        follows=UNDERLAY_DOWN | {"NET-UNDR-010", "NET-UNDR-011", "NET-MTU-002", "MESH-CP-012", "MESH-CP-015"},
     )
 
 
 def _public_hop(region: LabRegion, other: LabRegion) -> Fault:
     """Simulate a path over the internet by making the remote router respond from a public address."""
-    location, vpc_cidr = router(other), str(region.plan.network)
+    location, vpc_cidr = router_location(other), str(region.plan.network)
     shell = ("sh", "-ec")
     return Fault(
         name="peering-over-the-internet",
@@ -80,7 +87,7 @@ def _public_hop(region: LabRegion, other: LabRegion) -> Fault:
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-007",
         steps=(
-            Command(
+            RunCommand(
                 location,
                 (
                     *shell,
@@ -98,20 +105,23 @@ def _public_hop(region: LabRegion, other: LabRegion) -> Fault:
     )
 
 
-def _way_round(a: LabRegion, b: LabRegion, via: LabRegion) -> Fault:
+def _transit_bypasses_peering(a: LabRegion, b: LabRegion, via: LabRegion) -> Fault:
     """Add more specific routes between two regions' node subnets through a third region."""
 
-    def transit_route(region: LabRegion, other: LabRegion) -> Command:
+    def transit_route(region: LabRegion, other: LabRegion) -> RunCommand:
         subnet = other.plan.node_cidr
         next_hop = f"$(ip -4 route show exact {via.plan.network} | sed 's/^[^ ]* //')"
-        return Command(
-            router(region),
+        return RunCommand(
+            router_location(region),
             ("sh", "-ec", f"ip route add {subnet} {next_hop}"),
             ("ip", "route", "del", str(subnet)),
         )
 
     def uses_transit(control: Control) -> bool:
-        return via.name in control.run(router(a), ["ip", "-4", "route", "show", "exact", str(b.plan.node_cidr)]).out
+        return (
+            via.name
+            in control.run(router_location(a), ["ip", "-4", "route", "show", "exact", str(b.plan.node_cidr)]).out
+        )
 
     return Fault(
         name="transit-bypasses-peering",
@@ -119,7 +129,7 @@ def _way_round(a: LabRegion, b: LabRegion, via: LabRegion) -> Fault:
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-008",
         steps=(
-            RulesChanged(via, "ip", "peerings", without_rule(NOT_TRANSITIVE)),
+            EditRouterChain(via, "ip", "peerings", without_rule(NOT_TRANSITIVE)),
             transit_route(a, b),
             transit_route(b, a),
         ),
@@ -137,8 +147,8 @@ def _bgp_closed(lab: LabTopology, region: LabRegion) -> Iterator[Fault]:
         summary=f"the security group of {region.name} opens the BGP port to its own nodes only",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-009",
-        steps=(group_changed(lab, region, from_sources("bgp", str(region.plan.node_cidr))),),
-        confirm=group_says(lab, region, rf'ip saddr {region.plan.node_cidr} tcp dport 179 .*comment "bgp"'),
+        steps=(edit_security_group(lab, region, with_sources("bgp", str(region.plan.node_cidr))),),
+        confirm=security_group_has(lab, region, rf'ip saddr {region.plan.node_cidr} tcp dport 179 .*comment "bgp"'),
         follows=frozenset({"NET-ROUTE-006", "NET-ROUTE-021"}),
     )
 
@@ -146,7 +156,7 @@ def _bgp_closed(lab: LabTopology, region: LabRegion) -> Iterator[Fault]:
 def _mesh_port_filtered(lab: LabTopology, region: LabRegion, other: LabRegion) -> Fault:
     """Drop only SYNs, so that the mesh keeps working over established connections."""
     node = region.nodes[0]
-    port = API_SERVER_PORT if lab.cloud == AWS else region.store_port
+    port = API_SERVER_PORT if lab.cloud == AWS else region.kvstore_port
     match = f"ip saddr {other.plan.node_cidr} tcp dport {port} tcp flags & (syn | ack) == syn"
     return Fault(
         name="mesh-port-filtered",
@@ -154,8 +164,8 @@ def _mesh_port_filtered(lab: LabTopology, region: LabRegion, other: LabRegion) -
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-011",
         # Match before the NodePort's DNAT.
-        steps=(_dropped_on_arrival(node, match),),
-        confirm=table_is_loaded(place(node)),
+        steps=(_drop_inbound(node, match),),
+        confirm=table_is_loaded(node_location(node)),
         follows=frozenset({"MESH-CP-004", "MESH-CP-006", "MESH-CP-009", "MESH-CP-012", "MESH-CP-018"}),
     )
 
@@ -166,8 +176,8 @@ def _ssh_closed(node: LabNode) -> Fault:
         summary=f"{node.name} drops SSH from the administrator's address",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-012",
-        steps=(_dropped_on_arrival(node, f"ip saddr {OPERATOR} tcp dport {_SSH}"),),
-        confirm=table_is_loaded(place(node)),
+        steps=(_drop_inbound(node, f"ip saddr {ADMIN_ADDRESS} tcp dport {_SSH_PORT}"),),
+        confirm=table_is_loaded(node_location(node)),
         # This connection is the positive control of the exposure checks.
         follows=frozenset({"NET-UNDR-014", "NET-MTU-009", "NET-DNS-017"}),
     )
@@ -179,8 +189,8 @@ def _kubelet_filtered(node: LabNode) -> Fault:
         summary=f"{node.name} drops all traffic to its kubelet",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-018",
-        steps=(_dropped_on_arrival(node, f"tcp dport {_KUBELET}"),),
-        confirm=table_is_loaded(place(node)),
+        steps=(_drop_inbound(node, f"tcp dport {_KUBELET_PORT}"),),
+        confirm=table_is_loaded(node_location(node)),
     )
 
 
@@ -192,13 +202,13 @@ def _no_forwarding_after_a_reboot(node: LabNode) -> Fault:
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-017",
         steps=(
-            Command(
-                place(node),
+            RunCommand(
+                node_location(node),
                 ("sed", "-i", "s/^net.ipv4.ip_forward/#&/", file),
                 ("sed", "-i", "s/^#net.ipv4.ip_forward/net.ipv4.ip_forward/", file),
             ),
         ),
-        confirm=command_succeeds(place(node), ("grep", "-q", "^#net.ipv4.ip_forward", file)),
+        confirm=command_succeeds(node_location(node), ("grep", "-q", "^#net.ipv4.ip_forward", file)),
     )
 
 
@@ -206,48 +216,51 @@ def _small_node(node: LabNode) -> Fault:
     path = f"/api/v1/nodes/{node.name}/status"
     return Fault(
         name="node-too-small-for-the-database",
-        summary=f"{node.name} has only {_TOO_SMALL} of allocatable CPU",
+        summary=f"{node.name} has only {_INSUFFICIENT_CPU} of allocatable CPU",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-019",
-        steps=(Patch(node.region, path, {"status": {"allocatable": {"cpu": _TOO_SMALL}}}),),
-        confirm=object_says(node.region, f"/api/v1/nodes/{node.name}", ("status", "allocatable", "cpu"), _TOO_SMALL),
+        steps=(Patch(node.region, path, {"status": {"allocatable": {"cpu": _INSUFFICIENT_CPU}}}),),
+        confirm=field_equals(
+            node.region, f"/api/v1/nodes/{node.name}", ("status", "allocatable", "cpu"), _INSUFFICIENT_CPU
+        ),
     )
 
 
-def _wrong_time(node: LabNode) -> Fault:
+def _clock_ahead(node: LabNode) -> Fault:
     """Offset `time.time` with a wrapper for the node's Python: the lab shares the host's clock and cannot set it."""
     folder = host_tree(node.name) / "usr/local/bin"
     program = folder / "python3"
-    script = _PYTHON_OF_ANOTHER_TIME.format(python=python_interpreter(), seconds=_SECONDS_AHEAD)
+    script = _CLOCK_OFFSET_WRAPPER.format(python=python_interpreter(), seconds=_SECONDS_AHEAD)
     return Fault(
         name="clock-ahead",
         summary=f"the clock of {node.name} is {_SECONDS_AHEAD} s ahead",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-020",
         steps=(
-            Command(
-                place(node),
+            RunCommand(
+                node_location(node),
                 ("sh", "-ec", f'mkdir -p {folder}; printf %s "$1" > {program}; chmod 755 {program}', "sh", script),
                 ("rm", "-rf", str(folder)),
             ),
         ),
-        confirm=_tells_another_time(node, str(program)),
+        confirm=_clock_is_ahead(node, str(program)),
     )
 
 
-def _tells_another_time(node: LabNode, program: str) -> Confirm:
+def _clock_is_ahead(node: LabNode, program: str) -> Confirm:
     args = ("-I", "-S", "-c", "import time; print(time.time())")
 
     def confirm(control: Control) -> bool:
-        node_time = float(control.run(place(node), [program, *args]).out)
-        return node_time - float(control.run(place(node), ["date", "+%s.%N"]).out) > _SECONDS_AHEAD / 2
+        node_time = float(control.run(node_location(node), [program, *args]).out)
+        return node_time - float(control.run(node_location(node), ["date", "+%s.%N"]).out) > _SECONDS_AHEAD / 2
 
     return confirm
 
 
-def _dropped_on_arrival(node: LabNode, match: str) -> Filter:
-    return Filter(
-        place(node), f"  chain prerouting {{ type filter hook prerouting priority -300; {match} counter drop; }}"
+def _drop_inbound(node: LabNode, match: str) -> NftFilter:
+    return NftFilter(
+        node_location(node),
+        f"  chain prerouting {{ type filter hook prerouting priority -300; {match} counter drop; }}",
     )
 
 
@@ -259,7 +272,7 @@ def _tunnel_filtered(a: LabNode, b: LabNode, port: int) -> Fault:
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-010",
         steps=(
-            Filter(
+            NftFilter(
                 f"{region}/vpc",
                 "  chain forward { type filter hook forward priority -10; "
                 f"ip saddr {a.address} ip daddr {b.address} udp dport {port} counter drop; }}",

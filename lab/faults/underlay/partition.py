@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from analysis.core.layer import Layer
-from lab.faults.expectations import SEVERED
+from lab.faults.expectations import UNDERLAY_DOWN
 from lab.faults.model import Fault
-from lab.faults.steps.cloud import LinkShut, router
+from lab.faults.steps.cloud import SetLinkDown, router_location
 from lab.topology import LabTopology
 
-CONTROL_PLANE_GONE = frozenset(
+_SESSIONS_LOST = frozenset(
     {
         "NET-ROUTE-007",
         "NET-ROUTE-008",
@@ -38,10 +38,10 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         summary=f"every peering of {isolated.name} is down",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-003",
-        steps=tuple(LinkShut(isolated, other.name) for other in others),
+        steps=tuple(SetLinkDown(isolated, other.name) for other in others),
         confirm=lambda control: all(
-            not control.run(router(isolated), ["ip", "-br", "link", "show", other.name, "up"]).out.strip()
+            not control.run(router_location(isolated), ["ip", "-br", "link", "show", other.name, "up"]).out.strip()
             for other in others
         ),
-        follows=SEVERED | CONTROL_PLANE_GONE | {"NET-UNDR-004", "NET-DNS-015"},
+        follows=UNDERLAY_DOWN | _SESSIONS_LOST | {"NET-UNDR-004", "NET-DNS-015"},
     )

@@ -11,16 +11,16 @@ from dataclasses import dataclass
 from analysis.core.layer import Layer
 from analysis.facts import SecurityRule
 from lab.faults.model import Fault
-from lab.faults.steps.cloud import from_sources, group_changed, group_says, with_rule, without_rule
+from lab.faults.steps.cloud import edit_security_group, security_group_has, with_rule, with_sources, without_rule
 from lab.network.cloud import ICMP, TCP
-from lab.topology import API_SERVER_PORT, AZURE, OPERATOR, LabRegion, LabTopology
+from lab.topology import ADMIN_ADDRESS, API_SERVER_PORT, AZURE, LabRegion, LabTopology
 
-_KUBELET = 10250
+_KUBELET_PORT = 10250
 _PRIORITY = 400
 
 
 @dataclass(frozen=True)
-class _KeptOut:
+class _BlockedTraffic:
     """Traffic that a region's security group blocks.
 
     Attributes:
@@ -30,9 +30,9 @@ class _KeptOut:
     """
 
     name: str
-    what: str
+    description: str
     requirement: str
-    missing: str
+    aws_rule: str
     protocol: int
     sources: str = ""
     ports: tuple[int, int] | None = None
@@ -43,12 +43,12 @@ class _KeptOut:
 def faults(lab: LabTopology) -> tuple[Fault, ...]:
     """Return one fault for each kind of required traffic."""
     first, second, third = lab.regions[:3]
-    mesh_port = second.store_port if lab.cloud == AZURE else API_SERVER_PORT
+    mesh_port = second.kvstore_port if lab.cloud == AZURE else API_SERVER_PORT
     return (
-        _kept_out(
+        _block(
             lab,
             third,
-            _KeptOut(
+            _BlockedTraffic(
                 "security-group-blocks-ping",
                 "ICMP echo requests",
                 "NET-UNDR-006",
@@ -59,16 +59,16 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
                 follows=frozenset({"NET-UNDR-007", "NET-UNDR-008", "MESH-CP-015"}),
             ),
         ),
-        _kept_out(
+        _block(
             lab,
             second,
-            _KeptOut(
+            _BlockedTraffic(
                 "security-group-blocks-control-plane",
                 "remote clusters from its mesh control plane",
                 "NET-UNDR-011",
                 "kubernetes-api",
                 protocol=TCP,
-                sources=f"{{ {second.plan.node_cidr}, {OPERATOR} }}",
+                sources=f"{{ {second.plan.node_cidr}, {ADMIN_ADDRESS} }}",
                 ports=(mesh_port, mesh_port),
                 # The suite's own queries from remote nodes are blocked too.
                 follows=frozenset(
@@ -84,22 +84,22 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
                 ),
             ),
         ),
-        _kept_out(
+        _block(
             lab,
             first,
-            _KeptOut(
+            _BlockedTraffic(
                 "security-group-blocks-kubelet",
                 "the kubelet port",
                 "NET-UNDR-018",
                 "kubelet",
                 protocol=TCP,
-                ports=(_KUBELET, _KUBELET),
+                ports=(_KUBELET_PORT, _KUBELET_PORT),
             ),
         ),
-        _kept_out(
+        _block(
             lab,
             third,
-            _KeptOut(
+            _BlockedTraffic(
                 "security-group-blocks-pmtud",
                 "ICMP Fragmentation Needed",
                 "NET-MTU-002",
@@ -111,24 +111,27 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
     )
 
 
-def _kept_out(lab: LabTopology, region: LabRegion, traffic: _KeptOut) -> Fault:
+def _block(lab: LabTopology, region: LabRegion, traffic: _BlockedTraffic) -> Fault:
     if lab.cloud == AZURE:
         vpc_cidrs = tuple(other.plan.network for other in lab.regions if other.plan.network)
         rule = SecurityRule(
-            f"Deny-{traffic.missing}", False, traffic.protocol, vpc_cidrs, traffic.ports, traffic.icmp, _PRIORITY
+            f"Deny-{traffic.aws_rule}", False, traffic.protocol, vpc_cidrs, traffic.ports, traffic.icmp, _PRIORITY
         )
-        change, confirm = with_rule(rule), group_says(lab, region, rule.name)
+        change, confirm = with_rule(rule), security_group_has(lab, region, rule.name)
     elif traffic.sources:
-        change = from_sources(traffic.missing, traffic.sources)
-        confirm = group_says(lab, region, rf'{re.escape(traffic.sources)} .*"{traffic.missing}"')
+        change = with_sources(traffic.aws_rule, traffic.sources)
+        confirm = security_group_has(lab, region, rf'{re.escape(traffic.sources)} .*"{traffic.aws_rule}"')
     else:
-        change, confirm = without_rule(traffic.missing), group_says(lab, region, f'"{traffic.missing}"', says=False)
+        change, confirm = (
+            without_rule(traffic.aws_rule),
+            security_group_has(lab, region, f'"{traffic.aws_rule}"', present=False),
+        )
     return Fault(
         name=traffic.name,
-        summary=f"the security group of {region.name} blocks {traffic.what}",
+        summary=f"the security group of {region.name} blocks {traffic.description}",
         layer=Layer.UNDERLAY,
         requirement=traffic.requirement,
-        steps=(group_changed(lab, region, change),),
+        steps=(edit_security_group(lab, region, change),),
         confirm=confirm,
         follows=traffic.follows,
     )

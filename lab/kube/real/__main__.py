@@ -33,7 +33,7 @@ from lab.kube.real.servers import (
     write_token_file,
 )
 from lab.runtime.identities import ADMIN
-from lab.runtime.waiting import wait_until
+from lab.runtime.polling import wait_until
 
 
 async def serve(config: RealConfig) -> None:

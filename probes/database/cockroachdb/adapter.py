@@ -17,39 +17,39 @@ from analysis.facts import (
     DatabaseNode,
     Gap,
     Gateway,
-    HealthAnswer,
-    NodeSight,
+    HealthResponse,
     Placement,
+    ReadinessSample,
     ReplicationCount,
 )
 from analysis.facts import Database as DatabaseFacts
 from probes.database import large_rows, small_rows
 from probes.database.cockroachdb import console, statements
-from probes.database.cockroachdb.console import Console
-from probes.database.cockroachdb.rebalancing import COUNTED_WITHIN, at_rest, in_transit, patiently
-from probes.database.cockroachdb.release import Release, parse_release, tier
-from probes.database.cockroachdb.statements import Ask
+from probes.database.cockroachdb.console import ConsoleClient
+from probes.database.cockroachdb.rebalancing import METRICS_TIMEOUT, await_stable_placement, is_rebalancing, poll_until
+from probes.database.cockroachdb.release import Release, locality_tier, parse_release
+from probes.database.cockroachdb.statements import QueryFunction
 from probes.database.dialer import Dialer
-from probes.database.interface import Database, DatabaseError, Limits, SessionError
-from probes.database.session import SqlSession, login, open_connection
-from probes.database.workload import DATABASE, TABLES, openings
+from probes.database.interface import DatabaseAdapter, DatabaseError, EngineTimings, SessionError
+from probes.database.session import SqlSession, login_parameters, open_connection
+from probes.database.workload import DATABASE, TABLES, seed_statements
 
 T = TypeVar("T")
 
-ASK_WITHIN = timedelta(seconds=20)
+QUERY_TIMEOUT = timedelta(seconds=20)
 """Client-side timeout of status queries. Listing all ranges is slow."""
 
-GIVES_UP = timedelta(seconds=15)
+STATEMENT_TIMEOUT = timedelta(seconds=15)
 
-CHANGE_WITHIN = timedelta(minutes=1)
+DDL_TIMEOUT = timedelta(minutes=1)
 """Changing a database's regions is a schema change job that involves every node."""
 
-CONNECT_WITHIN = timedelta(seconds=10)
-HOST_PATIENCE = timedelta(seconds=3)
+CONNECT_TIMEOUT = timedelta(seconds=10)
+HOST_TIMEOUT = timedelta(seconds=3)
 """A client tries the next host after this time."""
 
 SYSTEM_DATABASE = "defaultdb"
-DECLINED = frozenset({"XXC01", "XXC02", "42602", "22023"})
+REGION_GOAL_ERRORS = frozenset({"XXC01", "XXC02", "42602", "22023"})
 """SQLSTATEs that reject SURVIVE REGION FAILURE: no licence, or fewer than three regions.
 
 Other errors, such as missing privileges or timeouts, are inconclusive.
@@ -58,14 +58,16 @@ Other errors, such as missing privileges or timeouts, are inconclusive.
 VOTERS = 5
 """Voters per range under SURVIVE REGION FAILURE, given enough nodes."""
 
-PLACED_WITHIN = timedelta(minutes=5)
+REPLICATION_TIMEOUT = timedelta(minutes=5)
 """Up-replication of a new database can take a full scan of each node's ranges."""
 
-TOLD = ("regions", "nodes", "links", "placement", "goals", "zones", "maximum_offset")
-TRIED = ("cross_region_reads", "large_rows", "accepts_region")
+STATUS_PARTS = ("regions", "nodes", "links", "placement", "goals", "zones", "maximum_offset")
+WRITE_PARTS = ("cross_region_reads", "large_rows", "accepts_region")
 """The fact fields that need an SQL session, and those that also need a temporary database."""
 
-LIMITS = Limits(failover=timedelta(seconds=30), settle=timedelta(minutes=15), give_up=timedelta(seconds=10))
+LIMITS = EngineTimings(
+    failover=timedelta(seconds=30), settle=timedelta(minutes=15), operation_timeout=timedelta(seconds=10)
+)
 """Reported failover times are 3 to 20 s, depending on release and failure mode."""
 
 
@@ -81,11 +83,11 @@ class CockroachDB:
         self._plan: DatabasePlan = fleet.plan.database
         self._access: DatabaseAccess = fleet.database
         self._regions = tuple(region.name for region in fleet.plan.regions)
-        self._entrances = {
+        self._service_hosts = {
             region: f"{self._plan.public_service}.{zone_of(fleet.plan, region)}" for region in self._regions
         }
         self._dialer = dialer
-        self._console = Console(fleet.database.authority, dialer, self._plan)
+        self._console = ConsoleClient(fleet.database.ca_file, dialer, self._plan)
 
     # --- sessions ---------------------------------------------------------------------------------------------------
 
@@ -98,29 +100,29 @@ class CockroachDB:
             if errors and remaining <= timedelta(0):
                 break
             try:
-                return self._session(region, host, DATABASE, min(remaining, HOST_PATIENCE))
+                return self._session(region, host, DATABASE, min(remaining, HOST_TIMEOUT))
             except SessionError as error:
                 errors.append(error)
         raise errors[0]
 
     def prepare(self, keys: Sequence[str]) -> str:
         """Recreate the workload database and wait for its up-replication."""
-        goal_error = self._make_database()
-        with closing(self._anywhere(DATABASE)) as session:
+        goal_error = self._recreate_database()
+        with closing(self._any_session(DATABASE)) as session:
             for table in TABLES:
-                session.query(table, within=ASK_WITHIN)
-            for statement in openings(keys):
-                session.query(statement.text, statement.values, within=ASK_WITHIN)
+                session.query(table, within=QUERY_TIMEOUT)
+            for statement in seed_statements(keys):
+                session.query(statement.text, statement.values, within=QUERY_TIMEOUT)
             if goal_error:
                 return (
                     f"the workload database has no survival goal and relies on default replica placement: {goal_error}"
                 )
             try:
-                return self._await_voters(self._internals(session))
+                return self._await_voters(self._status_query(session))
             except DatabaseError as error:
                 return f"the replica placement of the workload database is unknown: {error}"
 
-    def _await_voters(self, query: Ask) -> str:
+    def _await_voters(self, query: QueryFunction) -> str:
         """Wait for up-replication of the workload database; return a warning on timeout.
 
         Until then a range has fewer voters, briefly an even number, of which one region may hold half.
@@ -130,17 +132,18 @@ class CockroachDB:
         def settled(placements: Iterable[Placement]) -> bool:
             ranges = [unit for unit in placements if DATABASE in unit.databases]
             return bool(ranges) and all(
-                not in_transit(unit) and sum(replica.voter for replica in unit.replicas) >= voters for unit in ranges
+                not is_rebalancing(unit) and sum(replica.voter for replica in unit.replicas) >= voters
+                for unit in ranges
             )
 
-        if settled(patiently(lambda: statements.placement(query, release), settled, PLACED_WITHIN)):
+        if settled(poll_until(lambda: statements.read_placement(query, release), settled, REPLICATION_TIMEOUT)):
             return ""
-        return f"the workload database is still under-replicated after {PLACED_WITHIN.total_seconds():g} s"
+        return f"the workload database is still under-replicated after {REPLICATION_TIMEOUT.total_seconds():g} s"
 
     def clear(self) -> None:
         """Drop the workload database."""
-        with closing(self._anywhere(SYSTEM_DATABASE)) as session:
-            session.query(f"DROP DATABASE IF EXISTS {DATABASE} CASCADE", within=CHANGE_WITHIN)
+        with closing(self._any_session(SYSTEM_DATABASE)) as session:
+            session.query(f"DROP DATABASE IF EXISTS {DATABASE} CASCADE", within=DDL_TIMEOUT)
 
     def close(self) -> None:
         """Close the dialer."""
@@ -148,13 +151,13 @@ class CockroachDB:
 
     # --- status -----------------------------------------------------------------------------------------------------
 
-    def whole(self) -> str:
+    def unhealthy_reason(self) -> str:
         """Return "" if all planned nodes are live and all ranges fully replicated, or else the reason."""
         planned = len(self._regions) * self._plan.replicas
         try:
-            with closing(self._anywhere(SYSTEM_DATABASE)) as session:
-                query = self._internals(session)
-                live = sum(bool(node.live) for node in statements.nodes(query, _now()))
+            with closing(self._any_session(SYSTEM_DATABASE)) as session:
+                query = self._status_query(session)
+                live = sum(bool(node.live) for node in statements.read_nodes(query, _now()))
                 if live < planned:
                     return f"{live} of {planned} nodes are live"
                 counts, gaps = self._counts(query)
@@ -162,29 +165,31 @@ class CockroachDB:
             return str(error)
         if gaps:
             return gaps[0].error
-        unhealthy = _lacking(counts)
+        unhealthy = _count_unhealthy_ranges(counts)
         return f"{unhealthy} ranges are under-replicated or unavailable" if unhealthy else ""
 
     def primary_region(self) -> str:
         """Return the region with most of the workload's leases, or else its configured primary region."""
         try:
-            with closing(self._anywhere(SYSTEM_DATABASE)) as session:
-                query = self._internals(session)
+            with closing(self._any_session(SYSTEM_DATABASE)) as session:
+                query = self._status_query(session)
                 with suppress(DatabaseError):
-                    leaders = [region for region in statements.leases(query, _release(query), DATABASE) if region]
+                    leaders = [
+                        region for region in statements.read_lease_regions(query, _release(query), DATABASE) if region
+                    ]
                     if leaders:
                         return max(leaders, key=leaders.count)
-                return next((goal.primary for goal in statements.goals(query) if goal.database == DATABASE), "")
+                return next((goal.primary for goal in statements.read_goals(query) if goal.database == DATABASE), "")
         except DatabaseError:
             return ""
 
-    def sight(self, region: str) -> Sequence[NodeSight]:
+    def sample_readiness(self, region: str) -> Sequence[ReadinessSample]:
         """Query the readiness endpoint of every pod in a region."""
         now = time.monotonic()
         samples = []
         for pod in self._pods():
             status, _ = self._console.status(region, pod, console.READY)
-            samples.append(NodeSight(now, region, pod, None if status is None else status == console.OK))
+            samples.append(ReadinessSample(now, region, pod, None if status is None else status == console.OK))
         return samples
 
     def observe(self) -> DatabaseFacts:
@@ -194,12 +199,12 @@ class CockroachDB:
         gateways = tuple(map(self._gateway, self._regions))
         facts = DatabaseFacts(COCKROACHDB, gateways=gateways, counts=counts, health=health)
         try:
-            session = self._anywhere(SYSTEM_DATABASE)
+            session = self._any_session(SYSTEM_DATABASE)
         except SessionError as error:
-            gaps.append(Gap("", "the database", str(error), (*TOLD, *TRIED)))
+            gaps.append(Gap("", "the database", str(error), (*STATUS_PARTS, *WRITE_PARTS)))
             return replace(facts, gaps=tuple(gaps))
         with closing(session):
-            query = self._internals(session)
+            query = self._status_query(session)
             release = _release(query)
             if gaps:
                 counts, gaps = self._counts(query)
@@ -212,66 +217,72 @@ class CockroachDB:
                     return default
 
             empty: tuple[Any, ...] = ()
-            status = collect("links", lambda: statements.status(query), statements.Status((), None))
+            status = collect("links", lambda: statements.read_status(query), statements.ClusterStatus((), None))
             placement, waited = collect(
-                "placement", lambda: at_rest(lambda: statements.placement(query, release)), (empty, False)
+                "placement",
+                lambda: await_stable_placement(lambda: statements.read_placement(query, release)),
+                (empty, False),
             )
             if waited:  # the earlier counts predate the rebalancing
-                counts, _ = patiently(
-                    lambda: self._counts(query), lambda result: not _lacking(result[0]), COUNTED_WITHIN
+                counts, _ = poll_until(
+                    lambda: self._counts(query), lambda result: not _count_unhealthy_ranges(result[0]), METRICS_TIMEOUT
                 )
             facts = replace(
                 facts,
                 version=release.tag,
                 counts=counts,
-                regions=collect("regions", lambda: statements.regions(query), empty),
+                regions=collect("regions", lambda: statements.read_regions(query), empty),
                 nodes=_with_offsets(
-                    collect("nodes", lambda: statements.nodes(query, _now()), empty), {**status.offsets, **offsets}
+                    collect("nodes", lambda: statements.read_nodes(query, _now()), empty), {**status.offsets, **offsets}
                 ),
                 links=status.links,
                 placement=placement,
                 goals=tuple(
                     goal
-                    for goal in collect("goals", lambda: statements.goals(query), empty)
+                    for goal in collect("goals", lambda: statements.read_goals(query), empty)
                     if goal.database != DATABASE
                 ),
-                zones=collect("zones", lambda: statements.zones(query), empty),
+                zones=collect("zones", lambda: statements.read_zones(query), empty),
                 maximum_offset=status.maximum_offset,
             )
-        return self._used(replace(facts, gaps=tuple(gaps)))
+        return self._probe_reads_and_writes(replace(facts, gaps=tuple(gaps)))
 
     def _gateway(self, region: str) -> Gateway:
-        host = self._entrances[region]
+        host = self._service_hosts[region]
         addresses = {name: f"{address}:{port}" for name, address, port in self._access.addresses}
         endpoint = addresses.get(region, f"{host}:{self._plan.sql_port}")
         try:
-            with closing(self._session(region, host, SYSTEM_DATABASE, CONNECT_WITHIN)) as session:
-                query = self._internals(session)
-                node_region, version, cluster = tier(_only(query, "SHOW LOCALITY"), "region"), _release(query).tag, ""
+            with closing(self._session(region, host, SYSTEM_DATABASE, CONNECT_TIMEOUT)) as session:
+                query = self._status_query(session)
+                node_region, version, cluster = (
+                    locality_tier(_query_scalar(query, "SHOW LOCALITY"), "region"),
+                    _release(query).tag,
+                    "",
+                )
                 with suppress(DatabaseError):
-                    cluster = _only(query, "SELECT crdb_internal.cluster_id()")
+                    cluster = _query_scalar(query, "SELECT crdb_internal.cluster_id()")
                 return Gateway(region, endpoint, session.node, node_region, cluster, version)
         except DatabaseError as error:
             return Gateway(region, endpoint, "", "", "", "", read=False, written=False, detail=str(error))
 
-    def _used(self, facts: DatabaseFacts) -> DatabaseFacts:
+    def _probe_reads_and_writes(self, facts: DatabaseFacts) -> DatabaseFacts:
         """Add the results of writing and reading rows through each region's SQL endpoint."""
         sessions: dict[str, SqlSession] = {}
         errors: dict[str, str] = {}
         try:
-            goal_error = self._make_database()
-            with closing(self._anywhere(DATABASE)) as session:
+            goal_error = self._recreate_database()
+            with closing(self._any_session(DATABASE)) as session:
                 for rows in (small_rows, large_rows):
-                    session.query(f"CREATE TABLE {rows.TABLE} ({rows.COLUMNS})", within=ASK_WITHIN)
+                    session.query(f"CREATE TABLE {rows.TABLE} ({rows.COLUMNS})", within=QUERY_TIMEOUT)
             for region in self._regions:
                 try:
-                    sessions[region] = self._session(region, self._entrances[region], DATABASE, CONNECT_WITHIN)
+                    sessions[region] = self._session(region, self._service_hosts[region], DATABASE, CONNECT_TIMEOUT)
                 except SessionError as error:
                     errors[region] = str(error)
-            small = tuple(small_rows.cross_small_rows(self._regions, sessions, errors))
-            large = tuple(large_rows.cross_large_rows(self._regions, sessions))
+            small = tuple(small_rows.probe_small_rows(self._regions, sessions, errors))
+            large = tuple(large_rows.probe_large_rows(self._regions, sessions))
         except DatabaseError as error:
-            gap = Gap("", "the temporary database", str(error), TRIED)
+            gap = Gap("", "the temporary database", str(error), WRITE_PARTS)
             gateways = tuple(replace(item, detail=item.detail or str(error)) for item in facts.gateways)
             return replace(facts, gateways=gateways, gaps=(*facts.gaps, gap))
         finally:
@@ -292,10 +303,10 @@ class CockroachDB:
             gateways=tuple(map(with_results, facts.gateways)),
             cross_region_reads=small,
             large_rows=large,
-            accepts_region=not goal_error,
+            accepts_region_goal=not goal_error,
         )
 
-    def _make_database(self) -> str:
+    def _recreate_database(self) -> str:
         """Recreate the workload database. Return the error that rejected SURVIVE REGION FAILURE, or ""."""
         first, *others = self._regions
         goal = (
@@ -304,39 +315,41 @@ class CockroachDB:
             f"ALTER DATABASE {DATABASE} SURVIVE REGION FAILURE",
         )
         drop = f"DROP DATABASE IF EXISTS {DATABASE} CASCADE"
-        with closing(self._anywhere(SYSTEM_DATABASE)) as session:
+        with closing(self._any_session(SYSTEM_DATABASE)) as session:
             try:
                 for statement in (drop, *goal):
-                    session.query(statement, within=CHANGE_WITHIN)
+                    session.query(statement, within=DDL_TIMEOUT)
             except DatabaseError as error:
-                if error.code not in DECLINED:
+                if error.code not in REGION_GOAL_ERRORS:
                     raise
                 for statement in (drop, f"CREATE DATABASE {DATABASE}"):
-                    session.query(statement, within=CHANGE_WITHIN)
+                    session.query(statement, within=DDL_TIMEOUT)
                 return str(error)
         return ""
 
     def _session(self, region: str, host: str, database: str, within: timedelta) -> SqlSession:
         port, deadline = self._plan.sql_port, time.monotonic() + within.total_seconds()
         try:
-            address = self._dialer.door(region, host, port)
-            session = SqlSession(open_connection(login(self._access) | {"dbname": database}, host, address, deadline))
+            address = self._dialer.forward(region, host, port)
+            session = SqlSession(
+                open_connection(login_parameters(self._access) | {"dbname": database}, host, address, deadline)
+            )
         except (SessionError, OSError) as error:
-            reason = self._dialer.last_problem(region, host, port)
+            reason = self._dialer.last_error(region, host, port)
             raise SessionError(f"{host}: {reason}" if reason else str(error), getattr(error, "code", "")) from error
         try:
-            session.query(statements.READ_CURRENT, within=timedelta(seconds=deadline - time.monotonic()))
+            session.query(statements.DISABLE_FOLLOWER_READS, within=timedelta(seconds=deadline - time.monotonic()))
             [(session.node,)] = session.query("SHOW node_id", within=timedelta(seconds=deadline - time.monotonic()))
         except DatabaseError as error:
             session.close()
             raise SessionError(f"{host}: {error}", error.code) from error
         return session
 
-    def _anywhere(self, database: str) -> SqlSession:
+    def _any_session(self, database: str) -> SqlSession:
         errors: list[SessionError] = []
         for region in self._regions:
             try:
-                return self._session(region, self._entrances[region], database, CONNECT_WITHIN)
+                return self._session(region, self._service_hosts[region], database, CONNECT_TIMEOUT)
             except SessionError as error:
                 errors.append(error)
         raise errors[0]
@@ -346,18 +359,18 @@ class CockroachDB:
 
         A remote ClusterIP may be unroutable, or may belong to a Service of the client's own cluster.
         """
-        yield self._entrances[region]
+        yield self._service_hosts[region]
         others = [other for other in self._regions if other != region]
-        yield from (self._plan.pod_name(other, pod) for pod in self._pods() for other in others)
+        yield from (self._plan.pod_fqdn(other, pod) for pod in self._pods() for other in others)
 
-    def _internals(self, session: SqlSession) -> Ask:
+    def _status_query(self, session: SqlSession) -> QueryFunction:
         """Return a query function with access to crdb_internal, if release and privileges permit.
 
         The statement timeout is shorter than the client's, whose expiry would close the session.
         """
-        query = _asking(session)
-        query(f"SET statement_timeout = '{GIVES_UP.total_seconds():g}s'")
-        if _release(query).guards_internals:
+        query = _query_function(session)
+        query(f"SET statement_timeout = '{STATEMENT_TIMEOUT.total_seconds():g}s'")
+        if _release(query).restricts_internals:
             with suppress(DatabaseError):
                 query(statements.ALLOW_INTERNALS)
         return query
@@ -365,16 +378,16 @@ class CockroachDB:
     def _pods(self) -> list[str]:
         return [f"{self._plan.service}-{number}" for number in range(self._plan.replicas)]
 
-    def _health(self) -> tuple[HealthAnswer, ...]:
+    def _health(self) -> tuple[HealthResponse, ...]:
         responses = []
         for region in self._regions:
             for pod in self._pods():
                 for path in (console.HEALTH, console.READY):
                     status, detail = self._console.status(region, pod, path)
-                    responses.append(HealthAnswer(region, pod, path, status, detail))
+                    responses.append(HealthResponse(region, pod, path, status, detail))
         return tuple(responses)
 
-    def _counts(self, query: Ask) -> tuple[tuple[ReplicationCount, ...], list[Gap]]:
+    def _counts(self, query: QueryFunction) -> tuple[tuple[ReplicationCount, ...], list[Gap]]:
         """Read range counts from the metrics endpoints, falling back to SQL.
 
         The console port may present a certificate for browsers that the database's CA did not sign.
@@ -382,7 +395,7 @@ class CockroachDB:
         counts, _, gaps = self._metrics()
         if gaps:
             with suppress(DatabaseError):
-                return statements.counts(query), []
+                return statements.read_range_counts(query), []
         return counts, gaps
 
     def _metrics(self) -> tuple[tuple[ReplicationCount, ...], dict[str, float], list[Gap]]:
@@ -395,8 +408,8 @@ class CockroachDB:
                 except DatabaseError as error:
                     gaps.append(Gap(region, f"metrics of {pod}", str(error), ("counts",)))
                     continue
-                values = dict(console.read_metrics(text))
-                node = console.read_node_number(text) or f"{pod} of {region}"
+                values = dict(console.parse_metrics(text))
+                node = console.parse_node_id(text) or f"{pod} of {region}"
                 if console.CLOCK_OFFSET in values:
                     offsets[node] = values[console.CLOCK_OFFSET] / 1e9
                 underreplicated, unavailable = values.get(console.UNDERREPLICATED), values.get(console.UNAVAILABLE)
@@ -410,27 +423,27 @@ class CockroachDB:
         return tuple(counts), offsets, gaps
 
 
-def connect(fleet: Fleet, dialer: Dialer) -> Database:
+def connect(fleet: Fleet, dialer: Dialer) -> DatabaseAdapter:
     """Create the adapter without opening a connection."""
     return CockroachDB(fleet, dialer)
 
 
-def _lacking(counts: Iterable[ReplicationCount]) -> int:
+def _count_unhealthy_ranges(counts: Iterable[ReplicationCount]) -> int:
     return sum((count.underreplicated or 0) + (count.unavailable or 0) for count in counts)
 
 
-def _asking(session: SqlSession) -> Ask:
-    return lambda statement: session.records(statement, within=ASK_WITHIN)
+def _query_function(session: SqlSession) -> QueryFunction:
+    return lambda statement: session.records(statement, within=QUERY_TIMEOUT)
 
 
-def _release(query: Ask) -> Release:
+def _release(query: QueryFunction) -> Release:
     try:
-        return parse_release(_only(query, "SELECT version()"))
+        return parse_release(_query_scalar(query, "SELECT version()"))
     except ValueError as error:
         raise DatabaseError(str(error)) from error
 
 
-def _only(query: Ask, statement: str) -> str:
+def _query_scalar(query: QueryFunction, statement: str) -> str:
     [row] = query(statement)
     [value] = row.values()
     return str(value)

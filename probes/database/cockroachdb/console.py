@@ -24,10 +24,10 @@ CLOCK_OFFSET = "clock_offset_meannanos"
 NODE_ID = "node_id"
 
 OK = 200
-PATIENCE_S = 5.0
+TIMEOUT_S = 5.0
 
 
-def read_metrics(text: str) -> Mapping[str, float]:
+def parse_metrics(text: str) -> Mapping[str, float]:
     """Parse the Prometheus text format into values by metric name, summed over all label sets (stores)."""
     totals: dict[str, float] = {}
     for line in text.splitlines():
@@ -37,16 +37,16 @@ def read_metrics(text: str) -> Mapping[str, float]:
     return totals
 
 
-def read_node_number(text: str) -> str:
+def parse_node_id(text: str) -> str:
     """Return the node ID from the `node_id` label or gauge, or ""."""
     labelled = re.search(r'\bnode_id="(\d+)"', text)
     if labelled:
         return labelled[1]
-    number = read_metrics(text).get(NODE_ID)
+    number = parse_metrics(text).get(NODE_ID)
     return str(int(number)) if number else ""
 
 
-class Console:
+class ConsoleClient:
     """An HTTPS client for the console port of database pods that verifies them against a CA file."""
 
     def __init__(self, ca_file: str, dialer: Dialer, plan: DatabasePlan) -> None:
@@ -74,11 +74,11 @@ class Console:
         return body
 
     def _get(self, region: str, pod: str, path: str) -> tuple[int, str]:
-        host = self._plan.pod_name(region, pod)
-        address, port = self._dialer.door(region, host, self._plan.console_port)
+        host = self._plan.pod_fqdn(region, pod)
+        address, port = self._dialer.forward(region, host, self._plan.console_port)
         try:
-            with socket.create_connection((address, port), timeout=PATIENCE_S) as sock:
-                connection = http.client.HTTPConnection(host, self._plan.console_port, timeout=PATIENCE_S)
+            with socket.create_connection((address, port), timeout=TIMEOUT_S) as sock:
+                connection = http.client.HTTPConnection(host, self._plan.console_port, timeout=TIMEOUT_S)
                 with self._context.wrap_socket(sock, server_hostname=host) as tls_sock:
                     connection.sock = tls_sock
                     connection.request("GET", path, headers={"Connection": "close"})
@@ -86,6 +86,6 @@ class Console:
                     return response.status, response.read().decode("utf-8", "replace")
         except (OSError, http.client.HTTPException) as error:
             reason = (
-                self._dialer.last_problem(region, host, self._plan.console_port) or str(error) or type(error).__name__
+                self._dialer.last_error(region, host, self._plan.console_port) or str(error) or type(error).__name__
             )
             raise DatabaseError(f"{pod} of {region}: {reason}") from error

@@ -11,29 +11,29 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from analysis.core.plan import DatabasePlan
-from analysis.facts import InitTrial
-from analysis.formation.members import Member
+from analysis.facts import InitAttempt
+from analysis.formation.members import PlannedMember
 from kube.cluster import KubeObject
 from kube.errors import ProbeError
-from probes.runtime.agent_client import Execs
+from probes.runtime.agent_client import CommandExecutor
 
-WITHIN = timedelta(seconds=30)
+TIMEOUT = timedelta(seconds=30)
 PROGRAM = "/cockroach/cockroach"
-ALREADY = "already been initialized"
+ALREADY_INITIALIZED = "already been initialized"
 NO_CERTIFICATE = "client cert"
-LONGEST = 200
+MAX_DETAIL_LENGTH = 200
 
 
 @dataclass(frozen=True)
-class Shell:
+class ClientContainer:
     """A container in which to run `cockroach`, and its certificate directory."""
 
     pod: str
     container: str
-    folder: str
+    certs_dir: str
 
 
-def clients(pods: Iterable[KubeObject], plan: DatabasePlan) -> Iterator[Shell]:
+def find_client_containers(pods: Iterable[KubeObject], plan: DatabasePlan) -> Iterator[ClientContainer]:
     """Yield the running containers that mount the root client Secret."""
     for pod in pods:
         if pod.get("status", {}).get("phase") != "Running" or pod["metadata"].get("deletionTimestamp"):
@@ -46,29 +46,31 @@ def clients(pods: Iterable[KubeObject], plan: DatabasePlan) -> Iterator[Shell]:
         for container in pod["spec"]["containers"]:
             for mount in container.get("volumeMounts") or []:
                 if mount["name"] in volumes:
-                    yield Shell(pod["metadata"]["name"], container["name"], mount["mountPath"])
+                    yield ClientContainer(pod["metadata"]["name"], container["name"], mount["mountPath"])
 
 
-def try_init(cluster: Execs, member: Member, plan: DatabasePlan, container: Shell) -> InitTrial:
+def try_init(
+    cluster: CommandExecutor, member: PlannedMember, plan: DatabasePlan, container: ClientContainer
+) -> InitAttempt:
     """Run `cockroach init` in `container` against `member`.
 
     The member must be a live node: an uninitialised pod would accept the command and form a second cluster.
     """
     region, pod = member.region, member.pod
-    command = [PROGRAM, "init", f"--certs-dir={container.folder}", f"--host={member.name}:{plan.sql_port}"]
+    command = [PROGRAM, "init", f"--certs-dir={container.certs_dir}", f"--host={member.name}:{plan.sql_port}"]
     try:
         result = cluster.exec(
-            plan.namespace(region), container.pod, command, within=WITHIN, container=container.container
+            plan.namespace(region), container.pod, command, within=TIMEOUT, container=container.container
         )
     except ProbeError as error:
-        return InitTrial(region, pod, None, str(error))
+        return InitAttempt(region, pod, None, str(error))
     output = (result.stderr or result.stdout).decode("utf-8", "replace").strip()
-    detail = output.splitlines()[0][:LONGEST] if output else f"exit code {result.exit_code}, no output"
-    if ALREADY in output:
-        return InitTrial(region, pod, True, detail)
+    detail = output.splitlines()[0][:MAX_DETAIL_LENGTH] if output else f"exit code {result.exit_code}, no output"
+    if ALREADY_INITIALIZED in output:
+        return InitAttempt(region, pod, True, detail)
     if result.exit_code and NO_CERTIFICATE in output:
         detail = (
             f"pod {container.pod} has no root client certificate; this check needs a running client pod "
             f"that mounts the Secret {plan.client_secret}"
         )
-    return InitTrial(region, pod, False if result.exit_code == 0 else None, detail)
+    return InitAttempt(region, pod, False if result.exit_code == 0 else None, detail)

@@ -13,20 +13,20 @@ from probes.runtime.polling import poll
 
 T = TypeVar("T")
 
-LOOK_EVERY = timedelta(seconds=3)
-ARRIVES_WITHIN = timedelta(minutes=1)
+POLL_INTERVAL = timedelta(seconds=3)
+REBALANCE_TIMEOUT = timedelta(minutes=1)
 """Time to move one range, at most 512 MiB by default."""
 
-COUNTED_WITHIN = timedelta(seconds=20)
+METRICS_TIMEOUT = timedelta(seconds=20)
 """Nodes refresh their range metrics every 10 s."""
 
 
-def in_transit(unit: Placement) -> bool:
+def is_rebalancing(unit: Placement) -> bool:
     """Return whether a range has learners or an even number of voters, both of which are transient."""
     return unit.moving or sum(replica.voter for replica in unit.replicas) % 2 == 0
 
 
-def at_rest(read: Callable[[], Sequence[Placement]]) -> tuple[tuple[Placement, ...], bool]:
+def await_stable_placement(read: Callable[[], Sequence[Placement]]) -> tuple[tuple[Placement, ...], bool]:
     """Poll until every range has been observed in a stable state, or the timeout expires.
 
     Rebalancing is continuous, so the ranges need not be stable at the same time.
@@ -41,12 +41,12 @@ def at_rest(read: Callable[[], Sequence[Placement]]) -> tuple[tuple[Placement, .
         nonlocal polls
         polls += 1
         placements = read()
-        settled.update({unit.unit: unit for unit in placements if not in_transit(unit)})
+        settled.update({unit.unit: unit for unit in placements if not is_rebalancing(unit)})
         return tuple(settled.get(unit.unit, unit) for unit in placements)
 
-    return patiently(sample, lambda placements: not any(map(in_transit, placements)), ARRIVES_WITHIN), polls > 1
+    return poll_until(sample, lambda placements: not any(map(is_rebalancing, placements)), REBALANCE_TIMEOUT), polls > 1
 
 
-def patiently(read: Callable[[], T], done: Callable[[T], bool], within: timedelta) -> T:
+def poll_until(read: Callable[[], T], done: Callable[[T], bool], within: timedelta) -> T:
     """Poll until `done` accepts the result or the timeout expires; return the last result."""
-    return poll(read, until=done, within=within, wait=wait_fixed(LOOK_EVERY))
+    return poll(read, until=done, within=within, wait=wait_fixed(POLL_INTERVAL))

@@ -16,12 +16,12 @@ class Release:
     number: tuple[int, int]
 
     @property
-    def lists_voters(self) -> bool:
+    def has_show_cluster_ranges(self) -> bool:
         """Whether to use `SHOW CLUSTER RANGES` instead of `crdb_internal.ranges_no_leases`."""
         return self.number >= (23, 2)
 
     @property
-    def guards_internals(self) -> bool:
+    def restricts_internals(self) -> bool:
         """Whether `allow_unsafe_internals` exists. From v26.1, reading `crdb_internal` requires setting it."""
         return self.number >= (25, 4)
 
@@ -38,7 +38,7 @@ def parse_release(version: str) -> Release:
     return Release(f"v{match['tag']}", (int(match["major"]), int(match["minor"])))
 
 
-def tier(locality: str, name: str) -> str:
+def locality_tier(locality: str, name: str) -> str:
     """Return the value of a tier in a locality such as "region=us-east-1,zone=a", or ""."""
     tiers = dict(part.partition("=")[::2] for part in locality.split(","))
     return tiers.get(name, "")

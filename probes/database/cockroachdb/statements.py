@@ -22,15 +22,15 @@ from analysis.facts import (
     SurvivalGoal,
     ZoneConfiguration,
 )
-from probes.database.cockroachdb.release import Release, tier
+from probes.database.cockroachdb.release import Release, locality_tier
 from probes.database.interface import DatabaseError
 
 Rows: TypeAlias = Sequence[Mapping[str, Any]]
-Ask: TypeAlias = Callable[[str], Rows]
+QueryFunction: TypeAlias = Callable[[str], Rows]
 """Runs a statement and returns rows keyed by column name. Raises `DatabaseError`."""
 
 ALLOW_INTERNALS = "SET allow_unsafe_internals = on"
-READ_CURRENT = "SET default_transaction_use_follower_reads = off"
+DISABLE_FOLLOWER_READS = "SET default_transaction_use_follower_reads = off"
 """Follower reads, which are several seconds stale, may be the default for the cluster or the user."""
 
 CLUSTER_REGIONS = "SHOW REGIONS FROM CLUSTER"
@@ -68,7 +68,7 @@ DEFAULT_MAXIMUM_OFFSET_S = 0.5
 
 
 @dataclass(frozen=True)
-class Status:
+class ClusterStatus:
     """The contents of `kv_node_status`. Offsets are in seconds; `offsets` has each node's mean, by node ID."""
 
     links: tuple[NodeLink, ...]
@@ -76,12 +76,12 @@ class Status:
     offsets: Mapping[str, float] = field(default_factory=dict)
 
 
-def regions(query: Ask) -> tuple[str, ...]:
+def read_regions(query: QueryFunction) -> tuple[str, ...]:
     """Return the sorted regions of the nodes' localities."""
     return tuple(sorted(str(row["region"]) for row in query(CLUSTER_REGIONS)))
 
 
-def goals(query: Ask) -> tuple[SurvivalGoal, ...]:
+def read_goals(query: QueryFunction) -> tuple[SurvivalGoal, ...]:
     """Return the survival goal of every database."""
     return tuple(
         SurvivalGoal(
@@ -94,12 +94,12 @@ def goals(query: Ask) -> tuple[SurvivalGoal, ...]:
     )
 
 
-def zones(query: Ask) -> tuple[ZoneConfiguration, ...]:
+def read_zones(query: QueryFunction) -> tuple[ZoneConfiguration, ...]:
     """Return all zone configurations."""
     return tuple(ZoneConfiguration(str(row["target"]), str(row["raw_config_sql"] or "")) for row in query(ZONES))
 
 
-def nodes(query: Ask, now: datetime) -> tuple[DatabaseNode, ...]:
+def read_nodes(query: QueryFunction, now: datetime) -> tuple[DatabaseNode, ...]:
     """Return all nodes that are not decommissioned.
 
     Liveness comes from the KV liveness records, because gossip can be stale by minutes.
@@ -114,7 +114,7 @@ def nodes(query: Ask, now: datetime) -> tuple[DatabaseNode, ...]:
         members.append(
             DatabaseNode(
                 name=str(row["node_id"]),
-                region=tier(row["locality"], "region"),
+                region=locality_tier(row["locality"], "region"),
                 locality=row["locality"],
                 advertised=row["advertise_address"],
                 live=None if record is None else bool(record["live"]),
@@ -131,14 +131,14 @@ def nodes(query: Ask, now: datetime) -> tuple[DatabaseNode, ...]:
     return tuple(sorted(members, key=lambda node: int(node.name)))
 
 
-def status(query: Ask) -> Status:
+def read_status(query: QueryFunction) -> ClusterStatus:
     """Return inter-node connections, clock offsets and the smallest --max-offset."""
     links, max_offsets = [], [DEFAULT_MAXIMUM_OFFSET_S]
     rows = query(STATUS)
     for row in rows:
         source = str(row["node_id"])
         peers = {str(peer): activity for peer, activity in _json(row["activity"]).items()}
-        max_offsets += _offsets(_json(row["args"]))
+        max_offsets += _parse_max_offsets(_json(row["args"]))
         for other in rows:
             target = str(other["node_id"])
             if target == source:
@@ -149,10 +149,10 @@ def status(query: Ask) -> Status:
             healthy = None if activity is None else bool(latency)
             links.append(NodeLink(source, target, healthy, float(latency) / 1e9 if latency else None))
     offsets = {str(row["node_id"]): row["clock_offset"] / 1e9 for row in rows if row["clock_offset"] is not None}
-    return Status(tuple(links), min(max_offsets[1:], default=max_offsets[0]), offsets)
+    return ClusterStatus(tuple(links), min(max_offsets[1:], default=max_offsets[0]), offsets)
 
 
-def counts(query: Ask) -> tuple[ReplicationCount, ...]:
+def read_range_counts(query: QueryFunction) -> tuple[ReplicationCount, ...]:
     """Return each node's last persisted counts of under-replicated and unavailable ranges."""
 
     def to_int(number: float | None) -> int | None:
@@ -164,32 +164,32 @@ def counts(query: Ask) -> tuple[ReplicationCount, ...]:
     )
 
 
-def placement(query: Ask, release: Release) -> tuple[Placement, ...]:
+def read_placement(query: QueryFunction, release: Release) -> tuple[Placement, ...]:
     """Return the placement of every range, once even if tables share it."""
-    return _placed(query(RANGES if release.lists_voters else OLD_RANGES), _owners_of_stores(query))
+    return _parse_ranges(query(RANGES if release.has_show_cluster_ranges else OLD_RANGES), _read_store_nodes(query))
 
 
-def leases(query: Ask, release: Release, database: str) -> tuple[str, ...]:
+def read_lease_regions(query: QueryFunction, release: Release, database: str) -> tuple[str, ...]:
     """Return the leaseholder's region for each range of a database."""
-    rows = query(f"SHOW RANGES FROM DATABASE {database}{' WITH DETAILS' if release.lists_voters else ''}")
-    return tuple(tier(row.get("lease_holder_locality") or "", "region") for row in rows)
+    rows = query(f"SHOW RANGES FROM DATABASE {database}{' WITH DETAILS' if release.has_show_cluster_ranges else ''}")
+    return tuple(locality_tier(row.get("lease_holder_locality") or "", "region") for row in rows)
 
 
-def _owners_of_stores(query: Ask) -> Mapping[int, str]:
+def _read_store_nodes(query: QueryFunction) -> Mapping[int, str]:
     try:
         return {int(row["store_id"]): str(row["node_id"]) for row in query(STORES)}
     except DatabaseError:
         return {}
 
 
-def _placed(rows: Rows, nodes_by_store: Mapping[int, str]) -> tuple[Placement, ...]:
+def _parse_ranges(rows: Rows, nodes_by_store: Mapping[int, str]) -> tuple[Placement, ...]:
     ranges: dict[int, list[Mapping[str, Any]]] = {}
     for row in rows:
         ranges.setdefault(int(row["range_id"]), []).append(row)
-    return tuple(_range(ranges[range_id], nodes_by_store) for range_id in sorted(ranges))
+    return tuple(_parse_range(ranges[range_id], nodes_by_store) for range_id in sorted(ranges))
 
 
-def _range(rows: Rows, nodes_by_store: Mapping[int, str]) -> Placement:
+def _parse_range(rows: Rows, nodes_by_store: Mapping[int, str]) -> Placement:
     """Merge the rows of a range, one per table."""
     row = rows[0]
     # `replica_localities` is parallel to `replicas`; `voting_replicas` has a different order.
@@ -200,7 +200,7 @@ def _range(rows: Rows, nodes_by_store: Mapping[int, str]) -> Placement:
         unit=f"range {row['range_id']}",
         owner=owner,
         replicas=tuple(
-            Replica(nodes_by_store.get(store, f"store {store}"), tier(locality, "region"), store in voters)
+            Replica(nodes_by_store.get(store, f"store {store}"), locality_tier(locality, "region"), store in voters)
             for store, locality in sorted(localities.items())
         ),
         moving=bool(row["learner_replicas"]),
@@ -228,7 +228,7 @@ def _is_system(row: Mapping[str, Any]) -> bool:
     return row.get("database_name") == "system" or start.startswith(_SYSTEM_KEYS)
 
 
-def _offsets(args: Iterable[str]) -> Iterable[float]:
+def _parse_max_offsets(args: Iterable[str]) -> Iterable[float]:
     """Yield the values of `--max-offset=X` and `--max-offset X` in seconds."""
     words = [part for word in args for part in str(word).split("=", 1)]
     for flag, text in pairwise(words):

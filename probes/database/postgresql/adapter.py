@@ -8,23 +8,23 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
-from analysis.facts import POSTGRESQL, NodeRole, NodeSight
+from analysis.facts import POSTGRESQL, NodeRole, ReadinessSample
 from analysis.facts import Database as DatabaseFacts
-from analysis.formation.members import Member
-from probes.database.https import Reply
-from probes.database.interface import DatabaseError, Limits
+from analysis.formation.members import PlannedMember
+from probes.database.https import HttpsResponse
+from probes.database.interface import DatabaseError, EngineTimings
 from probes.database.postgresql import patroni
-from probes.database.postgresql.client import CHANGE_WITHIN, PatroniClient
+from probes.database.postgresql.client import DDL_TIMEOUT, PatroniClient
 from probes.database.postgresql.observation import observe
-from probes.database.workload import DATABASE, TABLES, openings
+from probes.database.workload import DATABASE, TABLES, seed_statements
 
 if TYPE_CHECKING:
     from analysis.core.fleet import Fleet
     from probes.database.dialer import Dialer
 
-GIVE_UP = timedelta(seconds=3)
+OPERATION_TIMEOUT = timedelta(seconds=3)
 
-ELECTION, SETTLE = 15.0, 60.0
+ELECTION_S, SETTLE_S = 15.0, 60.0
 """Seconds allowed for the election after twice the leader TTL, and then for all standbys to resume streaming."""
 
 WORKLOAD_TABLES = ("ledger", "bank", "register", "counter")
@@ -41,10 +41,10 @@ class PostgreSQL(PatroniClient):
     engine = POSTGRESQL
 
     @property
-    def limits(self) -> Limits:
+    def limits(self) -> EngineTimings:
         """Timings derived from the TTL of the leader lock."""
-        failover = timedelta(seconds=2 * self.settings().ttl + ELECTION)
-        return Limits(failover, failover + timedelta(seconds=SETTLE), GIVE_UP)
+        failover = timedelta(seconds=2 * self.settings().ttl + ELECTION_S)
+        return EngineTimings(failover, failover + timedelta(seconds=SETTLE_S), OPERATION_TIMEOUT)
 
     def observe(self) -> DatabaseFacts:
         """Collect the database facts."""
@@ -52,19 +52,19 @@ class PostgreSQL(PatroniClient):
 
     def prepare(self, keys: Sequence[str]) -> str:
         """Recreate the workload tables."""
-        self._make_database()
-        with self.anywhere(DATABASE) as session:
-            session.query(f"DROP TABLE IF EXISTS {', '.join(WORKLOAD_TABLES)}", within=CHANGE_WITHIN)
+        self._ensure_database()
+        with self.primary_session(DATABASE) as session:
+            session.query(f"DROP TABLE IF EXISTS {', '.join(WORKLOAD_TABLES)}", within=DDL_TIMEOUT)
             for table in TABLES:
-                session.query(table, within=CHANGE_WITHIN)
-            for statement in openings(keys):
-                session.query(statement.text, statement.values, within=CHANGE_WITHIN)
+                session.query(table, within=DDL_TIMEOUT)
+            for statement in seed_statements(keys):
+                session.query(statement.text, statement.values, within=DDL_TIMEOUT)
         return ""
 
-    def whole(self) -> str:
+    def unhealthy_reason(self) -> str:
         """Return "" if healthy, or else the reason. The DCS may be stale, so each member is also queried directly."""
         try:
-            members, settings = self.listed(), self.settings()
+            members, settings = self.list_members(), self.settings()
         except DatabaseError as error:
             return str(error)
         by_host = {member.host: member for member in members}
@@ -77,9 +77,9 @@ class PostgreSQL(PatroniClient):
             return "there is no primary"
         if settings.strict and len(roles) > 1 and NodeRole.SYNCHRONOUS not in roles:
             return "there is no synchronous standby"
-        for planned, reply in self.ask_members(self.members, patroni.MEMBER):
+        for planned, reply in self.request_all(self.members, patroni.MEMBER):
             try:
-                status = patroni.read_member(reply)
+                status = patroni.parse_member_status(reply)
             except ValueError as error:
                 return f"{planned} does not respond: {error}"
             if not patroni.is_ready(status, settings, reply.date):
@@ -91,28 +91,28 @@ class PostgreSQL(PatroniClient):
         """Return the primary's region; "" if unknown."""
         with suppress(DatabaseError):
             regions = {member.name: member.region for member in self.members}
-            for member in self.listed():
+            for member in self.list_members():
                 if member.role is NodeRole.PRIMARY:
                     return regions.get(member.host, member.region)
         return ""
 
-    def sight(self, region: str) -> Sequence[NodeSight]:
+    def sample_readiness(self, region: str) -> Sequence[ReadinessSample]:
         """Query the readiness and role of every member in a region."""
         members = [member for member in self.members if member.region == region]
-        return [self._sight(member, reply) for member, reply in self.ask_members(members, patroni.MEMBER)]
+        return [self._readiness_sample(member, reply) for member, reply in self.request_all(members, patroni.MEMBER)]
 
     def close(self) -> None:
         """Close the dialer."""
         self._dialer.close()
 
-    def _sight(self, member: Member, reply: Reply) -> NodeSight:
+    def _readiness_sample(self, member: PlannedMember, reply: HttpsResponse) -> ReadinessSample:
         at = time.monotonic()
         try:
-            status = patroni.read_member(reply)
+            status = patroni.parse_member_status(reply)
         except ValueError:
-            return NodeSight(at, member.region, member.pod, None)
+            return ReadinessSample(at, member.region, member.pod, None)
         with suppress(DatabaseError):
-            return NodeSight(
+            return ReadinessSample(
                 at, member.region, member.pod, patroni.is_ready(status, self.settings(), reply.date), status.role.value
             )
-        return NodeSight(at, member.region, member.pod, None, status.role.value)
+        return ReadinessSample(at, member.region, member.pod, None, status.role.value)

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING
 from analysis.dns.config import zone_of
 from analysis.facts import (
     POSTGRESQL,
-    Crossing,
+    CrossRegionRead,
     DatabaseNode,
     Gap,
     Gateway,
-    HealthAnswer,
+    HealthResponse,
     NodeLink,
     NodeRole,
     Placement,
@@ -25,35 +25,35 @@ from analysis.facts import (
     SurvivalGoal,
 )
 from analysis.facts import Database as DatabaseFacts
-from analysis.formation.members import Member
+from analysis.formation.members import PlannedMember
 from probes.database import large_rows, small_rows
-from probes.database.concurrency import at_once
+from probes.database.concurrency import map_concurrently
 from probes.database.interface import DatabaseError
 from probes.database.postgresql import patroni
 from probes.database.session import SqlSession
-from probes.database.workload import ADMINISTRATION, DATABASE
-from probes.runtime.clocks import read_rounds
+from probes.database.workload import ADMIN_DATABASE, DATABASE
+from probes.runtime.clocks import estimate_clock_offset
 
 if TYPE_CHECKING:
     from probes.database.postgresql.client import PatroniClient
 
-WITHIN = timedelta(seconds=5)
+TIMEOUT = timedelta(seconds=5)
 
 REGION, ZONE = "region", "zone"
-PROMPT, TRIES = 0.05, 10
+CLOCK_PRECISION_S, MAX_CLOCK_SAMPLES = 0.05, 10
 """A clock is sampled until the uncertainty interval is this narrow (seconds), at most this many times."""
 
 DURABLE = frozenset({"on", "remote_write", "remote_apply"})
 """Settings of `synchronous_commit` with which a commit waits for a standby."""
 
-WHO = "SELECT host(inet_server_addr()), current_setting('server_version')"
+SERVER_INFO = "SELECT host(inet_server_addr()), current_setting('server_version')"
 CLOCK = "SELECT extract(epoch FROM clock_timestamp())::float8"
 CLUSTER_ID = "SELECT system_identifier::text FROM pg_control_system()"
 DURABILITY = "SELECT current_setting('synchronous_standby_names'), current_setting('synchronous_commit')"
 
 
 @dataclass(frozen=True)
-class _Met:
+class _ServerInfo:
     """A server's own IP address, its version and, if measurable, its clock offset from the runner in seconds."""
 
     address: str
@@ -64,13 +64,13 @@ class _Met:
 def observe(database: PatroniClient) -> DatabaseFacts:
     """Collect the database facts. Failed queries become gaps."""
     gaps: list[Gap] = []
-    statuses = _themselves(database)
+    statuses = _read_statuses(database)
     nodes, names = _nodes(database, statuses, gaps)
-    servers = _meet(database, names)
+    servers = _query_servers(database, names)
     nodes = tuple(replace(node, clock_offset=_offset(node.name, servers)) for node in nodes)
-    strict = _strict(database, gaps)
-    synchronous = _waits(database, strict, gaps)
-    gateways, small, large = _served(database, nodes, servers, gaps)
+    strict = _read_strict_mode(database, gaps)
+    synchronous = _commits_synchronously(database, strict, gaps)
+    gateways, small, large = _probe_clients(database, nodes, servers, gaps)
     return DatabaseFacts(
         POSTGRESQL,
         version=next((node.version for node in nodes if node.version), ""),
@@ -91,22 +91,22 @@ def observe(database: PatroniClient) -> DatabaseFacts:
 # --- Patroni REST API -----------------------------------------------------------------------------------------------
 
 
-def _themselves(database: PatroniClient) -> dict[str, tuple[patroni.Member, float | None]]:
+def _read_statuses(database: PatroniClient) -> dict[str, tuple[patroni.MemberStatus, float | None]]:
     """Return each responding member's status and uptime in seconds, by planned FQDN."""
     statuses = {}
-    for member, reply in database.ask_members(database.members, patroni.MEMBER):
+    for member, reply in database.request_all(database.members, patroni.MEMBER):
         with suppress(ValueError):  # /cluster still lists an unresponsive member
-            status = patroni.read_member(reply)
+            status = patroni.parse_member_status(reply)
             statuses[member.name] = status, (reply.date - status.started).total_seconds() if status.started else None
     return statuses
 
 
 def _nodes(
-    database: PatroniClient, statuses: dict[str, tuple[patroni.Member, float | None]], gaps: list[Gap]
+    database: PatroniClient, statuses: dict[str, tuple[patroni.MemberStatus, float | None]], gaps: list[Gap]
 ) -> tuple[tuple[DatabaseNode, ...], dict[str, str]]:
     """Return the nodes that Patroni lists, and their names by host."""
     try:
-        members = database.listed()
+        members = database.list_members()
     except DatabaseError as error:
         gaps.append(Gap("", "the list of members", str(error), ("nodes", "regions", "links", "placement", "goals")))
         return (), {}
@@ -131,7 +131,7 @@ def _nodes(
 
 def _links(
     nodes: Sequence[DatabaseNode],
-    statuses: dict[str, tuple[patroni.Member, float | None]],
+    statuses: dict[str, tuple[patroni.MemberStatus, float | None]],
     names: dict[str, str],
     gaps: list[Gap],
 ) -> tuple[NodeLink, ...]:
@@ -182,12 +182,12 @@ def _goals(
     return tuple(SurvivalGoal(name, goal, regions, primary) for name in names)
 
 
-def _strict(database: PatroniClient, gaps: list[Gap]) -> bool | None:
+def _read_strict_mode(database: PatroniClient, gaps: list[Gap]) -> bool | None:
     """Return whether strict synchronous mode is on, bypassing the client's cached configuration."""
-    replies = database.ask_members(database.members, patroni.SETTINGS)
+    replies = database.request_all(database.members, patroni.SETTINGS)
     for _, reply in replies:
         try:
-            return patroni.read_settings(reply).strict
+            return patroni.parse_config(reply).strict
         except ValueError:
             continue
     error = "; ".join(f"{member}: {reply.detail or reply.status}" for member, reply in replies)
@@ -195,59 +195,61 @@ def _strict(database: PatroniClient, gaps: list[Gap]) -> bool | None:
     return None
 
 
-def _health(database: PatroniClient) -> tuple[HealthAnswer, ...]:
+def _health(database: PatroniClient) -> tuple[HealthResponse, ...]:
     return tuple(
-        HealthAnswer(member.region, member.pod, path, reply.status, reply.detail)
+        HealthResponse(member.region, member.pod, path, reply.status, reply.detail)
         for path in (patroni.LIVENESS, patroni.READINESS)
-        for member, reply in database.ask_members(database.members, path)
+        for member, reply in database.request_all(database.members, path)
     )
 
 
 # --- SQL ------------------------------------------------------------------------------------------------------------
 
 
-def _meet(database: PatroniClient, names: dict[str, str]) -> dict[str, _Met]:
+def _query_servers(database: PatroniClient, names: dict[str, str]) -> dict[str, _ServerInfo]:
     """Query every member that accepts a session; return the results by member name."""
     max_uncertainty = database.fleet.plan.budgets.clock_offset
 
-    def query(member: Member) -> _Met | None:
+    def query(member: PlannedMember) -> _ServerInfo | None:
         try:
-            with closing(database.session(member.region, (member,), ADMINISTRATION, within=WITHIN)) as session:
-                [(address, version)] = session.query(WHO, within=WITHIN)
-                return _Met(address, version, clock_offset(session, max_uncertainty))
+            with closing(database.session(member.region, (member,), ADMIN_DATABASE, within=TIMEOUT)) as session:
+                [(address, version)] = session.query(SERVER_INFO, within=TIMEOUT)
+                return _ServerInfo(address, version, clock_offset(session, max_uncertainty))
         except DatabaseError:
             return None
 
     return {
-        names.get(member.name, str(member)): server for member, server in at_once(query, database.members) if server
+        names.get(member.name, str(member)): server
+        for member, server in map_concurrently(query, database.members)
+        if server
     }
 
 
 def clock_offset(session: SqlSession, max_uncertainty: timedelta) -> float | None:
     """Return the seconds by which a server's clock leads the runner's; None if latency makes that too uncertain."""
     rounds: list[tuple[float, float, float]] = []
-    for _ in range(TRIES):
+    for _ in range(MAX_CLOCK_SAMPLES):
         sent = time.time()
-        [(server_time,)] = session.query(CLOCK, within=WITHIN)
+        [(server_time,)] = session.query(CLOCK, within=TIMEOUT)
         rounds.append((sent, server_time, time.time()))
-        offset, uncertainty = read_rounds(rounds)
-        if 2 * uncertainty <= PROMPT:
+        offset, uncertainty = estimate_clock_offset(rounds)
+        if 2 * uncertainty <= CLOCK_PRECISION_S:
             break
     return offset if 2 * uncertainty < max_uncertainty.total_seconds() else None
 
 
-def _offset(name: str, servers: dict[str, _Met]) -> float | None:
+def _offset(name: str, servers: dict[str, _ServerInfo]) -> float | None:
     """Return the mean offset of the other nodes' clocks from this node's."""
     offsets = {node: member.offset for node, member in servers.items() if member.offset is not None}
     own_offset = offsets.pop(name, None)
     return fmean(offsets.values()) - own_offset if own_offset is not None and offsets else None
 
 
-def _waits(database: PatroniClient, strict: bool | None, gaps: list[Gap]) -> bool | None:
+def _commits_synchronously(database: PatroniClient, strict: bool | None, gaps: list[Gap]) -> bool | None:
     """Return whether commits wait for a standby under the default session settings."""
     try:
-        with database.anywhere(ADMINISTRATION) as session:
-            [(standbys, commit)] = session.query(DURABILITY, within=WITHIN)
+        with database.primary_session(ADMIN_DATABASE) as session:
+            [(standbys, commit)] = session.query(DURABILITY, within=TIMEOUT)
     except DatabaseError as error:
         gaps.append(Gap("", "session settings", str(error), ("synchronous", "goals")))
         return None
@@ -255,16 +257,19 @@ def _waits(database: PatroniClient, strict: bool | None, gaps: list[Gap]) -> boo
     return (strict and waits) if strict is not None else None
 
 
-def _served(
-    database: PatroniClient, nodes: Sequence[DatabaseNode], servers: dict[str, _Met], gaps: list[Gap]
-) -> tuple[tuple[Gateway, ...], tuple[Crossing, ...], tuple[Crossing, ...]]:
+def _probe_clients(
+    database: PatroniClient, nodes: Sequence[DatabaseNode], servers: dict[str, _ServerInfo], gaps: list[Gap]
+) -> tuple[tuple[Gateway, ...], tuple[CrossRegionRead, ...], tuple[CrossRegionRead, ...]]:
     """Return the gateways and the cross-region reads of small and large rows."""
     gateways = [
-        gateway for _, gateway in at_once(lambda region: _enter(database, region, nodes, servers), database.regions)
+        gateway
+        for _, gateway in map_concurrently(
+            lambda region: _probe_gateway(database, region, nodes, servers), database.regions
+        )
     ]
     try:
         with _writers(database) as (writers, errors):
-            small = tuple(small_rows.cross_small_rows(database.regions, writers, errors))
+            small = tuple(small_rows.probe_small_rows(database.regions, writers, errors))
             large = _large_rows(database, writers, gaps)
     except DatabaseError as error:
         gaps.append(Gap("", "the temporary table", str(error), ("cross_region_reads", "large_rows")))
@@ -290,25 +295,29 @@ def _served(
     )
 
 
-def _large_rows(database: PatroniClient, writers: dict[str, SqlSession], gaps: list[Gap]) -> tuple[Crossing, ...]:
+def _large_rows(
+    database: PatroniClient, writers: dict[str, SqlSession], gaps: list[Gap]
+) -> tuple[CrossRegionRead, ...]:
     """Probe large rows, keeping the results even if dropping the table fails."""
-    reads: tuple[Crossing, ...] = ()
+    reads: tuple[CrossRegionRead, ...] = ()
     try:
-        with database.scratch(large_rows.TABLE, large_rows.COLUMNS):
-            reads = tuple(large_rows.cross_large_rows(database.regions, writers))
+        with database.temporary_table(large_rows.TABLE, large_rows.COLUMNS):
+            reads = tuple(large_rows.probe_large_rows(database.regions, writers))
     except DatabaseError as error:
         if not reads:
             gaps.append(Gap("", "a table for large rows", str(error), ("large_rows",)))
     return reads
 
 
-def _enter(database: PatroniClient, region: str, nodes: Sequence[DatabaseNode], servers: dict[str, _Met]) -> Gateway:
+def _probe_gateway(
+    database: PatroniClient, region: str, nodes: Sequence[DatabaseNode], servers: dict[str, _ServerInfo]
+) -> Gateway:
     host, port = f"{database.plan.public_service}.{zone_of(database.fleet.plan, region)}", database.plan.sql_port
     endpoint = f"{host}:{port}"
     try:
-        with closing(database.enter(region, host, within=WITHIN)) as session:
-            [(address, version)] = session.query(WHO, within=WITHIN)
-            [(cluster,)] = session.query(CLUSTER_ID, within=WITHIN)
+        with closing(database.connect_host(region, host, within=TIMEOUT)) as session:
+            [(address, version)] = session.query(SERVER_INFO, within=TIMEOUT)
+            [(cluster,)] = session.query(CLUSTER_ID, within=TIMEOUT)
     except DatabaseError as error:
         return Gateway(region, endpoint, "", "", "", "", read=False, detail=str(error))
     name = next((name for name, other in servers.items() if other.address == address), address)
@@ -319,17 +328,17 @@ def _enter(database: PatroniClient, region: str, nodes: Sequence[DatabaseNode], 
 @contextmanager
 def _writers(database: PatroniClient) -> Iterator[tuple[dict[str, SqlSession], dict[str, str]]]:
     """Create the table for small rows; yield read-write sessions and connection errors, both by region."""
-    with database.scratch(small_rows.TABLE, small_rows.COLUMNS):
+    with database.temporary_table(small_rows.TABLE, small_rows.COLUMNS):
         writers: dict[str, SqlSession] = {}
         errors: dict[str, str] = {}
 
         def connect(region: str) -> SqlSession | DatabaseError:
             try:
-                return database.connect(region, within=2 * WITHIN)
+                return database.connect(region, within=2 * TIMEOUT)
             except DatabaseError as error:
                 return error
 
-        for region, session in at_once(connect, database.regions):
+        for region, session in map_concurrently(connect, database.regions):
             if isinstance(session, DatabaseError):
                 errors[region] = str(session)
             else:

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from analysis.facts import NodeRole
-from probes.database.https import Reply
+from probes.database.https import HttpsResponse
 
 CLUSTER, MEMBER, SETTINGS = "/cluster", "/patroni", "/config"
 LIVENESS, READINESS = "/liveness", "/readiness"
@@ -17,12 +17,12 @@ LIVENESS, READINESS = "/liveness", "/readiness"
 _PRIMARY = frozenset({"leader", "master", "primary", "standby_leader"})
 _SYNCHRONOUS = frozenset({"sync_standby", "quorum_standby"})
 _SERVING = frozenset({"running", "streaming"})
-_TTL = 30.0
+_DEFAULT_TTL = 30.0
 """Patroni's own default, in seconds."""
 
 
 @dataclass(frozen=True)
-class Listed:
+class PatroniMember:
     """An entry of `GET /cluster`.
 
     Attributes:
@@ -45,7 +45,7 @@ class Listed:
 
 
 @dataclass(frozen=True)
-class Member:
+class MemberStatus:
     """The response to `GET /patroni`.
 
     Attributes:
@@ -59,16 +59,16 @@ class Member:
 
     state: str
     role: NodeRole
-    following: bool | None
+    streaming: bool | None
     timeline: int | None
-    store_seen: datetime | None
+    dcs_last_seen: datetime | None
     version: str
     senders: Mapping[str, str]
     started: datetime | None
 
 
 @dataclass(frozen=True)
-class Settings:
+class PatroniConfig:
     """The response to `GET /config`.
 
     Attributes:
@@ -80,10 +80,10 @@ class Settings:
     strict: bool
 
 
-def read_cluster(reply: Reply) -> tuple[Listed, ...]:
+def parse_cluster(reply: HttpsResponse) -> tuple[PatroniMember, ...]:
     """Parse `GET /cluster`. Raises ValueError if the request failed or the body is not JSON."""
     return tuple(
-        Listed(
+        PatroniMember(
             name=str(member["name"]),
             region=str((member.get("tags") or {}).get("region", "")),
             host=str(member.get("host", "")),
@@ -92,43 +92,45 @@ def read_cluster(reply: Reply) -> tuple[Listed, ...]:
             state=str(member.get("state", "")),
             timeline=member.get("timeline"),
         )
-        for member in _object(reply)["members"]
+        for member in _parse_json(reply)["members"]
     )
 
 
-def read_member(reply: Reply) -> Member:
+def parse_member_status(reply: HttpsResponse) -> MemberStatus:
     """Parse `GET /patroni`. Raises ValueError if the request failed or the body is not JSON."""
-    body = _object(reply)
+    body = _parse_json(reply)
     role = _role(body.get("role", ""))
     if role is NodeRole.REPLICA and body.get("sync_standby"):
         role = NodeRole.SYNCHRONOUS
     seen, started, version = body.get("dcs_last_seen"), body.get("postmaster_start_time"), body.get("server_version")
-    return Member(
+    return MemberStatus(
         state=str(body.get("state", "")),
         role=role,
-        following=None if role is NodeRole.PRIMARY else body.get("replication_state") == "streaming",
+        streaming=None if role is NodeRole.PRIMARY else body.get("replication_state") == "streaming",
         timeline=body.get("timeline"),
-        store_seen=datetime.fromtimestamp(seen, UTC) if seen else None,
+        dcs_last_seen=datetime.fromtimestamp(seen, UTC) if seen else None,
         version=f"{version // 10000}.{version % 10000}" if version else "",
         senders={sender["application_name"]: sender["state"] for sender in body.get("replication") or ()},
         started=datetime.fromisoformat(started) if started else None,
     )
 
 
-def read_settings(reply: Reply) -> Settings:
+def parse_config(reply: HttpsResponse) -> PatroniConfig:
     """Parse `GET /config`. Raises ValueError if the request failed or the body is not JSON."""
-    body = _object(reply)
+    body = _parse_json(reply)
     synchronous = str(body.get("synchronous_mode", False)).lower() in ("true", "on", "quorum")
-    return Settings(float(body.get("ttl", _TTL)), synchronous and bool(body.get("synchronous_mode_strict")))
+    return PatroniConfig(
+        float(body.get("ttl", _DEFAULT_TTL)), synchronous and bool(body.get("synchronous_mode_strict"))
+    )
 
 
-def is_ready(member: Member, settings: Settings, at: datetime) -> bool:
+def is_ready(member: MemberStatus, settings: PatroniConfig, at: datetime) -> bool:
     """Return whether a member is running, has reached the DCS within the TTL and, if a standby, is streaming.
 
     DCS contact alone is not enough: a partitioned etcd member keeps serving stale reads.
     """
-    fresh = member.store_seen is not None and (at - member.store_seen).total_seconds() <= settings.ttl
-    return member.state == "running" and fresh and member.following is not False
+    fresh = member.dcs_last_seen is not None and (at - member.dcs_last_seen).total_seconds() <= settings.ttl
+    return member.state == "running" and fresh and member.streaming is not False
 
 
 def _role(name: str) -> NodeRole:
@@ -137,7 +139,7 @@ def _role(name: str) -> NodeRole:
     return NodeRole.SYNCHRONOUS if name in _SYNCHRONOUS else NodeRole.REPLICA
 
 
-def _object(reply: Reply) -> dict[str, Any]:
+def _parse_json(reply: HttpsResponse) -> dict[str, Any]:
     if reply.status is None:
         raise ValueError(reply.detail)
     try:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from ipaddress import IPv4Network
 
-from analysis.facts import Addressing, Block, Gap, Pool
+from analysis.facts import Addressing, AddressPool, Gap, IpamBlock
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
-from probes.observers.observer import joined
+from probes.observers.observer import merge_facts
 from probes.runtime.calico_api import calico_group, calico_objects
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
@@ -18,7 +18,7 @@ MODES = {"Always": "always", "CrossSubnet": "cross-subnet", "Never": "never"}
 
 def observe_addressing(mesh: Mesh, _probe_set: ProbeSet) -> Addressing:
     """Read the IPPools, IPAMBlocks and BlockAffinities of every region."""
-    return joined(
+    return merge_facts(
         Addressing,
         (
             Addressing((), (), (Gap(region, "pools and blocks", str(result)),))
@@ -43,7 +43,7 @@ def _observe(cluster: Cluster) -> Addressing:
     return Addressing(tuple(pools), blocks, tuple(gaps))
 
 
-def read_pool(region: str, item: KubeObject) -> Pool | None:
+def read_pool(region: str, item: KubeObject) -> AddressPool | None:
     """Parse an IPPool and apply Calico's defaults; None for IPv6."""
     spec = item["spec"]
     if ":" in spec["cidr"]:
@@ -52,7 +52,7 @@ def read_pool(region: str, item: KubeObject) -> Pool | None:
     encapsulation, mode = (
         ("ipip", ipip) if ipip != "Never" else ("vxlan", vxlan) if vxlan != "Never" else ("none", "Never")
     )
-    return Pool(
+    return AddressPool(
         region=region,
         name=item["metadata"]["name"],
         cidr=IPv4Network(spec["cidr"]),
@@ -64,7 +64,7 @@ def read_pool(region: str, item: KubeObject) -> Pool | None:
     )
 
 
-def read_blocks(region: str, blocks: list[KubeObject], affinities: list[KubeObject] | None) -> tuple[Block, ...]:
+def read_blocks(region: str, blocks: list[KubeObject], affinities: list[KubeObject] | None) -> tuple[IpamBlock, ...]:
     """Merge IPAMBlock and BlockAffinity objects into one IPv4 block per (CIDR, owner) that either names.
 
     `affinities` is None if they could not be listed. All blocks then count as confirmed.
@@ -74,7 +74,7 @@ def read_blocks(region: str, blocks: list[KubeObject], affinities: list[KubeObje
         spec = item["spec"]
         if ":" not in spec["cidr"] and str(spec.get("deleted", "false")).lower() != "true":
             claims[IPv4Network(spec["cidr"]), spec["node"]] = spec.get("state") in (None, "", "confirmed")
-    merged: list[Block] = []
+    merged: list[IpamBlock] = []
     for item in blocks:
         spec = item["spec"]
         if ":" in spec["cidr"] or spec.get("deleted"):
@@ -84,6 +84,6 @@ def read_blocks(region: str, blocks: list[KubeObject], affinities: list[KubeObje
         node = owner if kind == "host" else None
         confirmed = node is None or affinities is None or claims.pop((cidr, node), False)
         used = [ordinal for ordinal, allocation in enumerate(spec.get("allocations") or ()) if allocation is not None]
-        merged.append(Block(region, cidr, node, confirmed, tuple(cidr[ordinal] for ordinal in used)))
-    merged += (Block(region, cidr, node, confirmed) for (cidr, node), confirmed in claims.items())
+        merged.append(IpamBlock(region, cidr, node, confirmed, tuple(cidr[ordinal] for ordinal in used)))
+    merged += (IpamBlock(region, cidr, node, confirmed) for (cidr, node), confirmed in claims.items())
     return tuple(merged)

@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from http import HTTPStatus
 
-from analysis.facts import Component, Components, Datapath, Gap, Link, Pool
+from analysis.facts import AddressPool, Component, Components, Datapath, Gap, NetworkDevice
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ApiError, ProbeError, suppress_status
 from probes.observers.calico.addressing import read_pool
@@ -30,7 +30,7 @@ FOREIGN_DEVICE = re.compile(r"flannel[.-]|cni0$|cilium_|lxc|weave|kube-bridge$|a
 def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
     """Read statuses and workloads from the API server, and interfaces from each node's probe pod."""
     components: list[Component] = []
-    pools: dict[str, list[Pool]] = {}
+    pools: dict[str, list[AddressPool]] = {}
     gaps: list[Gap] = []
     for region, result in mesh.each_region(_observe):
         if isinstance(result, ProbeError):
@@ -39,14 +39,14 @@ def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
         components += result[0]
         pools[region] = result[1]
     kernels = observe_kernels(mesh, probe_set, NO_TABLE)
-    by_node: defaultdict[tuple[str, str], list[Link]] = defaultdict(list)
+    by_node: defaultdict[tuple[str, str], list[NetworkDevice]] = defaultdict(list)
     for link in kernels.links:
         by_node[link.region, link.node].append(link)
     datapaths = [read_datapath(region, node, links, pools.get(region)) for (region, node), links in by_node.items()]
     return Components(tuple(components), tuple(datapaths), (*gaps, *kernels.gaps))
 
 
-def _observe(cluster: Cluster) -> tuple[list[Component], list[Pool]]:
+def _observe(cluster: Cluster) -> tuple[list[Component], list[AddressPool]]:
     components = [read_tigera_status(cluster.region, item) for item in _tigera_statuses(cluster)]
     namespace = calico_namespace(cluster) or "calico-system"
     for plural, name in CALICO_WORKLOADS:
@@ -86,7 +86,7 @@ def read_tigera_status(region: str, item: KubeObject) -> Component:
     )
 
 
-def read_datapath(region: str, node: str, links: Iterable[Link], pools: list[Pool] | None) -> Datapath:
+def read_datapath(region: str, node: str, links: Iterable[NetworkDevice], pools: list[AddressPool] | None) -> Datapath:
     """Derive a node's datapath from the tunnel interface that is up and used by a pool, preferring enabled pools.
 
     `tunl0` stays up after IP-in-IP is disabled. If the pools are unknown (None), any tunnel that is up counts.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ipaddress import IPv4Address, IPv4Network
 
-from analysis.facts import ClusterIdentity, Gap, MeshConfiguration, NodeOverride, Peering
+from analysis.facts import BgpPeering, ClusterIdentity, Gap, MeshConfiguration, NodeOverride
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
 from probes.observers.dns.resolution import observe_forwards
@@ -22,7 +22,7 @@ def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration
     """Read the BGP settings, node overrides, BGPPeers and DNS forwarders of every region."""
     identities: list[ClusterIdentity] = []
     overrides: list[NodeOverride] = []
-    peerings: list[Peering] = []
+    peerings: list[BgpPeering] = []
     gaps: list[Gap] = []
     for region, result in mesh.each_region(_observe):
         if isinstance(result, ProbeError):
@@ -40,8 +40,8 @@ def _observe(cluster: Cluster) -> MeshConfiguration:
     nodes = cluster.items("/api/v1/nodes")
     identity = read_identity(
         cluster.region,
-        _named_default(calico_objects(cluster, group, "bgpconfigurations")),
-        _named_default(calico_objects(cluster, group, "felixconfigurations")),
+        _default_spec(calico_objects(cluster, group, "bgpconfigurations")),
+        _default_spec(calico_objects(cluster, group, "felixconfigurations")),
         felix_environment(calico_node_pods(cluster)),
     )
     overrides = (override for node in nodes if (override := read_override(cluster.region, node)))
@@ -60,41 +60,41 @@ def read_identity(region: str, bgp: KubeObject, felix: KubeObject, environment: 
     services = [entry["cidr"] for entry in bgp.get("serviceClusterIPs") or ()]
     return ClusterIdentity(
         region=region,
-        as_number=as_number(bgp.get("asNumber")) or DEFAULT_AS,
+        as_number=parse_asn(bgp.get("asNumber")) or DEFAULT_AS,
         full_node_mesh=bgp.get("nodeToNodeMeshEnabled", True),
-        advertised_service_cidrs=_networks(services),
-        accepted_tunnel_sources=_networks(sources),
+        advertised_service_cidrs=_parse_cidrs(services),
+        accepted_tunnel_sources=_parse_cidrs(sources),
     )
 
 
 def read_override(region: str, node: KubeObject) -> NodeOverride | None:
     """Parse a node's ASN and route reflector annotations; None if it has neither."""
     annotations = node["metadata"].get("annotations") or {}
-    asn, cluster_id = as_number(annotations.get(AS_ANNOTATION)), annotations.get(REFLECTOR_ANNOTATION)
+    asn, cluster_id = parse_asn(annotations.get(AS_ANNOTATION)), annotations.get(REFLECTOR_ANNOTATION)
     if asn is None and not cluster_id:
         return None
     return NodeOverride(region, node["metadata"]["name"], asn, cluster_id)
 
 
-def read_peering(region: str, item: KubeObject) -> Peering:
+def read_peering(region: str, item: KubeObject) -> BgpPeering:
     """Parse a BGPPeer, dropping any port in `peerIP`."""
     spec = item["spec"]
     peer = (spec.get("peerIP") or "").strip()
     address = peer.rsplit(":", 1)[0] if peer.count(":") == 1 else peer
-    return Peering(
+    return BgpPeering(
         region=region,
         name=item["metadata"]["name"],
         node=spec.get("node") or None,
         node_selector=spec.get("nodeSelector") or None,
         peer_ip=IPv4Address(address) if address and ":" not in address else None,
         peer_selector=spec.get("peerSelector") or None,
-        as_number=as_number(spec.get("asNumber")),
+        as_number=parse_asn(spec.get("asNumber")),
         keep_next_hop=bool(spec.get("keepOriginalNextHop")) or spec.get("nextHopMode") == "Keep",
         authenticated=bool((spec.get("password") or {}).get("secretKeyRef")),
     )
 
 
-def as_number(value: object) -> int | None:
+def parse_asn(value: object) -> int | None:
     """Parse an ASN in asplain or asdot notation (RFC 5396); None if it is 0 or unset."""
     text = str(value or "").strip()
     if "." in text:
@@ -114,7 +114,7 @@ def felix_environment(pods: list[KubeObject]) -> dict[str, str]:
     return variables
 
 
-def _named_default(items: list[KubeObject]) -> KubeObject:
+def _default_spec(items: list[KubeObject]) -> KubeObject:
     for item in items:
         if item["metadata"]["name"] == "default":
             spec: KubeObject = item.get("spec") or {}
@@ -122,5 +122,5 @@ def _named_default(items: list[KubeObject]) -> KubeObject:
     return {}
 
 
-def _networks(texts: list[str]) -> tuple[IPv4Network, ...]:
+def _parse_cidrs(texts: list[str]) -> tuple[IPv4Network, ...]:
     return tuple(IPv4Network(text.strip(), strict=False) for text in texts if text.strip() and ":" not in text)

@@ -17,32 +17,37 @@ from http import HTTPStatus
 from ipaddress import IPv4Address
 from typing import Any
 
-from analysis.core.formatting import listed
+from analysis.core.formatting import format_list
 from analysis.core.plan import Plan, mesh_name
 from analysis.facts import (
-    Access,
+    AccessKind,
     AccessTrial,
-    Credential,
+    CredentialKind,
+    DatastoreCertificate,
+    DatastoreContent,
     Federation,
     Gap,
     RemoteCluster,
-    RemoteSetting,
-    StoreCertificate,
-    StoreContent,
+    RemoteClusterConfig,
 )
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError, suppress_status
 from probes.observers.calico.services import FEDERATED, observe_services
-from probes.observers.control_plane.global_service import OwnService, declare_service, try_service, withdraw_service
-from probes.observers.control_plane.tcp_connect import Place, observe_knocks
+from probes.observers.control_plane.global_service import (
+    GlobalTestService,
+    create_global_service,
+    delete_global_service,
+    probe_global_service,
+)
+from probes.observers.control_plane.tcp_connect import DatastoreEndpoint, probe_datastores
 from probes.observers.tls.handshakes import (
-    Door,
-    let_in,
+    TlsTarget,
+    classify_handshake,
     load_certificates,
     presented_chain,
-    read_certificate,
-    throwaway_credential,
+    self_signed_credential,
     tls_operation,
+    verify_certificate,
 )
 from probes.runtime.agent_client import AgentRun, run_agent
 from probes.runtime.calico_api import calico_group, calico_objects
@@ -55,10 +60,10 @@ CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 TYPHA_SELECTOR = "k8s-app=calico-typha"
 FEDERATION_USER = "system:serviceaccount:kube-system:tigera-federation-remote-cluster"
 FEDERATION_GROUPS = ("system:serviceaccounts", "system:serviceaccounts:kube-system", "system:authenticated")
-WITHIN = timedelta(seconds=20)
+EXEC_TIMEOUT = timedelta(seconds=20)
 
-READ_TRIALS = tuple(("", plural, verb) for plural in ("nodes", "pods") for verb in ("list", "watch"))
-WRITE_TRIALS = tuple(
+READ_PERMISSIONS = tuple(("", plural, verb) for plural in ("nodes", "pods") for verb in ("list", "watch"))
+WRITE_PERMISSIONS = tuple(
     (group, plural, verb)
     for group, plural in (
         ("", "nodes"),
@@ -72,25 +77,25 @@ WRITE_TRIALS = tuple(
 )
 """A sample of the (group, resource, verb) permissions that the federation ServiceAccount must not have."""
 
-STRANGER_WRITES = (
+DRY_RUN_REQUEST = (
     b"POST /api/v1/namespaces/default/configmaps?dryRun=All HTTP/1.1\r\nHost: kubernetes\r\nConnection: close\r\n"
     b"Content-Type: application/json\r\nContent-Length: %d\r\n\r\n%s"
 )
-STRANGER_OBJECT = b'{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"meshproof-probe"}}'
+DRY_RUN_BODY = b'{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"meshproof-probe"}}'
 """Submitted as a dry run, so nothing is created even if the request is accepted."""
 
-_WORDS = re.compile(
+_EVENT = re.compile(
     r"(?P<synced>Sending in-sync update)|(?P<failed>Sending connection failed update)"
     r"|(?P<unusable>Unable to get datastore config|access secret was not found)"
 )
 _NAME = re.compile(r"RemoteClusterConfiguration\((?P<name>[^)]+)\)")
 _REFUSED = re.compile(r"\b40[13]\b|[Uu]nauthorized|[Ff]orbidden")
-_DISTRUST = re.compile(r"x509|CERTIFICATE_VERIFY_FAILED|certificate verify failed", re.IGNORECASE)
-_STRANGERS = (Credential.NONE, Credential.FOREIGN, Credential.PLAIN)
+_CERTIFICATE_ERROR = re.compile(r"x509|CERTIFICATE_VERIFY_FAILED|certificate verify failed", re.IGNORECASE)
+_UNAUTHORIZED = (CredentialKind.NONE, CredentialKind.UNTRUSTED, CredentialKind.PLAINTEXT)
 
 
 @dataclass(frozen=True, order=True)
-class LinkWords:
+class TyphaConnection:
     """The last logged state of Typha's connection to a remote cluster. Worse states sort first."""
 
     synced: bool
@@ -99,17 +104,17 @@ class LinkWords:
     message: str
 
 
-NO_TYPHA = LinkWords(synced=False, usable=False, failures=0, message="no Typha pod is running")
+NO_TYPHA = TyphaConnection(synced=False, usable=False, failures=0, message="no Typha pod is running")
 
 
 @dataclass(frozen=True)
-class ClusterView:
+class _ClusterState:
     """The federation state read from one cluster's API server.
 
     Attributes:
         names: the names of its RemoteClusterConfigurations.
-        words: Typha's connection state by name; None if no Typha is running.
-        doors: the InternalIPs of its control plane nodes.
+        connections: Typha's connection state by name; None if no Typha is running.
+        api_addresses: the InternalIPs of its control plane nodes.
         nodes: InternalIP by node name.
         block_nodes: the affine node of each IPAM block.
         readable: whether the federation ServiceAccount has the read permissions that it needs.
@@ -117,8 +122,8 @@ class ClusterView:
     """
 
     names: tuple[str, ...]
-    words: Mapping[str, LinkWords] | None
-    doors: tuple[IPv4Address, ...]
+    connections: Mapping[str, TyphaConnection] | None
+    api_addresses: tuple[IPv4Address, ...]
     nodes: Mapping[str, IPv4Address | None]
     block_nodes: tuple[str, ...]
     readable: bool
@@ -128,7 +133,7 @@ class ClusterView:
 def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
     """Read configurations, Typha logs and RBAC permissions, then probe each API server from the other regions."""
     plan = mesh.fleet.plan
-    views: dict[str, ClusterView] = {}
+    views: dict[str, _ClusterState] = {}
     gaps: list[Gap] = []
     for region, result in mesh.each_region(_observe):
         if isinstance(result, ProbeError):
@@ -137,36 +142,38 @@ def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
             views[region] = result
     unread = {mesh_name(plan.region(gap.region)): gap.error for gap in gaps}
     federates = any(view.names for view in views.values())
-    test_service = declare_service(mesh, probe_set, FEDERATED) if federates else OwnService(FEDERATED)
+    test_service = create_global_service(mesh, probe_set, FEDERATED) if federates else GlobalTestService(FEDERATED)
     remotes: list[RemoteCluster] = []
-    settings: list[RemoteSetting] = []
+    settings: list[RemoteClusterConfig] = []
     for region, view in views.items():
         for name in view.names:
-            remote = meant_cluster(name, plan)
+            remote = resolve_cluster_name(name, plan)
             if remote in unread:
                 gaps.append(Gap(region, f"the configuration for {remote}", unread[remote], ("settings",)))
             else:
-                settings += _setting(region, remote, name, view, views)
-            state = view.words.get(name) if view.words is not None else NO_TYPHA
+                settings += _infer_config(region, remote, name, view, views)
+            state = view.connections.get(name) if view.connections is not None else NO_TYPHA
             if state is None:
                 gaps.append(Gap(region, f"the connection to {name}", "no status in Typha's log", ("remotes",)))
             else:
                 remotes.append(read_remote(region, remote, state))
     links = {(remote.region, remote.remote): remote for remote in remotes}
-    endpoints = {region: _places(plan, region, views) for region in mesh.regions}
+    endpoints = {region: _remote_api_servers(plan, region, views) for region in mesh.regions}
     with ThreadPoolExecutor(max_workers=2) as executor:  # overlaps the timeouts if a region is unreachable
-        connect_future = executor.submit(observe_knocks, mesh, probe_set, endpoints)
-        balance_future = executor.submit(try_service, mesh, probe_set, test_service, probe_set.on_pods(), remotes)
-        certificates, trials, tls_gaps = _try_doors(mesh, probe_set, views, links)
+        connect_future = executor.submit(probe_datastores, mesh, probe_set, endpoints)
+        balance_future = executor.submit(
+            probe_global_service, mesh, probe_set, test_service, probe_set.on_pods(), remotes
+        )
+        certificates, trials, tls_gaps = _probe_tls(mesh, probe_set, views, links)
         services, service_gaps = observe_services(mesh)
         connects, connect_gaps = connect_future.result()
         balance, balance_gaps = balance_future.result()
-    withdraw_service(mesh, test_service)
+    delete_global_service(mesh, test_service)
     return Federation(
         remotes=tuple(remotes),
         settings=tuple(settings),
         certificates=tuple(certificates),
-        trials=(*trials, *_account_trials(plan, views, links)),
+        trials=(*trials, *_account_access(plan, views, links)),
         connects=connects,
         contents=tuple(read_contents(plan, views)),
         services=tuple(services),
@@ -175,23 +182,25 @@ def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
     )
 
 
-def _observe(cluster: Cluster) -> ClusterView:
+def _observe(cluster: Cluster) -> _ClusterState:
     nodes = cluster.items("/api/v1/nodes")
     group = calico_group(cluster)
     names = tuple(item["metadata"]["name"] for item in remote_configurations(cluster, group))
-    return ClusterView(
+    return _ClusterState(
         names=names,
-        words=typha_words(cluster) if names else {},
-        doors=tuple(
+        connections=read_typha_connections(cluster) if names else {},
+        api_addresses=tuple(
             address
             for node in nodes
             if CONTROL_PLANE in (node["metadata"].get("labels") or {}) and (address := _internal_ip(node))
         ),
         nodes={node["metadata"]["name"]: _internal_ip(node) for node in nodes},
         block_nodes=tuple(_block_nodes(calico_objects(cluster, group, "ipamblocks"))),
-        readable=bool(names) and all(_may(cluster, *permission) for permission in READ_TRIALS),
+        readable=bool(names) and all(_is_allowed(cluster, *permission) for permission in READ_PERMISSIONS),
         writable=tuple(
-            f"{verb} {plural}" for group, plural, verb in WRITE_TRIALS if names and _may(cluster, group, plural, verb)
+            f"{verb} {plural}"
+            for group, plural, verb in WRITE_PERMISSIONS
+            if names and _is_allowed(cluster, group, plural, verb)
         ),
     )
 
@@ -203,32 +212,32 @@ def remote_configurations(cluster: Cluster, group: str) -> list[KubeObject]:
     return []
 
 
-def typha_words(cluster: Cluster) -> dict[str, LinkWords] | None:
+def read_typha_connections(cluster: Cluster) -> dict[str, TyphaConnection] | None:
     """Return the worst state of each connection across all Typha pods, or None if none is running."""
     per_pod = []
     for pod in cluster.items("/api/v1/pods", labelSelector=TYPHA_SELECTOR):
         metadata = pod["metadata"]
         if metadata["namespace"] in CALICO_NAMESPACES and pod.get("status", {}).get("phase") == "Running":
             log = cluster.text(f"/api/v1/namespaces/{metadata['namespace']}/pods/{metadata['name']}/log")
-            per_pod.append(read_words(log))
+            per_pod.append(parse_typha_log(log))
     return _worst(per_pod) if per_pod else None
 
 
-def read_words(log: str) -> dict[str, LinkWords]:
+def parse_typha_log(log: str) -> dict[str, TyphaConnection]:
     """Parse a Typha log into the last state of each RemoteClusterConfiguration, by name."""
-    states: dict[str, LinkWords] = {}
+    states: dict[str, TyphaConnection] = {}
     for line in log.splitlines():
-        remote, event = _NAME.search(line), _WORDS.search(line)
+        remote, event = _NAME.search(line), _EVENT.search(line)
         if remote is None or event is None:
             continue
         previous = states.get(remote["name"])
         failures = (previous.failures if previous else 0) + bool(event["failed"])
         message = "" if event["synced"] else line[event.start() :].strip()
-        states[remote["name"]] = LinkWords(bool(event["synced"]), not event["unusable"], failures, message)
+        states[remote["name"]] = TyphaConnection(bool(event["synced"]), not event["unusable"], failures, message)
     return states
 
 
-def _worst(per_pod: Sequence[Mapping[str, LinkWords]]) -> dict[str, LinkWords]:
+def _worst(per_pod: Sequence[Mapping[str, TyphaConnection]]) -> dict[str, TyphaConnection]:
     """Merge the states: one Typha suffices to show a failure, but all must report that a connection is in sync."""
     worst = {
         name: min(states[name] for states in per_pod if name in states) for reported in per_pod for name in reported
@@ -238,7 +247,7 @@ def _worst(per_pod: Sequence[Mapping[str, LinkWords]]) -> dict[str, LinkWords]:
     }
 
 
-def read_remote(region: str, remote: str, state: LinkWords) -> RemoteCluster:
+def read_remote(region: str, remote: str, state: TyphaConnection) -> RemoteCluster:
     """Convert Typha's connection state to a cluster-wide connection."""
     return RemoteCluster(
         region=region,
@@ -252,20 +261,20 @@ def read_remote(region: str, remote: str, state: LinkWords) -> RemoteCluster:
     )
 
 
-def meant_cluster(name: str, plan: Plan) -> str:
+def resolve_cluster_name(name: str, plan: Plan) -> str:
     """Map a RemoteClusterConfiguration name ("calico-cluster-us-east-2") to a planned cluster, or return it as is."""
     known = sorted((mesh_name(region) for region in plan.regions), key=len, reverse=True)
     return next((cluster for cluster in known if name == cluster or name.endswith(f"-{cluster}")), name)
 
 
-def _setting(
-    region: str, remote: str, name: str, view: ClusterView, views: Mapping[str, ClusterView]
-) -> Iterator[RemoteSetting]:
+def _infer_config(
+    region: str, remote: str, name: str, view: _ClusterState, views: Mapping[str, _ClusterState]
+) -> Iterator[RemoteClusterConfig]:
     """Yield the inferred configuration, unless the control plane nodes of the remote cluster are unknown."""
-    addresses = views[remote].doors if remote in views else ()
-    state = (view.words or {}).get(name)
+    addresses = views[remote].api_addresses if remote in views else ()
+    state = (view.connections or {}).get(name)
     if addresses or remote == name:
-        yield RemoteSetting(
+        yield RemoteClusterConfig(
             region=region,
             remote=remote,
             host=str(addresses[0]) if addresses else "",
@@ -278,7 +287,7 @@ def _setting(
 # --- RBAC permissions and datastore contents ----------------------------------------------------------------------
 
 
-def _may(cluster: Cluster, group: str, plural: str, verb: str) -> bool:
+def _is_allowed(cluster: Cluster, group: str, plural: str, verb: str) -> bool:
     """Check a permission of the federation ServiceAccount with a SubjectAccessReview."""
     review = {
         "apiVersion": "authorization.k8s.io/v1",
@@ -293,8 +302,8 @@ def _may(cluster: Cluster, group: str, plural: str, verb: str) -> bool:
     return bool(response["status"]["allowed"])
 
 
-def _account_trials(
-    plan: Plan, views: Mapping[str, ClusterView], links: Mapping[tuple[str, str], RemoteCluster]
+def _account_access(
+    plan: Plan, views: Mapping[str, _ClusterState], links: Mapping[tuple[str, str], RemoteCluster]
 ) -> Iterator[AccessTrial]:
     """Yield the federation ServiceAccount's read and write access to every API server.
 
@@ -307,12 +316,14 @@ def _account_trials(
         refused = _REFUSED.search(link.message) is not None
         detail = "Typha is in sync" if link.connected else link.message or "SubjectAccessReview"
         reads = link.connected or (view.readable and not refused)
-        yield AccessTrial(target.name, source.name, Credential.REMOTE, Access.READ, reads, detail)
-        detail = f"the ServiceAccount may {listed(view.writable)}" if view.writable else "SubjectAccessReview"
-        yield AccessTrial(target.name, source.name, Credential.REMOTE, Access.WRITE, bool(view.writable), detail)
+        yield AccessTrial(target.name, source.name, CredentialKind.REMOTE, AccessKind.READ, reads, detail)
+        detail = f"the ServiceAccount may {format_list(view.writable)}" if view.writable else "SubjectAccessReview"
+        yield AccessTrial(
+            target.name, source.name, CredentialKind.REMOTE, AccessKind.WRITE, bool(view.writable), detail
+        )
 
 
-def read_contents(plan: Plan, views: Mapping[str, ClusterView]) -> Iterator[StoreContent]:
+def read_contents(plan: Plan, views: Mapping[str, _ClusterState]) -> Iterator[DatastoreContent]:
     """Count the nodes and IPAM blocks in each datastore by owning cluster.
 
     A node belongs to the cluster whose node CIDR contains it, and a block to its node's cluster. Entries without a
@@ -334,7 +345,7 @@ def read_contents(plan: Plan, views: Mapping[str, ClusterView]) -> Iterator[Stor
             node_region = region.name if node in view.nodes else node_regions.get(node, region.name)
             counts[mesh_name(plan.region(node_region)), "blocks"] += 1
         for (owner_name, kind), count in sorted(counts.items()):
-            yield StoreContent(region.name, owner_name, kind, count)
+            yield DatastoreContent(region.name, owner_name, kind, count)
 
 
 def _block_nodes(blocks: Iterable[KubeObject]) -> Iterator[str]:
@@ -353,40 +364,42 @@ def _internal_ip(node: KubeObject) -> IPv4Address | None:
 # --- API server probes from remote clusters -----------------------------------------------------------------------
 
 
-def _places(plan: Plan, region: str, views: Mapping[str, ClusterView]) -> list[Place]:
+def _remote_api_servers(plan: Plan, region: str, views: Mapping[str, _ClusterState]) -> list[DatastoreEndpoint]:
     others = (other for other in plan.others(region) if other.name in views)
     return [
-        Place(mesh_name(other), address, API_SERVER_PORT) for other in others for address in views[other.name].doors
+        DatastoreEndpoint(mesh_name(other), address, API_SERVER_PORT)
+        for other in others
+        for address in views[other.name].api_addresses
     ]
 
 
-def _try_doors(
+def _probe_tls(
     mesh: Mesh,
     probe_set: ProbeSet,
-    views: Mapping[str, ClusterView],
+    views: Mapping[str, _ClusterState],
     links: Mapping[tuple[str, str], RemoteCluster],
-) -> tuple[list[StoreCertificate], list[AccessTrial], list[Gap]]:
+) -> tuple[list[DatastoreCertificate], list[AccessTrial], list[Gap]]:
     """Probe every API server as an unauthorized client from each other region, preferably from a node."""
     plan = mesh.fleet.plan
-    untrusted = throwaway_credential("meshproof-untrusted")
-    request = STRANGER_WRITES % (len(STRANGER_OBJECT), STRANGER_OBJECT)
+    untrusted = self_signed_credential("meshproof-untrusted")
+    request = DRY_RUN_REQUEST % (len(DRY_RUN_BODY), DRY_RUN_BODY)
     sources = {pod.region: pod for pod in reversed((*probe_set.on_hosts(), *probe_set.on_pods()))}
 
     def targets(region: str) -> list[tuple[str, IPv4Address]]:
         others = (other.name for other in plan.others(region) if other.name in views)
-        return [(name, views[name].doors[0]) for name in others if views[name].doors]
+        return [(name, views[name].api_addresses[0]) for name in others if views[name].api_addresses]
 
     def run(cluster: Cluster, pod: ProbePod) -> AgentRun:
         tls_targets = [
-            Door(address, API_SERVER_PORT, str(address), request=request, protocols=("http/1.1",), **options)
+            TlsTarget(address, API_SERVER_PORT, str(address), request=request, protocols=("http/1.1",), **options)
             for _, address in targets(pod.region)
             for options in ({}, {"credential": untrusted}, {"plain": True})
         ]
         return run_agent(
-            cluster, pod.namespace, pod.name, [tls_operation(tls_targets)], within=WITHIN, control=pod.control
+            cluster, pod.namespace, pod.name, [tls_operation(tls_targets)], within=EXEC_TIMEOUT, control=pod.control
         )
 
-    certificates: list[StoreCertificate] = []
+    certificates: list[DatastoreCertificate] = []
     trials: list[AccessTrial] = []
     gaps: list[Gap] = []
     for pod, agent_run in mesh.each(
@@ -402,37 +415,39 @@ def _try_doors(
             continue
         handshakes = agent_run.operations[0]["targets"]
         for index, (name, address) in enumerate(targets(pod.region)):
-            attempts = zip(_STRANGERS, handshakes[index * len(_STRANGERS) :], strict=False)
+            attempts = zip(_UNAUTHORIZED, handshakes[index * len(_UNAUTHORIZED) :], strict=False)
             for credential, handshake in attempts:
-                trials.append(AccessTrial(name, pod.region, credential, Access.CONNECT, *let_in(handshake)))
+                trials.append(
+                    AccessTrial(name, pod.region, credential, AccessKind.CONNECT, *classify_handshake(handshake))
+                )
             link = links.get((pod.region, mesh_name(plan.region(name))))
-            ca_bundle = mesh.cluster(name).authorities
-            anonymous = handshakes[index * len(_STRANGERS)]
-            certificates.append(read_door(name, pod.region, address, anonymous, ca_bundle, link))
+            ca_bundle = mesh.cluster(name).ca_bundle
+            anonymous = handshakes[index * len(_UNAUTHORIZED)]
+            certificates.append(verify_api_certificate(name, pod.region, address, anonymous, ca_bundle, link))
     return certificates, trials, gaps
 
 
-def read_door(
+def verify_api_certificate(
     region: str,
     seen_from: str,
     address: IPv4Address,
-    answer: Mapping[str, Any],
+    handshake: Mapping[str, Any],
     ca_bundle: str,
     link: RemoteCluster | None,
-) -> StoreCertificate:
+) -> DatastoreCertificate:
     """Verify the certificate in a TLS probe result against the CA bundle of the API server's kubeconfig.
 
     The CA that the remote cluster uses is unknown, so a certificate error in its Typha log also fails verification.
     """
     host = str(address)
-    if not answer.get("certificate"):
-        problem = str(answer.get("alert") or answer.get("detail") or f"TCP {answer['outcome']}")
-        return StoreCertificate(region, seen_from, host, (), None, problem)
-    result = read_certificate(
-        base64.b64decode(answer["certificate"]), host, load_certificates(ca_bundle), presented_chain(answer)
+    if not handshake.get("certificate"):
+        problem = str(handshake.get("alert") or handshake.get("detail") or f"TCP {handshake['outcome']}")
+        return DatastoreCertificate(region, seen_from, host, (), None, problem)
+    result = verify_certificate(
+        base64.b64decode(handshake["certificate"]), host, load_certificates(ca_bundle), presented_chain(handshake)
     )
-    typha_error = link.message if link is not None and _DISTRUST.search(link.message) else ""
+    typha_error = link.message if link is not None and _CERTIFICATE_ERROR.search(link.message) else ""
     problem = result.problem or typha_error
-    return StoreCertificate(
+    return DatastoreCertificate(
         region, seen_from, host, result.names, not problem, problem, result.issuer, result.not_after
     )

@@ -17,7 +17,7 @@ from probes.runtime.calico_api import CONTAINER, calico_node_pods
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
 
-WITHIN = timedelta(seconds=20)
+TIMEOUT = timedelta(seconds=20)
 SET_PREFIX = "cali40"
 SETS_COMMAND = ["/bin/sh", "-c", "ipset save 2>/dev/null; nft -j list sets 2>/dev/null; true"]
 """Felix uses either ipset or nftables, depending on its mode, so one of the commands may fail."""
@@ -43,7 +43,7 @@ def _filter_sets(mesh: Mesh) -> tuple[list[FilterSet], list[Gap]]:
     def dump_sets(cluster: Cluster, item: tuple[str, KubeObject]) -> str:
         metadata = item[1]["metadata"]
         completed = cluster.exec(
-            metadata["namespace"], metadata["name"], SETS_COMMAND, within=WITHIN, container=CONTAINER
+            metadata["namespace"], metadata["name"], SETS_COMMAND, within=TIMEOUT, container=CONTAINER
         )
         return completed.stdout.decode("utf-8", "replace")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from analysis.facts import Gap, RibRoute, Routing, Session
+from analysis.facts import BgpSession, Gap, RibRoute, Routing
 from analysis.parsers.bird import BirdParseError, parse_protocols, parse_routes
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ExecFailed, PodGone, ProbeError
@@ -17,12 +17,12 @@ _CLIENT = "birdcl -r -s /var/run/calico/bird.ctl show"
 COMMAND = ["/bin/sh", "-c", f"{_CLIENT} protocols all && echo '{SEPARATOR}' && {_CLIENT} route all"]
 """A single exec keeps the two listings close in time. The shell command contains no external input."""
 
-WITHIN = timedelta(seconds=20)
+TIMEOUT = timedelta(seconds=20)
 
 
 def observe_routing(mesh: Mesh, _probe_set: ProbeSet) -> Routing:
     """Run birdcl on every node. A failed exec or unparsable output becomes a gap for that node."""
-    sessions: list[Session] = []
+    sessions: list[BgpSession] = []
     routes: list[RibRoute] = []
     gaps: list[Gap] = []
     pods: list[tuple[str, KubeObject]] = []
@@ -33,7 +33,9 @@ def observe_routing(mesh: Mesh, _probe_set: ProbeSet) -> Routing:
             if not result:
                 gaps.append(Gap(region, "BGP sessions and routes", "no calico-node pod is running"))
             pods += ((region, pod) for pod in result)
-    for (region, pod), output in mesh.each(pods, lambda item: item[0], lambda cluster, item: _ask(cluster, item[1])):
+    for (region, pod), output in mesh.each(
+        pods, lambda item: item[0], lambda cluster, item: _run_birdcl(cluster, item[1])
+    ):
         node = pod["spec"]["nodeName"]
         if isinstance(output, ProbeError):
             gaps.append(Gap(region, f"node {node}: BGP sessions and routes", str(output)))
@@ -48,7 +50,7 @@ def observe_routing(mesh: Mesh, _probe_set: ProbeSet) -> Routing:
     return Routing(tuple(sessions), tuple(routes), tuple(gaps))
 
 
-def lost_peers(cluster: Cluster, observer: ProbePod) -> set[str]:
+def unsynchronized_peers(cluster: Cluster, observer: ProbePod) -> set[str]:
     """Return the sessions on the probe's node that are down or in graceful restart; {"all peers"} if it has none.
 
     Raises:
@@ -59,7 +61,7 @@ def lost_peers(cluster: Cluster, observer: ProbePod) -> set[str]:
     if pod is None:
         raise PodGone(f"{cluster.region}: no calico-node pod runs on node {observer.node}")
     try:
-        sessions = read_routing(cluster.region, observer.node, _ask(cluster, pod)).sessions
+        sessions = read_routing(cluster.region, observer.node, _run_birdcl(cluster, pod)).sessions
     except BirdParseError as error:
         raise ProbeError(f"{cluster.region}/{observer.node}: cannot parse birdcl output: {error}") from error
     pending = {session.name for session in sessions if session.recovering or not session.established}
@@ -78,9 +80,9 @@ def read_routing(region: str, node: str, output: str) -> Routing:
     )
 
 
-def _ask(cluster: Cluster, pod: KubeObject) -> str:
+def _run_birdcl(cluster: Cluster, pod: KubeObject) -> str:
     metadata = pod["metadata"]
-    completed = cluster.exec(metadata["namespace"], metadata["name"], COMMAND, within=WITHIN, container=CONTAINER)
+    completed = cluster.exec(metadata["namespace"], metadata["name"], COMMAND, within=TIMEOUT, container=CONTAINER)
     if completed.exit_code:
         message = (completed.stderr or completed.stdout)[-300:].decode("utf-8", "replace").strip()
         raise ExecFailed(

@@ -14,17 +14,17 @@ from analysis.core.plan import mesh_name
 from analysis.facts import Gap, GlobalService
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
-from probes.observers.control_plane.global_service import Kind
+from probes.observers.control_plane.global_service import GlobalServiceKind
 from probes.runtime.deploy import OWNED, ipv4_of
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod
 
 SELECTOR = "federation.tigera.io/serviceSelector"
-CHOSEN = "meshproof/federated-as"
+BACKING_LABEL = "meshproof/federated-as"
 """The label by which the federated test Service selects its backing Services."""
 
 SLICES = "/apis/discovery.k8s.io/v1/endpointslices"
-SERVICE = "kubernetes.io/service-name"
+SERVICE_NAME_LABEL = "kubernetes.io/service-name"
 PART = "services"
 
 Backends = dict[tuple[str, str], set[IPv4Address]]
@@ -35,7 +35,7 @@ def observe_services(mesh: Mesh) -> tuple[list[GlobalService], list[Gap]]:
     """List the federated Services, attributing each backend to the cluster that has a pod with its address."""
     gaps: list[Gap] = []
     federated: dict[str, Backends] = {}
-    for region, result in mesh.each_region(_federated):
+    for region, result in mesh.each_region(_federated_backends):
         if isinstance(result, ProbeError):
             gaps.append(Gap(region, "federated services", str(result), (PART,)))
         else:
@@ -57,7 +57,7 @@ def observe_services(mesh: Mesh) -> tuple[list[GlobalService], list[Gap]]:
     return observed, gaps
 
 
-def _federated(cluster: Cluster) -> Backends:
+def _federated_backends(cluster: Cluster) -> Backends:
     backends: Backends = {
         (item["metadata"]["namespace"], item["metadata"]["name"]): set()
         for item in cluster.items("/api/v1/services")
@@ -65,7 +65,7 @@ def _federated(cluster: Cluster) -> Backends:
         and OWNED not in (item["metadata"].get("labels") or {})
     }
     for item in cluster.items(SLICES) if backends else ():
-        key = item["metadata"]["namespace"], (item["metadata"].get("labels") or {}).get(SERVICE, "")
+        key = item["metadata"]["namespace"], (item["metadata"].get("labels") or {}).get(SERVICE_NAME_LABEL, "")
         if key in backends:
             backends[key] |= set(_ready_addresses(item))
     return backends
@@ -82,12 +82,12 @@ def _has_ended(pod: KubeObject) -> bool:
     return pod.get("status", {}).get("phase") in ("Succeeded", "Failed")
 
 
-def _declared_federated(service: KubeObject) -> list[KubeObject]:
+def _federated_manifests(service: KubeObject) -> list[KubeObject]:
     """Return the manifests of the federated Service and its local backing Service."""
     metadata, spec = service["metadata"], service["spec"]
     name = metadata["name"]
-    annotations = metadata["annotations"] | {SELECTOR: f"{CHOSEN} == '{name}'"}
-    labels = metadata["labels"] | {CHOSEN: name}
+    annotations = metadata["annotations"] | {SELECTOR: f"{BACKING_LABEL} == '{name}'"}
+    labels = metadata["labels"] | {BACKING_LABEL: name}
     return [
         {
             **service,
@@ -101,7 +101,7 @@ def _declared_federated(service: KubeObject) -> list[KubeObject]:
 def _known_backends(cluster: Cluster, _pod: ProbePod, service: KubeObject) -> set[IPv4Address]:
     """Return the ready backends from the cluster's EndpointSlices, which apply to all nodes."""
     metadata = service["metadata"]
-    slices = cluster.items(SLICES, labelSelector=f"{SERVICE}={metadata['name']}")
+    slices = cluster.items(SLICES, labelSelector=f"{SERVICE_NAME_LABEL}={metadata['name']}")
     return {
         address
         for endpoint_slice in slices
@@ -110,4 +110,4 @@ def _known_backends(cluster: Cluster, _pod: ProbePod, service: KubeObject) -> se
     }
 
 
-FEDERATED = Kind(_declared_federated, _known_backends)
+FEDERATED = GlobalServiceKind(_federated_manifests, _known_backends)

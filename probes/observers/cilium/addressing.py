@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from ipaddress import IPv4Address, IPv4Network
 
-from analysis.core.cidr import read_address
-from analysis.facts import Addressing, Block, Gap, Pool
+from analysis.core.cidr import parse_ipv4
+from analysis.facts import Addressing, AddressPool, Gap, IpamBlock
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
 from probes.observers.cilium.api import cilium_objects, config_map
-from probes.observers.observer import joined
+from probes.observers.observer import merge_facts
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CILIUM_CONFIG
 from probes.runtime.probe_pods import ProbeSet
@@ -20,7 +20,7 @@ DEFAULT_BLOCK_SIZE = 24
 
 def observe_addressing(mesh: Mesh, _probe_set: ProbeSet) -> Addressing:
     """Read cilium-config, the CiliumNodes and the CiliumEndpoints of every region."""
-    return joined(
+    return merge_facts(
         Addressing,
         (
             Addressing((), (), (Gap(region, "pools and blocks", str(result)),))
@@ -33,7 +33,7 @@ def observe_addressing(mesh: Mesh, _probe_set: ProbeSet) -> Addressing:
 
 def _observe(cluster: Cluster) -> Addressing:
     gaps: list[Gap] = []
-    pools: tuple[Pool, ...] = ()
+    pools: tuple[AddressPool, ...] = ()
     objects: dict[str, list[KubeObject]] = {"ciliumnodes": [], "ciliumendpoints": []}
     try:
         config = config_map(cluster, CILIUM_CONFIG)
@@ -52,11 +52,11 @@ def _observe(cluster: Cluster) -> Addressing:
     return Addressing(pools, blocks, tuple(gaps))
 
 
-def read_pools(region: str, config: dict[str, str]) -> tuple[Pool, ...]:
+def read_pools(region: str, config: dict[str, str]) -> tuple[AddressPool, ...]:
     """Return the IPv4 pools in cilium-config, which all share the cluster's encapsulation."""
     encapsulation = encapsulation_of(config)
     return tuple(
-        Pool(
+        AddressPool(
             region=region,
             name=POOL_KEY,
             cidr=IPv4Network(text),
@@ -78,29 +78,29 @@ def encapsulation_of(config: dict[str, str]) -> str:
     return "none" if config.get("routing-mode", "tunnel") == "native" else config.get("tunnel-protocol") or "vxlan"
 
 
-def read_blocks(region: str, nodes: list[KubeObject], endpoints: list[KubeObject]) -> tuple[Block, ...]:
+def read_blocks(region: str, nodes: list[KubeObject], endpoints: list[KubeObject]) -> tuple[IpamBlock, ...]:
     """Return each node's IPv4 pod CIDRs with the pod, router and health addresses in use.
 
     A block is unconfirmed if cilium-operator reports an IPAM error for its node, such as exhaustion or a conflict.
     """
     used = [address for endpoint in endpoints for address in _endpoint_addresses(endpoint)]
-    blocks: list[Block] = []
+    blocks: list[IpamBlock] = []
     for node in nodes:
         spec, status = node.get("spec") or {}, node.get("status") or {}
         problem = ((status.get("ipam") or {}).get("operator-status") or {}).get("error")
         node_addresses = [
-            read_address(row.get("ip")) for row in spec.get("addresses") or () if "Cilium" in row.get("type", "")
+            parse_ipv4(row.get("ip")) for row in spec.get("addresses") or () if "Cilium" in row.get("type", "")
         ]
-        node_addresses.append(read_address((spec.get("health") or {}).get("ipv4")))
+        node_addresses.append(parse_ipv4((spec.get("health") or {}).get("ipv4")))
         for text in (spec.get("ipam") or {}).get("podCIDRs") or ():
             if ":" in text:
                 continue
             cidr = IPv4Network(text)
             inside = {address for address in (*node_addresses, *used) if address is not None and address in cidr}
-            blocks.append(Block(region, cidr, node["metadata"]["name"], not problem, tuple(sorted(inside))))
+            blocks.append(IpamBlock(region, cidr, node["metadata"]["name"], not problem, tuple(sorted(inside))))
     return tuple(blocks)
 
 
 def _endpoint_addresses(endpoint: KubeObject) -> list[IPv4Address | None]:
     networking = (endpoint.get("status") or {}).get("networking") or {}
-    return [read_address(item.get("ipv4")) for item in networking.get("addressing") or ()]
+    return [parse_ipv4(item.get("ipv4")) for item in networking.get("addressing") or ()]

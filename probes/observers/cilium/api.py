@@ -20,7 +20,7 @@ from probes.runtime.permissions import CILIUM_GROUP, CILIUM_NAMESPACE
 
 AGENT_SELECTOR = "k8s-app=cilium"
 CONTAINER = "cilium-agent"
-WITHIN = timedelta(seconds=30)
+EXEC_TIMEOUT = timedelta(seconds=30)
 
 T = TypeVar("T")
 
@@ -35,11 +35,11 @@ query() {
 """
 """`query NAME COMMAND...` frames stdout, exit code and stderr. `$cilium` is the CLI: `cilium-dbg` since 1.15."""
 
-_ANSWER = re.compile(r"\x1e([^\n=][^\n]*)\n(.*?)\n\x1e=(\d+) ?(.*?)(?=\n\x1e|\Z)", re.DOTALL)
+_FRAME = re.compile(r"\x1e([^\n=][^\n]*)\n(.*?)\n\x1e=(\d+) ?(.*?)(?=\n\x1e|\Z)", re.DOTALL)
 
 
 @dataclass(frozen=True)
-class Answer:
+class CliOutput:
     """The exit code and output of a command."""
 
     exit_code: int
@@ -47,14 +47,14 @@ class Answer:
     error: str
 
     @property
-    def words(self) -> str:
+    def summary(self) -> str:
         """The end of stderr, or else of stdout, on one line."""
         return " ".join((self.error or self.text)[-300:].split()) or f"exit code {self.exit_code}"
 
     def read(self, parse: Callable[[str], T]) -> T:
         """Parse stdout. Raises ExecFailed if the command failed or its output is unrecognized."""
         if self.exit_code:
-            raise ExecFailed(f"exit code {self.exit_code}: {self.words}")
+            raise ExecFailed(f"exit code {self.exit_code}: {self.summary}")
         try:
             return parse(self.text)
         except CiliumParseError as error:
@@ -82,17 +82,17 @@ def cilium_pods(cluster: Cluster, selector: str = AGENT_SELECTOR, node: str | No
     ]
 
 
-def agents_of(cluster: Cluster, node: str | None = None) -> list[AgentPod]:
+def list_agents(cluster: Cluster, node: str | None = None) -> list[AgentPod]:
     """List the agents of a cluster or of one node. Raises ApiError."""
     return [AgentPod(cluster.region, pod["spec"]["nodeName"], pod) for pod in cilium_pods(cluster, node=node)]
 
 
-def agent_on(cluster: Cluster, node: str) -> AgentPod:
+def find_agent(cluster: Cluster, node: str) -> AgentPod:
     """Return a node's agent. Raises ProbeError if there is none or the request fails.
 
     This is polled for every node, so it uses a field selector instead of listing all agents.
     """
-    agent = next(iter(agents_of(cluster, node)), None)
+    agent = next(iter(list_agents(cluster, node)), None)
     if agent is None:
         raise PodGone(f"{cluster.region}: no running cilium pod on node {node}")
     return agent
@@ -102,7 +102,7 @@ def all_agents(mesh: Mesh, what: str) -> tuple[list[AgentPod], list[Gap]]:
     """Return the agents of all regions, and a gap with the subject `what` for each region without any."""
     pods: list[AgentPod] = []
     gaps: list[Gap] = []
-    for region, agents in mesh.each_region(agents_of):
+    for region, agents in mesh.each_region(list_agents):
         if isinstance(agents, ProbeError):
             gaps.append(Gap(region, what, str(agents)))
         elif not agents:
@@ -124,7 +124,7 @@ def config_map(cluster: Cluster, name: str) -> dict[str, str]:
     return cluster.get(f"/api/v1/namespaces/{CILIUM_NAMESPACE}/configmaps/{name}").get("data") or {}
 
 
-def ipcache_question(awk_filter: str) -> str:
+def ipcache_command(awk_filter: str) -> str:
     """Build a command that filters the ipcache with an awk script and keeps the header.
 
     The ipcache has an entry for every pod in the mesh, so it is filtered in the pod. All Cilium images contain awk.
@@ -134,15 +134,15 @@ def ipcache_question(awk_filter: str) -> str:
     return f'sh -c {shlex.quote(script)} "$cilium"'
 
 
-def ipcache_of(addresses: Iterable[IPv4Address]) -> str:
+def ipcache_lookup_command(addresses: Iterable[IPv4Address]) -> str:
     """Build a command that prints the ipcache entries of these addresses."""
     prefixes = "".join(f" {address}/32 " for address in addresses)
-    return ipcache_question(f'{{ split($1, key, "@") }} index("{prefixes}", " " key[1] " ")')
+    return ipcache_command(f'{{ split($1, key, "@") }} index("{prefixes}", " " key[1] " ")')
 
 
-def ask_agent(
-    cluster: Cluster, agent: AgentPod, commands: Mapping[str, str], within: timedelta = WITHIN
-) -> dict[str, Answer]:
+def query_agent(
+    cluster: Cluster, agent: AgentPod, commands: Mapping[str, str], timeout: timedelta = EXEC_TIMEOUT
+) -> dict[str, CliOutput]:
     """Run named shell commands in an agent pod with a single exec, and return their results by name.
 
     The caller must quote external values in the commands. The timeout applies to the entire batch.
@@ -153,9 +153,9 @@ def ask_agent(
     script = _PRELUDE + "".join(f"query {name} {command}\n" for name, command in commands.items())
     metadata = agent.pod["metadata"]
     completed = cluster.exec(
-        metadata["namespace"], metadata["name"], ["/bin/sh", "-c", script], within=within, container=CONTAINER
+        metadata["namespace"], metadata["name"], ["/bin/sh", "-c", script], within=timeout, container=CONTAINER
     )
-    outputs = read_answers(completed.stdout.decode("utf-8", "replace"))
+    outputs = split_outputs(completed.stdout.decode("utf-8", "replace"))
     if missing := commands.keys() - outputs.keys():
         stderr = completed.stderr[-300:].decode("utf-8", "replace").strip()
         raise ExecFailed(
@@ -165,18 +165,18 @@ def ask_agent(
     return outputs
 
 
-def read_answers(output: str) -> dict[str, Answer]:
+def split_outputs(output: str) -> dict[str, CliOutput]:
     """Split the framed output of an exec into results by command name."""
-    return {name: Answer(int(code), text, error.strip()) for name, text, code, error in _ANSWER.findall(output)}
+    return {name: CliOutput(int(code), text, error.strip()) for name, text, code, error in _FRAME.findall(output)}
 
 
-def ask_agents(
-    mesh: Mesh, agents: list[AgentPod], commands: Mapping[str, str], read: Callable[[dict[str, Answer]], T]
+def query_agents(
+    mesh: Mesh, agents: list[AgentPod], commands: Mapping[str, str], read: Callable[[dict[str, CliOutput]], T]
 ) -> list[tuple[AgentPod, T | ProbeError]]:
     """Run the same commands in all agents, with one exec each.
 
     The output can be large, so each agent's results are passed to `read` on arrival and then discarded.
     """
     return mesh.each(
-        agents, lambda agent: agent.region, lambda cluster, agent: read(ask_agent(cluster, agent, commands))
+        agents, lambda agent: agent.region, lambda cluster, agent: read(query_agent(cluster, agent, commands))
     )

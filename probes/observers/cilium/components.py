@@ -6,13 +6,13 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
-from analysis.facts import Component, Components, Datapath, Gap, Link
+from analysis.facts import Component, Components, Datapath, Gap, NetworkDevice
 from analysis.parsers.cilium import AgentStatus, parse_status
 from analysis.parsers.images import image_tag
 from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.observers.cilium.addressing import encapsulation_of
-from probes.observers.cilium.api import AgentPod, all_agents, ask_agents, config_map
+from probes.observers.cilium.api import AgentPod, all_agents, config_map, query_agents
 from probes.observers.control_plane.workloads import observe_workload
 from probes.observers.routing.kernel import MAIN_TABLE, observe_kernels
 from probes.runtime.mesh import Mesh
@@ -21,7 +21,7 @@ from probes.runtime.probe_pods import ProbeSet
 
 STATUS = {"status": '"$cilium" status -o json'}
 WORKLOADS = (("daemonsets", CILIUM_DAEMON_SET), *(("deployments", name) for name in CILIUM_DEPLOYMENTS))
-WELL = ("Ok", "Disabled")
+HEALTHY_STATES = ("Ok", "Disabled")
 FOREIGN_DEVICE = re.compile(
     r"flannel[.-]|cni0$|cbr0$|cali|vxlan\.calico$|vxlan-v6\.calico$|tunl0$|weave|kube-bridge$|antrea-|ovn|ovs-system$"
 )
@@ -39,13 +39,13 @@ def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
         else:
             workloads, configs[region] = result
             components += workloads
-    links: defaultdict[tuple[str, str], list[Link]] = defaultdict(list)
+    links: defaultdict[tuple[str, str], list[NetworkDevice]] = defaultdict(list)
     kernels = observe_kernels(mesh, probe_set, table=MAIN_TABLE)
     for link in kernels.links:
         links[link.region, link.node].append(link)
     agents, agent_gaps = all_agents(mesh, "agent status")
     datapaths: list[Datapath] = []
-    for agent, status in ask_agents(mesh, agents, STATUS, lambda outputs: outputs["status"].read(parse_status)):
+    for agent, status in query_agents(mesh, agents, STATUS, lambda outputs: outputs["status"].read(parse_status)):
         if isinstance(status, ProbeError):
             gaps.append(Gap(agent.region, f"node {agent.node}: agent status", str(status)))
             continue
@@ -68,13 +68,15 @@ def read_agent(agent: AgentPod, status: AgentStatus) -> Component:
     return Component(
         region=agent.region,
         name=f"cilium-agent on {agent.node}",
-        healthy=status.state in WELL,
+        healthy=status.state in HEALTHY_STATES,
         version=status.version or image.removeprefix("v"),
         message="; ".join(messages),
     )
 
 
-def read_datapath(agent: AgentPod, status: AgentStatus, config: dict[str, str], links: Sequence[Link]) -> Datapath:
+def read_datapath(
+    agent: AgentPod, status: AgentStatus, config: dict[str, str], links: Sequence[NetworkDevice]
+) -> Datapath:
     """Derive a node's datapath from the agent's status (1.16 and later), or else from cilium-config.
 
     The UDP port and the VNI come from the tunnel interface.
@@ -90,12 +92,12 @@ def read_datapath(agent: AgentPod, status: AgentStatus, config: dict[str, str], 
         encapsulation=encapsulation,
         port=device.port if device else None,
         vni=(device.vni or None) if device else None,
-        foreign_devices=tuple(foreign(links)),
+        foreign_devices=tuple(find_foreign_devices(links)),
         masquerades=status.masquerades,
         not_masqueraded=status.not_masqueraded,
     )
 
 
-def foreign(links: Iterable[Link]) -> Iterable[str]:
+def find_foreign_devices(links: Iterable[NetworkDevice]) -> Iterable[str]:
     """Return the names of the interfaces that belong to other CNI plugins."""
     return (link.name for link in links if FOREIGN_DEVICE.match(link.name) and (link.up or link.name != "tunl0"))

@@ -6,14 +6,14 @@ from analysis.facts import ClusterIdentity, Gap, MeshConfiguration
 from analysis.parsers.cilium import AgentStatus, parse_status
 from kube.cluster import Cluster
 from kube.errors import ProbeError
-from probes.observers.cilium.api import agents_of, ask_agent, config_map
+from probes.observers.cilium.api import config_map, list_agents, query_agent
 from probes.observers.dns.resolution import observe_forwards
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CILIUM_CONFIG
 from probes.runtime.probe_pods import ProbeSet
 
 STATUS = {"status": '"$cilium" status -o json'}
-ASKED_AT_MOST = 3
+MAX_AGENTS_QUERIED = 3
 
 
 def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration:
@@ -39,9 +39,9 @@ def _identities(cluster: Cluster) -> list[ClusterIdentity]:
 def _first_status(cluster: Cluster) -> AgentStatus | None:
     """Return the status of the first agent that responds, or None without agents. Raises ProbeError if all fail."""
     last_error = None
-    for agent in agents_of(cluster)[:ASKED_AT_MOST]:
+    for agent in list_agents(cluster)[:MAX_AGENTS_QUERIED]:
         try:
-            return ask_agent(cluster, agent, STATUS)["status"].read(parse_status)
+            return query_agent(cluster, agent, STATUS)["status"].read(parse_status)
         except ProbeError as error:
             last_error = error
     if last_error is not None:

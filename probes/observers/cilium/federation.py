@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
 from analysis.core.plan import Plan, mesh_name
-from analysis.facts import Federation, Gap, KnownIdentity, KnownNode, NodeHealth, RemoteCluster
+from analysis.facts import Federation, Gap, IdentityCount, KnownNode, NodeHealth, RemoteCluster
 from analysis.parsers.cilium import (
     IDENTITY_BITS,
     ListedIdentity,
@@ -27,19 +27,23 @@ from analysis.parsers.cilium import (
 )
 from kube.cluster import Cluster
 from kube.errors import ProbeError
-from probes.observers.cilium.api import AgentPod, Answer, agent_on, all_agents, ask_agent, ask_agents
+from probes.observers.cilium.api import AgentPod, CliOutput, all_agents, find_agent, query_agent, query_agents
 from probes.observers.cilium.identities import Listings, missing_identities
-from probes.observers.cilium.kvstore import observe_stores
-from probes.observers.cilium.kvstoremesh import observe_readers
+from probes.observers.cilium.kvstore import observe_kvstores
+from probes.observers.cilium.kvstoremesh import observe_kvstore_clients
 from probes.observers.cilium.services import GLOBAL, observe_services
-from probes.observers.cilium.settings import READ_SETTINGS, StoreSetting, read_files, read_settings
-from probes.observers.control_plane.global_service import declare_service, try_service, withdraw_service
+from probes.observers.cilium.settings import READ_SETTINGS, KvstoreConfig, read_files, read_settings
+from probes.observers.control_plane.global_service import (
+    create_global_service,
+    delete_global_service,
+    probe_global_service,
+)
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 T = TypeVar("T")
 
-QUESTIONS = {
+COMMANDS = {
     "status": '"$cilium" status -o json',
     "nodes": '"$cilium" node list -o json',
     "identities": '"$cilium" identity list -o json',
@@ -49,25 +53,25 @@ QUESTIONS = {
 
 
 @dataclass
-class _Seen:
+class _AgentFacts:
     """The facts and gaps collected from agents so far."""
 
     remotes: list[RemoteCluster] = field(default_factory=list)
-    settings: dict[StoreSetting, None] = field(default_factory=dict)
+    settings: dict[KvstoreConfig, None] = field(default_factory=dict)
     files: dict[str, dict[str, str]] = field(default_factory=dict)
     nodes: list[KnownNode] = field(default_factory=list)
-    identities: list[KnownIdentity] = field(default_factory=list)
+    identities: list[IdentityCount] = field(default_factory=list)
     listings: dict[tuple[str, str], tuple[ListedIdentity, ...]] = field(default_factory=dict)
     health: list[NodeHealth] = field(default_factory=list)
     gaps: list[Gap] = field(default_factory=list)
     bits: int = IDENTITY_BITS
 
     def read(
-        self, agent: AgentPod, part: str, subject: str, answer: Answer, parse: Callable[[str], tuple[T, ...]]
+        self, agent: AgentPod, part: str, subject: str, output: CliOutput, parse: Callable[[str], tuple[T, ...]]
     ) -> tuple[T, ...]:
         """Parse a command's output. On failure, record a gap for the `Federation` field `part` and return ()."""
         try:
-            return answer.read(parse)
+            return output.read(parse)
         except ProbeError as error:
             self.gaps.append(Gap(agent.region, f"node {agent.node}: {subject}", str(error), (part,)))
             return ()
@@ -75,31 +79,31 @@ class _Seen:
 
 def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
     """Query every agent, then test the kvstores and a global Service."""
-    plan, facts = mesh.fleet.plan, _Seen()
-    test_service = declare_service(mesh, probe_set, GLOBAL)
+    plan, facts = mesh.fleet.plan, _AgentFacts()
+    test_service = create_global_service(mesh, probe_set, GLOBAL)
     agents, agent_gaps = all_agents(mesh, "Cluster Mesh state")
     facts.gaps += agent_gaps
     responsive: list[AgentPod] = []
-    for agent, outputs in ask_agents(mesh, agents, QUESTIONS, dict):
+    for agent, outputs in query_agents(mesh, agents, COMMANDS, dict):
         if isinstance(outputs, ProbeError):
             facts.gaps.append(Gap(agent.region, f"node {agent.node}: Cluster Mesh state", str(outputs)))
         else:
             responsive.append(agent)
-            _take(facts, plan, agent, outputs)
+            _add_agent_facts(facts, plan, agent, outputs)
     agent_by_region = {agent.region: agent for agent in reversed(responsive)}
     cached = {(remote.region, remote.remote) for remote in facts.remotes if remote.cached}
-    clients = observe_readers(mesh, tuple(facts.settings), facts.files, cached)
+    clients = observe_kvstore_clients(mesh, tuple(facts.settings), facts.files, cached)
     queried = {(agent.region, agent.node) for agent in responsive}
     sources = [pod for pod in probe_set.on_pods() if (pod.region, pod.node) in queried]
     with ThreadPoolExecutor(max_workers=2) as executor:
         identity_future = executor.submit(
             missing_identities, plan, facts.listings, lambda: _list_identities(mesh, responsive)
         )
-        balance_future = executor.submit(try_service, mesh, probe_set, test_service, sources, facts.remotes)
-        kvstores = observe_stores(mesh, probe_set, agent_by_region, clients.settings, facts.bits)
+        balance_future = executor.submit(probe_global_service, mesh, probe_set, test_service, sources, facts.remotes)
+        kvstores = observe_kvstores(mesh, probe_set, agent_by_region, clients.settings, facts.bits)
         services, service_gaps = observe_services(mesh, agent_by_region, facts.nodes)
         balance, balance_gaps = balance_future.result()
-    withdraw_service(mesh, test_service)
+    delete_global_service(mesh, test_service)
     missing = identity_future.result()
     return Federation(
         remotes=(*facts.remotes, *(remote_cluster(region, None, entry) for region, entry in clients.remotes)),
@@ -120,12 +124,12 @@ def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
 
 
 def _list_identities(mesh: Mesh, agents: list[AgentPod]) -> Listings:
-    commands = {"identities": QUESTIONS["identities"]}
-    results = ask_agents(mesh, agents, commands, lambda output: output["identities"].read(parse_identities))
+    commands = {"identities": COMMANDS["identities"]}
+    results = query_agents(mesh, agents, commands, lambda output: output["identities"].read(parse_identities))
     return {(agent.region, agent.node): listed for agent, listed in results if not isinstance(listed, ProbeError)}
 
 
-def _take(facts: _Seen, plan: Plan, agent: AgentPod, outputs: Mapping[str, Answer]) -> None:
+def _add_agent_facts(facts: _AgentFacts, plan: Plan, agent: AgentPod, outputs: Mapping[str, CliOutput]) -> None:
     region, node = agent.region, agent.node
     status = facts.read(agent, "remotes", "connections", outputs["status"], lambda text: (parse_status(text),))
     facts.remotes += (remote_cluster(region, node, remote) for entry in status for remote in entry.remotes)
@@ -134,7 +138,7 @@ def _take(facts: _Seen, plan: Plan, agent: AgentPod, outputs: Mapping[str, Answe
     identities = facts.read(agent, "identities", "identity list", outputs["identities"], parse_identities)
     facts.bits = next((entry.identity_bits for entry in status), facts.bits)
     facts.listings[region, node] = identities
-    facts.identities += known_identities(plan, region, node, identities, facts.bits)
+    facts.identities += count_identities(plan, region, node, identities, facts.bits)
     health = facts.read(agent, "health", "node health", outputs["health"], parse_health)
     facts.health += (node_health(region, node, entry) for entry in health)
     settings = facts.read(
@@ -144,13 +148,13 @@ def _take(facts: _Seen, plan: Plan, agent: AgentPod, outputs: Mapping[str, Answe
     facts.files.setdefault(region, read_files(outputs["settings"].text))
 
 
-def lost_clusters(cluster: Cluster, observer: ProbePod) -> set[str]:
+def unsynced_clusters(cluster: Cluster, observer: ProbePod) -> set[str]:
     """Return the remote clusters that are not ready or synchronized on the observer's node. Raises ProbeError.
 
     An agent without remote clusters yields a placeholder, so that it does not appear synchronized.
     """
-    commands = {"status": QUESTIONS["status"]}
-    status = ask_agent(cluster, agent_on(cluster, observer.node), commands)["status"].read(parse_status)
+    commands = {"status": COMMANDS["status"]}
+    status = query_agent(cluster, find_agent(cluster, observer.node), commands)["status"].read(parse_status)
     unsynced = {remote.name for remote in status.remotes if not (remote.ready and remote.synced is not False)}
     return unsynced if status.remotes else {"all remote clusters"}
 
@@ -179,15 +183,15 @@ def known_node(region: str, node: str, listed: ListedNode) -> KnownNode:
     return KnownNode(region, node, listed.cluster, listed.name, listed.address, listed.pod_cidrs)
 
 
-def known_identities(
+def count_identities(
     plan: Plan, region: str, node: str, identities: Iterable[ListedIdentity], bits: int
-) -> Iterable[KnownIdentity]:
+) -> Iterable[IdentityCount]:
     """Count an agent's identities per cluster, without reserved and node-local ones. For `bits`, see IDENTITY_BITS."""
     ids = {mesh_name(planned): int(planned.cluster_id) for planned in plan.regions if planned.cluster_id}
     owners = [(entry.cluster, entry.number >> bits) for entry in identities if entry.cluster is not None]
     out_of_range = Counter(cluster for cluster, number in owners if cluster in ids and number != ids[cluster])
     for cluster, count in Counter(cluster for cluster, _ in owners).items():
-        yield KnownIdentity(region, node, cluster, count, out_of_range[cluster])
+        yield IdentityCount(region, node, cluster, count, out_of_range[cluster])
 
 
 def node_health(region: str, node: str, probed: ProbedNode) -> NodeHealth:

@@ -18,14 +18,22 @@ from analysis.facts.forwarding import FROM_CILIUM_MAPS
 from analysis.parsers.cilium import IpcacheEntry, ListedNode, parse_ipcache, parse_nodes, parse_tunnels
 from kube.cluster import Cluster
 from kube.errors import ProbeError
-from probes.observers.cilium.api import AgentPod, Answer, agent_on, all_agents, ask_agent, ask_agents, ipcache_question
+from probes.observers.cilium.api import (
+    AgentPod,
+    CliOutput,
+    all_agents,
+    find_agent,
+    ipcache_command,
+    query_agent,
+    query_agents,
+)
 from probes.observers.routing.kernel import MAIN_TABLE, observe_kernels
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 HOST_DEVICE = "cilium_host"
 TUNNEL_DEVICES = {Encapsulation.VXLAN: "cilium_vxlan", Encapsulation.GENEVE: "cilium_geneve"}
-_ONE_OF_MANY = r"""
+_SAMPLE_FILTER = r"""
 $1 ~ /[:@]/ { next }
 { block = $1 }
 $1 ~ /\/32$/ {
@@ -46,30 +54,30 @@ def observe_forwarding(mesh: Mesh, probe_set: ProbeSet) -> Forwarding:
         kernel_routes.setdefault((route.region, route.node), []).append(route)
     routes: list[FibRoute] = []
     plan = mesh.fleet.plan
-    for agent, tunnels in ask_agents(mesh, agents, map_questions(plan), partial(read_tunnels, plan)):
+    for agent, tunnels in query_agents(mesh, agents, map_commands(plan), partial(read_tunnels, plan)):
         if isinstance(tunnels, ProbeError):
             gaps.append(Gap(agent.region, f"node {agent.node}: tunnel map", str(tunnels)))
         else:
-            routes += forwarded(plan, agent, kernel_routes.get((agent.region, agent.node), ()), tunnels)
+            routes += effective_routes(plan, agent, kernel_routes.get((agent.region, agent.node), ()), tunnels)
     return replace(kernels, routes=tuple(routes), gaps=(*kernels.gaps, *gaps))
 
 
 def tunnelled_prefixes(cluster: Cluster, observer: ProbePod, plan: Plan) -> set[IPv4Network]:
     """Return the prefixes that have a tunnel endpoint on the observer's node. Raises ProbeError."""
-    return set(read_tunnels(plan, ask_agent(cluster, agent_on(cluster, observer.node), map_questions(plan))))
+    return set(read_tunnels(plan, query_agent(cluster, find_agent(cluster, observer.node), map_commands(plan))))
 
 
-def map_questions(plan: Plan) -> dict[str, str]:
+def map_commands(plan: Plan) -> dict[str, str]:
     """Return the commands for `read_tunnels`. Unfiltered ipcache output would grow as nodes times pods."""
     smallest = 1 << 32 - max(region.block_size for region in plan.regions)
     return {
         "nodes": '"$cilium" node list -o json',
         "tunnels": '"$cilium" bpf tunnel list -o json',
-        "ipcache": ipcache_question(_ONE_OF_MANY % smallest),
+        "ipcache": ipcache_command(_SAMPLE_FILTER % smallest),
     }
 
 
-def read_tunnels(plan: Plan, outputs: Mapping[str, Answer]) -> dict[IPv4Network, IPv4Address]:
+def read_tunnels(plan: Plan, outputs: Mapping[str, CliOutput]) -> dict[IPv4Network, IPv4Address]:
     """Return the tunnel endpoint of each prefix.
 
     Pod CIDRs are in the tunnel map up to 1.17 and in the ipcache since. A /32 in the ipcache takes precedence in the
@@ -86,7 +94,7 @@ def read_tunnels(plan: Plan, outputs: Mapping[str, Answer]) -> dict[IPv4Network,
         lengths = known_lengths(outputs["nodes"].read(parse_nodes))
         for network, endpoint in tunnels.read(parse_tunnels).items():
             endpoints[IPv4Network((network, lengths.get(network) or planned_length(plan, network)))] = endpoint
-    return endpoints | dict(deviating(ipcache, endpoints))
+    return endpoints | dict(host_overrides(ipcache, endpoints))
 
 
 def known_lengths(nodes: Iterable[ListedNode]) -> dict[IPv4Address, int]:
@@ -99,7 +107,7 @@ def planned_length(plan: Plan, address: IPv4Address) -> int:
     return next((region.block_size for region in plan.regions if address in region.pod_cidr), 32)
 
 
-def deviating(
+def host_overrides(
     ipcache: Iterable[IpcacheEntry], blocks: Mapping[IPv4Network, IPv4Address]
 ) -> Iterable[tuple[IPv4Network, IPv4Address]]:
     """Yield the /32 entries whose tunnel endpoint differs from that of the enclosing block."""
@@ -111,7 +119,7 @@ def deviating(
                 yield entry.prefix, entry.tunnel
 
 
-def forwarded(
+def effective_routes(
     plan: Plan, agent: AgentPod, kernel: Iterable[FibRoute], tunnels: Mapping[IPv4Network, IPv4Address]
 ) -> Iterable[FibRoute]:
     """Yield a node's routes from the BPF maps, followed by the kernel routes that the maps do not replace."""
@@ -126,10 +134,10 @@ def forwarded(
             gateways=((endpoint, device),),
             tunnel_endpoints=(endpoint,),
         )
-    yield from (route for route in kernel if not handed_over(route))
+    yield from (route for route in kernel if not is_routed_by_bpf(route))
 
 
-def handed_over(route: FibRoute) -> bool:
+def is_routed_by_bpf(route: FibRoute) -> bool:
     """Return whether a route passes a remote CIDR to `cilium_host`. The local pod CIDR contains the gateway."""
     return any(
         device == HOST_DEVICE and gateway is not None and gateway not in route.prefix

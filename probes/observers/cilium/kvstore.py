@@ -18,57 +18,57 @@ from typing import Any
 
 from analysis.core.plan import Plan, mesh_name, regions_by_mesh_name
 from analysis.facts import (
-    Access,
+    AccessKind,
     AccessTrial,
-    Credential,
+    CredentialKind,
+    DatastoreCertificate,
+    DatastoreContent,
+    DatastoreProbe,
     Gap,
     ProbeOutcome,
-    StoreCertificate,
-    StoreContent,
-    StoreKnock,
 )
-from analysis.parsers.cilium import StoreEntries, count_store
+from analysis.parsers.cilium import KvstoreEntries, count_kvstore_entries
 from kube.cluster import Cluster
 from kube.errors import ProbeError
-from probes.observers.cilium.api import AgentPod, Answer, ask_agent
-from probes.observers.cilium.settings import StoreSetting
-from probes.observers.control_plane.tcp_connect import Place, observe_knocks
-from probes.observers.observer import joined
+from probes.observers.cilium.api import AgentPod, CliOutput, query_agent
+from probes.observers.cilium.settings import KvstoreConfig
+from probes.observers.control_plane.tcp_connect import DatastoreEndpoint, probe_datastores
+from probes.observers.observer import merge_facts
 from probes.observers.tls.handshakes import (
     ClientCredential,
-    Door,
-    let_in,
+    TlsTarget,
+    classify_handshake,
     load_certificates,
     presented_chain,
-    read_certificate,
-    throwaway_credential,
+    self_signed_credential,
     tls_operation,
+    verify_certificate,
 )
-from probes.runtime.agent_client import ask_probe
+from probes.runtime.agent_client import run_operation
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 
-WITHIN = timedelta(seconds=30)
-ANSWER_WITHIN_S = 8
-OVERHEAD = timedelta(seconds=10)
-STRANGERS = (Credential.NONE, Credential.FOREIGN, Credential.PLAIN)
-REFUSALS = ("permission denied", "permissiondenied", "unauthenticated", "authentication failed")
+EXEC_TIMEOUT = timedelta(seconds=30)
+COMMAND_TIMEOUT_S = 8
+EXEC_OVERHEAD = timedelta(seconds=10)
+UNAUTHORIZED = (CredentialKind.NONE, CredentialKind.UNTRUSTED, CredentialKind.PLAINTEXT)
+DENIALS = ("permission denied", "permissiondenied", "unauthenticated", "authentication failed")
 """Lowercase substrings of etcd's authentication and authorization errors."""
 
 MISSING_KEY = "is not found"
-TRIAL_KEY = "cilium/meshproof/"
-HELD = {"state": "cilium/state/", "cache": "cilium/cache/", "config": "cilium/cluster-config/"}
+TEST_KEY_PREFIX = "cilium/meshproof/"
+COUNTED_PREFIXES = {"state": "cilium/state/", "cache": "cilium/cache/", "config": "cilium/cluster-config/"}
 """The key prefixes to count. Since 1.16, only `state` is certain to be readable by remote clusters."""
 
 
 @dataclass(frozen=True)
-class StoreFacts:
+class KvstoreFacts:
     """The fields of `Federation` that the kvstore tests fill."""
 
-    certificates: tuple[StoreCertificate, ...] = ()
+    certificates: tuple[DatastoreCertificate, ...] = ()
     trials: tuple[AccessTrial, ...] = ()
-    connects: tuple[StoreKnock, ...] = ()
-    contents: tuple[StoreContent, ...] = ()
+    connects: tuple[DatastoreProbe, ...] = ()
+    contents: tuple[DatastoreContent, ...] = ()
     gaps: tuple[Gap, ...] = ()
 
 
@@ -77,24 +77,24 @@ class _Target:
     """The kvstore of `region` as configured in another cluster, which also counts its entries if `counted` is set."""
 
     region: str
-    setting: StoreSetting
+    setting: KvstoreConfig
     counted: bool
 
 
-def observe_stores(
-    mesh: Mesh, probe_set: ProbeSet, agents: Mapping[str, AgentPod], settings: Sequence[StoreSetting], bits: int
-) -> StoreFacts:
+def observe_kvstores(
+    mesh: Mesh, probe_set: ProbeSet, agents: Mapping[str, AgentPod], settings: Sequence[KvstoreConfig], bits: int
+) -> KvstoreFacts:
     """Test every configured remote kvstore from one agent and the probe pods of each region.
 
     `bits` is the width of the cluster-local part of an identity.
     """
     targets = _targets(mesh.fleet.plan, settings)
     with ThreadPoolExecutor(max_workers=1) as executor:  # overlaps the timeouts if a kvstore is unreachable
-        access_future = executor.submit(_use, mesh, agents, targets, bits)
-        return joined(StoreFacts, (*_knock(mesh, probe_set, targets), access_future.result()))
+        access_future = executor.submit(_test_access, mesh, agents, targets, bits)
+        return merge_facts(KvstoreFacts, (*_probe_endpoints(mesh, probe_set, targets), access_future.result()))
 
 
-def _targets(plan: Plan, settings: Sequence[StoreSetting]) -> dict[str, list[_Target]]:
+def _targets(plan: Plan, settings: Sequence[KvstoreConfig]) -> dict[str, list[_Target]]:
     """Group the kvstores by connecting region. Only the first region counts a kvstore's entries."""
     targets: dict[str, list[_Target]] = {}
     counted: set[str] = set()
@@ -106,7 +106,7 @@ def _targets(plan: Plan, settings: Sequence[StoreSetting]) -> dict[str, list[_Ta
     return targets
 
 
-def region_of(plan: Plan, setting: StoreSetting) -> str | None:
+def region_of(plan: Plan, setting: KvstoreConfig) -> str | None:
     """Return a kvstore's region by its configured cluster name, or else by the node CIDR of its addresses."""
     named = regions_by_mesh_name(plan).get(setting.fact.remote)
     if named is not None:
@@ -119,25 +119,28 @@ def region_of(plan: Plan, setting: StoreSetting) -> str | None:
 # --- with an agent's credentials ------------------------------------------------------------------------------------
 
 
-def _use(mesh: Mesh, agents: Mapping[str, AgentPod], targets: Mapping[str, list[_Target]], bits: int) -> StoreFacts:
+def _test_access(
+    mesh: Mesh, agents: Mapping[str, AgentPod], targets: Mapping[str, list[_Target]], bits: int
+) -> KvstoreFacts:
     trials: list[AccessTrial] = []
-    contents: list[StoreContent] = []
+    contents: list[DatastoreContent] = []
     gaps: list[Gap] = []
-    key = TRIAL_KEY + secrets.token_hex(8)
+    key = TEST_KEY_PREFIX + secrets.token_hex(8)
 
-    def query(cluster: Cluster, region: str) -> list[dict[str, Answer]]:
+    def query(cluster: Cluster, region: str) -> list[dict[str, CliOutput]]:
         """Use two execs per region: one reads from all kvstores, and one tests those that responded."""
         agent, settings = agents[region], [target.setting for target in targets[region]]
-        reads = [{"read": read_question(setting)} if setting.file else {} for setting in settings]
-        outputs = ask_of_each(cluster, agent, settings, reads)
+        reads = [{"read": read_command(setting)} if setting.file else {} for setting in settings]
+        outputs = query_kvstores(cluster, agent, settings, reads)
         follow_ups = [
-            further_questions(target.setting, key, counted=target.counted)
-            if "read" in results and read_trial(results["read"])[0] is not None
+            write_and_list_commands(target.setting, key, counted=target.counted)
+            if "read" in results and classify_access(results["read"])[0] is not None
             else {}
             for target, results in zip(targets[region], outputs, strict=True)
         ]
         return [
-            read | rest for read, rest in zip(outputs, ask_of_each(cluster, agent, settings, follow_ups), strict=True)
+            read | rest
+            for read, rest in zip(outputs, query_kvstores(cluster, agent, settings, follow_ups), strict=True)
         ]
 
     for region, results in mesh.each([region for region in targets if region in agents], str, query):
@@ -147,43 +150,43 @@ def _use(mesh: Mesh, agents: Mapping[str, AgentPod], targets: Mapping[str, list[
                 error = str(outputs or "no agent pod has its client certificate")
                 gaps.append(Gap(region, f"the kvstore of {target.region}", error, ("trials", "contents")))
                 continue
-            for access in (Access.READ, Access.WRITE):
-                allowed, detail = read_trial(outputs.get(access.value, outputs["read"]))
-                trials.append(AccessTrial(target.region, region, Credential.REMOTE, access, allowed, detail))
+            for access in (AccessKind.READ, AccessKind.WRITE):
+                allowed, detail = classify_access(outputs.get(access.value, outputs["read"]))
+                trials.append(AccessTrial(target.region, region, CredentialKind.REMOTE, access, allowed, detail))
             if target.counted:
                 try:
-                    contents += counted_content(mesh.fleet.plan, target.region, outputs, bits)
+                    contents += count_contents(mesh.fleet.plan, target.region, outputs, bits)
                 except ProbeError as error:
                     subject = f"kvstore contents, read from {region}"
                     gaps.append(Gap(target.region, subject, str(error), ("contents",)))
-    return StoreFacts(trials=tuple(trials), contents=tuple(contents), gaps=tuple(gaps))
+    return KvstoreFacts(trials=tuple(trials), contents=tuple(contents), gaps=tuple(gaps))
 
 
-def ask_of_each(
-    cluster: Cluster, agent: AgentPod, settings: Sequence[StoreSetting], commands: Sequence[Mapping[str, str]]
-) -> list[dict[str, Answer]]:
+def query_kvstores(
+    cluster: Cluster, agent: AgentPod, settings: Sequence[KvstoreConfig], commands: Sequence[Mapping[str, str]]
+) -> list[dict[str, CliOutput]]:
     """Run each kvstore's commands, if any, in a single exec; return the results in order. Raises ProbeError."""
     batch = {
         f"{index}.{name}": command
         for index, (setting, group) in enumerate(zip(settings, commands, strict=True))
         if group
-        for name, command in with_settings(setting, group).items()
+        for name, command in with_config_file(setting, group).items()
     }
-    outputs = ask_agent(cluster, agent, batch, patience(len(batch))) if batch else {}
+    outputs = query_agent(cluster, agent, batch, batch_timeout(len(batch))) if batch else {}
     return [{name: outputs[f"{index}.{name}"] for name in group} for index, group in enumerate(commands)]
 
 
-def patience(command_count: int) -> timedelta:
+def batch_timeout(command_count: int) -> timedelta:
     """Return an exec timeout that allows every command to time out."""
-    return OVERHEAD + command_count * timedelta(seconds=ANSWER_WITHIN_S)
+    return EXEC_OVERHEAD + command_count * timedelta(seconds=COMMAND_TIMEOUT_S)
 
 
-def _asked(command: str, setting: StoreSetting) -> str:
+def _kvstore_command(command: str, setting: KvstoreConfig) -> str:
     option = shlex.quote(f"etcd.config={setting.file}")
-    return f"timeout {ANSWER_WITHIN_S} {command} --kvstore etcd --kvstore-opt {option}"
+    return f"timeout {COMMAND_TIMEOUT_S} {command} --kvstore etcd --kvstore-opt {option}"
 
 
-def with_settings(setting: StoreSetting, commands: Mapping[str, str]) -> Mapping[str, str]:
+def with_config_file(setting: KvstoreConfig, commands: Mapping[str, str]) -> Mapping[str, str]:
     """Add commands that create and remove a temporary etcd configuration file, if the pod needs one."""
     if not setting.content:
         return commands
@@ -192,45 +195,47 @@ def with_settings(setting: StoreSetting, commands: Mapping[str, str]) -> Mapping
     return {"setup": f"sh -c {shlex.quote(create)}", **commands, "cleanup": f"rm -f {file}"}
 
 
-def read_question(setting: StoreSetting) -> str:
+def read_command(setting: KvstoreConfig) -> str:
     """Build the command that reads the remote cluster's configuration key."""
-    return _asked(f'"$cilium" kvstore get {shlex.quote(f"cilium/cluster-config/{setting.fact.remote}")}', setting)
+    return _kvstore_command(
+        f'"$cilium" kvstore get {shlex.quote(f"cilium/cluster-config/{setting.fact.remote}")}', setting
+    )
 
 
-def further_questions(setting: StoreSetting, key: str, *, counted: bool) -> dict[str, str]:
+def write_and_list_commands(setting: KvstoreConfig, key: str, *, counted: bool) -> dict[str, str]:
     """Build the commands that write and delete `key` and, if `counted`, list the kvstore's entries."""
-    write = _asked(f'"$0" kvstore set --key {key} --value meshproof', setting)
-    delete = _asked(f'"$0" kvstore delete {key}', setting)
+    write = _kvstore_command(f'"$0" kvstore set --key {key} --value meshproof', setting)
+    delete = _kvstore_command(f'"$0" kvstore delete {key}', setting)
     commands = {"write": f'sh -c {shlex.quote(f"{write} && {delete} >/dev/null")} "$cilium"'}
     if counted:
-        for name, prefix in HELD.items():
-            commands[name] = _asked(f'"$cilium" kvstore get --recursive {prefix} -o json', setting)
+        for name, prefix in COUNTED_PREFIXES.items():
+            commands[name] = _kvstore_command(f'"$cilium" kvstore get --recursive {prefix} -o json', setting)
     return commands
 
 
-def read_trial(answer: Answer) -> tuple[bool | None, str]:
+def classify_access(output: CliOutput) -> tuple[bool | None, str]:
     """Return (allowed, detail). `allowed` is None if the command failed for a reason other than a denial."""
-    if answer.exit_code == 0:
+    if output.exit_code == 0:
         return True, "succeeded"
-    detail = answer.words
+    detail = output.summary
     if MISSING_KEY in detail:
         return True, detail
-    return (False if any(denial in detail.lower() for denial in REFUSALS) else None), detail
+    return (False if any(denial in detail.lower() for denial in DENIALS) else None), detail
 
 
-def counted_content(plan: Plan, region: str, outputs: Mapping[str, Answer], bits: int) -> Iterable[StoreContent]:
+def count_contents(plan: Plan, region: str, outputs: Mapping[str, CliOutput], bits: int) -> Iterable[DatastoreContent]:
     """Count a kvstore's entries by owning cluster. Raises ProbeError if `cilium/state/` could not be read."""
     if "state" not in outputs:
-        raise ProbeError(f"the kvstore does not respond: {outputs['read'].words}")
+        raise ProbeError(f"the kvstore does not respond: {outputs['read'].summary}")
     names = {int(planned.cluster_id): mesh_name(planned) for planned in plan.regions if planned.cluster_id}
-    count = partial(count_store, identity_bits=bits)
-    entries: list[StoreEntries] = list(outputs["state"].read(count))
+    count = partial(count_kvstore_entries, identity_bits=bits)
+    entries: list[KvstoreEntries] = list(outputs["state"].read(count))
     for name in ("cache", "config"):
         output = outputs[name]
         if output.exit_code == 0:
             entries += output.read(count)
     return [
-        StoreContent(region, owner, entry.kind, entry.entries, entry.cached)
+        DatastoreContent(region, owner, entry.kind, entry.entries, entry.cached)
         for entry in entries
         if (owner := entry.owner or names.get(entry.owner_id or 0) or f"cluster id {entry.owner_id or 0}")
     ]
@@ -239,40 +244,44 @@ def counted_content(plan: Plan, region: str, outputs: Mapping[str, Answer], bits
 # --- as an unauthorized client --------------------------------------------------------------------------------------
 
 
-def _knock(mesh: Mesh, probe_set: ProbeSet, targets: Mapping[str, list[_Target]]) -> tuple[StoreFacts, ...]:
+def _probe_endpoints(mesh: Mesh, probe_set: ProbeSet, targets: Mapping[str, list[_Target]]) -> tuple[KvstoreFacts, ...]:
     """Connect from every node to every kvstore address, then run the TLS probes from one pod per region."""
-    endpoints = {region: _places(kvstores) for region, kvstores in targets.items()}
-    connects, gaps = observe_knocks(mesh, probe_set, endpoints)
-    return StoreFacts(connects=connects, gaps=gaps), _try_doors(mesh, probe_set, targets, connects)
+    endpoints = {region: _endpoints(kvstores) for region, kvstores in targets.items()}
+    connects, gaps = probe_datastores(mesh, probe_set, endpoints)
+    return KvstoreFacts(connects=connects, gaps=gaps), _probe_tls(mesh, probe_set, targets, connects)
 
 
-def _places(targets: Iterable[_Target]) -> list[Place]:
+def _endpoints(targets: Iterable[_Target]) -> list[DatastoreEndpoint]:
     facts = (target.setting.fact for target in targets)
-    return list(dict.fromkeys(Place(fact.remote, address, fact.port) for fact in facts for address in fact.addresses))
+    return list(
+        dict.fromkeys(
+            DatastoreEndpoint(fact.remote, address, fact.port) for fact in facts for address in fact.addresses
+        )
+    )
 
 
-def _try_doors(
-    mesh: Mesh, probe_set: ProbeSet, targets: Mapping[str, list[_Target]], connects: Iterable[StoreKnock]
-) -> StoreFacts:
+def _probe_tls(
+    mesh: Mesh, probe_set: ProbeSet, targets: Mapping[str, list[_Target]], connects: Iterable[DatastoreProbe]
+) -> KvstoreFacts:
     """Connect without a certificate, with an untrusted one and in plaintext, preferably from a node."""
     sources: dict[str, ProbePod] = {}
     for pod in (*probe_set.on_hosts(), *probe_set.on_pods()):
         if pod.region in targets:
             sources.setdefault(pod.region, pod)
     opened = {(probe.node, probe.address, probe.port) for probe in connects if probe.outcome is ProbeOutcome.OPEN}
-    untrusted = throwaway_credential("remote")
-    certificates: list[StoreCertificate] = []
+    untrusted = self_signed_credential("remote")
+    certificates: list[DatastoreCertificate] = []
     trials: list[AccessTrial] = []
     gaps: list[Gap] = []
 
-    def attempt(cluster: Cluster, pod: ProbePod) -> list[tuple[_Target, Credential, dict[str, Any]]]:
+    def attempt(cluster: Cluster, pod: ProbePod) -> list[tuple[_Target, CredentialKind, dict[str, Any]]]:
         attempts = [
-            (target, kind, _door(target, address, kind, untrusted))
+            (target, kind, _tls_target(target, address, kind, untrusted))
             for target, address in _open_targets(pod, targets[pod.region], opened)
-            for kind in STRANGERS
+            for kind in UNAUTHORIZED
         ]
         operation = tls_operation([tls_target for _, _, tls_target in attempts])
-        handshakes = ask_probe(cluster, pod, operation, within=WITHIN)["targets"]
+        handshakes = run_operation(cluster, pod, operation, within=EXEC_TIMEOUT)["targets"]
         return [(target, kind, handshake) for (target, kind, _), handshake in zip(attempts, handshakes, strict=True)]
 
     for pod, result in mesh.each(sources.values(), lambda pod: pod.region, attempt):
@@ -280,11 +289,11 @@ def _try_doors(
             gaps.append(Gap(pod.region, "TLS probes of remote kvstores", str(result), ("trials", "certificates")))
             continue
         for target, kind, handshake in result:
-            allowed, detail = let_in(handshake)
-            trials.append(AccessTrial(target.region, pod.region, kind, Access.CONNECT, allowed, detail))
-            if kind is Credential.NONE:
-                certificates.append(shown_certificate(target.region, target.setting, handshake))
-    return StoreFacts(certificates=tuple(certificates), trials=tuple(trials), gaps=tuple(gaps))
+            allowed, detail = classify_handshake(handshake)
+            trials.append(AccessTrial(target.region, pod.region, kind, AccessKind.CONNECT, allowed, detail))
+            if kind is CredentialKind.NONE:
+                certificates.append(verify_kvstore_certificate(target.region, target.setting, handshake))
+    return KvstoreFacts(certificates=tuple(certificates), trials=tuple(trials), gaps=tuple(gaps))
 
 
 def _open_targets(
@@ -300,25 +309,25 @@ def _open_targets(
                 yield target, address
 
 
-def _door(target: _Target, address: IPv4Address, kind: Credential, untrusted: ClientCredential) -> Door:
+def _tls_target(target: _Target, address: IPv4Address, kind: CredentialKind, untrusted: ClientCredential) -> TlsTarget:
     fact = target.setting.fact
-    plain = kind is Credential.PLAIN
-    return Door(address, fact.port, fact.host, plain, untrusted if kind is Credential.FOREIGN else None)
+    plain = kind is CredentialKind.PLAINTEXT
+    return TlsTarget(address, fact.port, fact.host, plain, untrusted if kind is CredentialKind.UNTRUSTED else None)
 
 
-def shown_certificate(region: str, setting: StoreSetting, answer: dict[str, Any]) -> StoreCertificate:
+def verify_kvstore_certificate(region: str, setting: KvstoreConfig, handshake: dict[str, Any]) -> DatastoreCertificate:
     """Verify the certificate in a TLS probe result against the CAs and host name of a remote configuration."""
     host, seen_from = setting.fact.host, setting.fact.region
-    if setting.authorities is None:
-        return StoreCertificate(region, seen_from, host, (), None, "the trusted CA certificates could not be read")
-    der = base64.b64decode(answer.get("certificate") or "")
+    if setting.ca_bundle is None:
+        return DatastoreCertificate(region, seen_from, host, (), None, "the trusted CA certificates could not be read")
+    der = base64.b64decode(handshake.get("certificate") or "")
     if not der:
-        problem = answer.get("alert") or answer.get("detail") or "no certificate was presented"
-        return StoreCertificate(region, seen_from, host, (), None, str(problem))
+        problem = handshake.get("alert") or handshake.get("detail") or "no certificate was presented"
+        return DatastoreCertificate(region, seen_from, host, (), None, str(problem))
     try:
-        result = read_certificate(der, host, load_certificates(setting.authorities), presented_chain(answer))
+        result = verify_certificate(der, host, load_certificates(setting.ca_bundle), presented_chain(handshake))
     except ValueError as error:
-        return StoreCertificate(region, seen_from, host, (), False, f"malformed certificate: {error}")
-    return StoreCertificate(
+        return DatastoreCertificate(region, seen_from, host, (), False, f"malformed certificate: {error}")
+    return DatastoreCertificate(
         region, seen_from, host, result.names, result.verified, result.problem, result.issuer, result.not_after
     )

@@ -13,8 +13,8 @@ from analysis.facts import Gap, GlobalService, KnownNode
 from analysis.parsers.cilium import ListedService, parse_services
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
-from probes.observers.cilium.api import AgentPod, agent_on, ask_agent, config_map
-from probes.observers.control_plane.global_service import Kind
+from probes.observers.cilium.api import AgentPod, config_map, find_agent, query_agent
+from probes.observers.control_plane.global_service import GlobalServiceKind
 from probes.runtime.deploy import OWNED
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CILIUM_CONFIG
@@ -41,14 +41,15 @@ def observe_services(
         declared = [
             item
             for item in cluster.items("/api/v1/services")
-            if annotated(item, GLOBAL_ANNOTATIONS, "false") and OWNED not in (item["metadata"].get("labels") or {})
+            if annotation_enabled(item, GLOBAL_ANNOTATIONS, "false")
+            and OWNED not in (item["metadata"].get("labels") or {})
         ]
         if not declared or cluster.region not in agents:
             return []
-        entries = ask_agent(cluster, agents[cluster.region], SERVICES)["services"].read(parse_services)
+        entries = query_agent(cluster, agents[cluster.region], SERVICES)["services"].read(parse_services)
         has_ttl = re.search("[1-9]", config_map(cluster, CILIUM_CONFIG).get(CACHE_TTL, "0s"))
         result = global_services(cluster.region, declared, entries, region_nodes[cluster.region])
-        return [replace(service, keeps_lost=not has_ttl) for service in result]
+        return [replace(service, keeps_stale_backends=not has_ttl) for service in result]
 
     for region, result in mesh.each_region(observe):
         if isinstance(result, ProbeError):
@@ -58,7 +59,7 @@ def observe_services(
     return services, gaps
 
 
-def annotated(service: KubeObject, names: Iterable[str], default: str) -> bool:
+def annotation_enabled(service: KubeObject, names: Iterable[str], default: str) -> bool:
     """Return whether the first of these annotations that is present, or else `default`, is "true"."""
     annotations = service["metadata"].get("annotations") or {}
     return str(next((annotations[name] for name in names if name in annotations), default)) == "true"
@@ -80,7 +81,7 @@ def global_services(
     for item in declared:
         key = item["metadata"]["namespace"], item["metadata"]["name"]
         yield GlobalService(
-            region, *key, tuple(sorted(counts[key].items())), annotated(item, SHARED_ANNOTATIONS, "true")
+            region, *key, tuple(sorted(counts[key].items())), annotation_enabled(item, SHARED_ANNOTATIONS, "true")
         )
 
 
@@ -91,16 +92,16 @@ def _by_region(nodes: Iterable[KnownNode]) -> Mapping[str, list[KnownNode]]:
     return by_region
 
 
-def _declared_global(service: KubeObject) -> list[KubeObject]:
+def _global_manifests(service: KubeObject) -> list[KubeObject]:
     annotations = service["metadata"]["annotations"] | dict.fromkeys(GLOBAL_ANNOTATIONS, "true")
     return [{**service, "metadata": {**service["metadata"], "annotations": annotations}}]
 
 
 def _known_backends(cluster: Cluster, pod: ProbePod, service: KubeObject) -> set[IPv4Address]:
     """Return the backends that the agent on the pod's node reports. Raises ProbeError."""
-    entries = ask_agent(cluster, agent_on(cluster, pod.node), SERVICES)["services"].read(parse_services)
+    entries = query_agent(cluster, find_agent(cluster, pod.node), SERVICES)["services"].read(parse_services)
     key = service["metadata"]["namespace"], service["metadata"]["name"]
     return {address for item in entries if (item.namespace, item.name) == key for address in item.backends}
 
 
-GLOBAL = Kind(_declared_global, _known_backends)
+GLOBAL = GlobalServiceKind(_global_manifests, _known_backends)

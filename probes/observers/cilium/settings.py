@@ -14,16 +14,16 @@ from urllib.parse import urlsplit
 
 import yaml
 
-from analysis.core.cidr import read_address
-from analysis.facts import RemoteSetting
+from analysis.core.cidr import parse_ipv4
+from analysis.facts import RemoteClusterConfig
 from analysis.parsers.cilium import CiliumParseError
 from kube.cluster import KubeObject
 from probes.observers.cilium.api import AgentPod
 from probes.observers.tls.handshakes import fingerprint, load_certificates
 
-FOLDER = "/var/lib/cilium/clustermesh"
+CONFIG_DIR = "/var/lib/cilium/clustermesh"
 READ_SETTINGS = (
-    f"sh -c 'cd {FOLDER} 2>/dev/null || exit 0; "
+    f"sh -c 'cd {CONFIG_DIR} 2>/dev/null || exit 0; "
     'for file in *; do [ -f "$file" ] && [ -s "$file" ] || continue; printf "\\035%s\\n" "$file"; '
     'if grep -q "endpoints:" "$file"; then cat "$file"; '
     'else sed -n "/BEGIN CERTIFICATE/,/END CERTIFICATE/p" "$file"; fi; done\''
@@ -34,19 +34,19 @@ CREDENTIALS = {"trusted-ca-file": "ca", "cert-file": "certificate", "key-file": 
 
 
 @dataclass(frozen=True)
-class StoreSetting:
+class KvstoreConfig:
     """A remote cluster configuration and the data needed to connect with it.
 
     Attributes:
         fact: the part that is recorded.
         file: the path of the etcd configuration in the agent pod; empty if agents lack the credentials.
-        authorities: the trusted CA certificates (PEM); None if they cannot be read.
+        ca_bundle: the trusted CA certificates (PEM); None if they cannot be read.
         content: the content of `file` if it must be created temporarily.
     """
 
-    fact: RemoteSetting
+    fact: RemoteClusterConfig
     file: str
-    authorities: str | None
+    ca_bundle: str | None
     content: str = ""
 
 
@@ -55,7 +55,7 @@ def read_files(output: str) -> dict[str, str]:
     return dict(part.partition("\n")[::2] for part in output.split("\x1d")[1:])
 
 
-def read_settings(agent: AgentPod, output: str) -> tuple[StoreSetting, ...]:
+def read_settings(agent: AgentPod, output: str) -> tuple[KvstoreConfig, ...]:
     """Parse the output of READ_SETTINGS into one configuration per endpoint.
 
     Raises:
@@ -63,10 +63,10 @@ def read_settings(agent: AgentPod, output: str) -> tuple[StoreSetting, ...]:
     """
     files = read_files(output)
     aliases = host_aliases(agent.pod)
-    configs: list[StoreSetting] = []
+    configs: list[KvstoreConfig] = []
     for name, text in files.items():
         if "endpoints:" in text:
-            configs += _settings(agent.region, name, text, files, aliases)
+            configs += _parse_config(agent.region, name, text, files, aliases)
     return tuple(configs)
 
 
@@ -74,23 +74,25 @@ def host_aliases(pod: KubeObject) -> dict[str, tuple[IPv4Address, ...]]:
     """Return the IPv4 addresses in a pod's hostAliases by host name."""
     aliases: dict[str, tuple[IPv4Address, ...]] = {}
     for alias in pod["spec"].get("hostAliases") or ():
-        if (address := read_address(alias["ip"])) is not None:
+        if (address := parse_ipv4(alias["ip"])) is not None:
             for name in alias.get("hostnames") or ():
                 aliases[name] = (*aliases.get(name, ()), address)
     return aliases
 
 
-def place_of(endpoint: str, aliases: Mapping[str, tuple[IPv4Address, ...]]) -> tuple[str, int, tuple[IPv4Address, ...]]:
+def resolve_endpoint(
+    endpoint: str, aliases: Mapping[str, tuple[IPv4Address, ...]]
+) -> tuple[str, int, tuple[IPv4Address, ...]]:
     """Return the host, port and known addresses of an etcd endpoint URL."""
     url = urlsplit(endpoint)
     host = url.hostname or ""
-    literal = read_address(host)
+    literal = parse_ipv4(host)
     return host, url.port or 2379, (literal,) if literal is not None else aliases.get(host, ())
 
 
-def _settings(
+def _parse_config(
     region: str, remote: str, text: str, files: dict[str, str], aliases: dict[str, tuple[IPv4Address, ...]]
-) -> Iterable[StoreSetting]:
+) -> Iterable[KvstoreConfig]:
     content = _load(remote, text)
     aliases = aliases | _inline_aliases(remote, content)
     file_names = {kind: PurePosixPath(str(content[key])).name for key, kind in CREDENTIALS.items() if content.get(key)}
@@ -98,11 +100,11 @@ def _settings(
     try:
         trusted = tuple(fingerprint(certificate) for certificate in load_certificates(ca_bundle))
     except ValueError as error:
-        raise CiliumParseError(f"{FOLDER}/{file_names.get('ca')}: {error}") from error
+        raise CiliumParseError(f"{CONFIG_DIR}/{file_names.get('ca')}: {error}") from error
     for endpoint in content.get("endpoints") or ():
-        host, port, addresses = place_of(str(endpoint), aliases)
-        yield StoreSetting(
-            RemoteSetting(
+        host, port, addresses = resolve_endpoint(str(endpoint), aliases)
+        yield KvstoreConfig(
+            RemoteClusterConfig(
                 region=region,
                 remote=remote,
                 host=host,
@@ -111,7 +113,7 @@ def _settings(
                 credentials=tuple(kind for kind, file in file_names.items() if file in files),
                 trusted=trusted,
             ),
-            f"{FOLDER}/{remote}",
+            f"{CONFIG_DIR}/{remote}",
             ca_bundle,
         )
 
@@ -120,16 +122,16 @@ def _inline_aliases(name: str, content: Mapping[str, Any]) -> dict[str, tuple[IP
     """Since 1.20 the Helm chart writes the addresses into the file itself."""
     try:
         aliases = content.get("cilium-host-aliases") or ()
-        return {alias["hostname"]: tuple(filter(None, map(read_address, alias["ips"]))) for alias in aliases}
+        return {alias["hostname"]: tuple(filter(None, map(parse_ipv4, alias["ips"]))) for alias in aliases}
     except (KeyError, TypeError) as error:
-        raise CiliumParseError(f"{FOLDER}/{name}: cilium-host-aliases is not a list of hostname and ips") from error
+        raise CiliumParseError(f"{CONFIG_DIR}/{name}: cilium-host-aliases is not a list of hostname and ips") from error
 
 
 def _load(name: str, text: str) -> dict[str, Any]:
     try:
         content = yaml.safe_load(text)
     except yaml.YAMLError as error:
-        raise CiliumParseError(f"{FOLDER}/{name} is not valid YAML: {error}") from error
+        raise CiliumParseError(f"{CONFIG_DIR}/{name} is not valid YAML: {error}") from error
     if not isinstance(content, dict):
-        raise CiliumParseError(f"{FOLDER}/{name} is not an etcd client configuration")
+        raise CiliumParseError(f"{CONFIG_DIR}/{name} is not an etcd client configuration")
     return content

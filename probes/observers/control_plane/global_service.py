@@ -13,12 +13,12 @@ from typing import Any
 
 from tenacity import wait_exponential
 
-from analysis.control_plane.global_services import followed_clusters
+from analysis.control_plane.global_services import ready_remotes
 from analysis.core.plan import mesh_name
-from analysis.facts import BalanceTrial, Gap, ProbeOutcome, RemoteCluster
+from analysis.facts import Gap, LoadBalancingTrial, ProbeOutcome, RemoteCluster
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
-from probes.runtime.agent_client import ask_probe, column
+from probes.runtime.agent_client import column, run_operation
 from probes.runtime.deploy import ROLE, RUN, TCP_PORT, owned_service, pod_name, pod_path
 from probes.runtime.mesh import Mesh
 from probes.runtime.polling import poll
@@ -28,23 +28,23 @@ PART = "balance"
 """The field of `Federation` that gaps refer to."""
 
 TIMEOUT_S = 3.0
-WITHIN = timedelta(seconds=20)
-FILLED_WITHIN = timedelta(seconds=5)
+EXEC_TIMEOUT = timedelta(seconds=20)
+FIRST_BACKEND_TIMEOUT = timedelta(seconds=5)
 """If a cluster has no backend after this time, not even a local one, no controller handles the Service."""
 
-IN_FORCE_WITHIN = timedelta(seconds=3)
+DATAPATH_TIMEOUT = timedelta(seconds=3)
 """The time allowed from the appearance of backends until the datapath uses them."""
 
-MISSED_ONCE_IN = 1e9
+MISS_ODDS = 1e9
 """Random backend selection misses a cluster once in this many tests."""
 
-MOST_CONNECTIONS = 4096
+MAX_CONNECTIONS = 4096
 
-LOOK_AGAIN = wait_exponential(multiplier=0.2, max=2)
+POLL_BACKOFF = wait_exponential(multiplier=0.2, max=2)
 
 
 @dataclass(frozen=True)
-class Kind:
+class GlobalServiceKind:
     """The CNI-specific part of a global Service.
 
     Attributes:
@@ -57,7 +57,7 @@ class Kind:
 
 
 @dataclass(frozen=True)
-class OwnService:
+class GlobalTestService:
     """The global test Service.
 
     Attributes:
@@ -65,7 +65,7 @@ class OwnService:
         gaps: the regions in which creation failed.
     """
 
-    kind: Kind
+    kind: GlobalServiceKind
     objects: Mapping[str, Sequence[KubeObject]] = field(default_factory=dict)
     gaps: tuple[Gap, ...] = ()
 
@@ -80,9 +80,9 @@ class OwnService:
         return {"kind": "tcp", "targets": [target] * connections_needed(backends), "timeout": TIMEOUT_S}
 
 
-def declare_service(
-    mesh: Mesh, probe_set: ProbeSet, kind: Kind, backend_runs: Mapping[str, str] | None = None
-) -> OwnService:
+def create_global_service(
+    mesh: Mesh, probe_set: ProbeSet, kind: GlobalServiceKind, backend_runs: Mapping[str, str] | None = None
+) -> GlobalTestService:
     """Create the test Service in every cluster, without waiting for backends to propagate.
 
     Args:
@@ -106,10 +106,10 @@ def declare_service(
             gaps.append(Gap(pod.region, "the global test Service", str(result), (PART,)))
         else:
             objects[pod.region] = result
-    return OwnService(kind, objects, tuple(gaps))
+    return GlobalTestService(kind, objects, tuple(gaps))
 
 
-def withdraw_service(mesh: Mesh, service: OwnService) -> None:
+def delete_global_service(mesh: Mesh, service: GlobalTestService) -> None:
     """Delete the test Service. If that fails, it is garbage-collected with the probe pods."""
 
     def delete(cluster: Cluster) -> None:
@@ -131,13 +131,13 @@ def first_pods(pods: Iterable[ProbePod]) -> list[ProbePod]:
     return list(by_region.values())
 
 
-def try_service(
+def probe_global_service(
     mesh: Mesh,
     probe_set: ProbeSet,
-    service: OwnService,
+    service: GlobalTestService,
     sources: Iterable[ProbePod],
     remotes: Collection[RemoteCluster],
-) -> tuple[list[BalanceTrial], list[Gap]]:
+) -> tuple[list[LoadBalancingTrial], list[Gap]]:
     """Connect to the test Service from the first of `sources` in each region.
 
     Each source first waits for the backends of those `remotes` that are ready on its node.
@@ -146,31 +146,35 @@ def try_service(
     names = {region: mesh_name(plan.region(region)) for region in service.objects}
     clusters = {pod.address: names[pod.region] for pod in probe_set.on_pods() if pod.region in names}
 
-    def connect(cluster: Cluster, pod: ProbePod) -> BalanceTrial:
-        expected = set(names.values()) & {names[pod.region], *followed_clusters(remotes, pod.region, pod.node)}
+    def connect(cluster: Cluster, pod: ProbePod) -> LoadBalancingTrial:
+        expected = set(names.values()) & {names[pod.region], *ready_remotes(remotes, pod.region, pod.node)}
 
         def backend_clusters() -> tuple[str, ...]:
             return tuple(sorted({clusters[ip] for ip in service.backends(cluster, pod) if ip in clusters}))
 
-        def reaches_all(trial: BalanceTrial) -> bool:
-            reached = {region for region, _ in trial.answers}
+        def reaches_all(trial: LoadBalancingTrial) -> bool:
+            reached = {region for region, _ in trial.served_by}
             return all(region in reached or mesh_name(plan.region(region)) not in known for region in trial.direct)
 
-        known = poll(backend_clusters, until=bool, within=FILLED_WITHIN, wait=LOOK_AGAIN, looks=2)
+        known = poll(backend_clusters, until=bool, within=FIRST_BACKEND_TIMEOUT, wait=POLL_BACKOFF, min_attempts=2)
         if known:
             known = poll(
-                backend_clusters, until=expected.issubset, within=plan.budgets.convergence, wait=LOOK_AGAIN, looks=2
+                backend_clusters,
+                until=expected.issubset,
+                within=plan.budgets.convergence,
+                wait=POLL_BACKOFF,
+                min_attempts=2,
             )
         # Connection timeouts can make the first sample outlast the deadline, so allow a second one.
         return poll(
             partial(_connect, cluster, pod, service, probe_set.on_pods(), known),
             until=reaches_all,
-            within=IN_FORCE_WITHIN,
-            wait=LOOK_AGAIN,
-            looks=2,
+            within=DATAPATH_TIMEOUT,
+            wait=POLL_BACKOFF,
+            min_attempts=2,
         )
 
-    trials: list[BalanceTrial] = []
+    trials: list[LoadBalancingTrial] = []
     gaps = list(service.gaps)
     clients = first_pods(pod for pod in sources if pod.region in service.objects)
     for pod, result in mesh.each(clients, lambda pod: pod.region, connect):
@@ -182,28 +186,28 @@ def try_service(
 
 
 def _connect(
-    cluster: Cluster, source: ProbePod, service: OwnService, backends: Sequence[ProbePod], known: tuple[str, ...]
-) -> BalanceTrial:
+    cluster: Cluster, source: ProbePod, service: GlobalTestService, backends: Sequence[ProbePod], known: tuple[str, ...]
+) -> LoadBalancingTrial:
     """Connect to the Service and, as a control, directly to one backend per region. Raises ProbeError."""
     peers = list({pod.region: pod for pod in backends}.values())
     control = {"kind": "tcp", "targets": [list(peer.control) for peer in peers], "timeout": TIMEOUT_S}
     operation = {"op": "probe", "batches": [service.connections(source, backends), control]}
-    balanced, direct = ask_probe(cluster, source, operation, within=WITHIN)["batches"]
+    balanced, direct = run_operation(cluster, source, operation, within=EXEC_TIMEOUT)["batches"]
     regions = [(response or "").partition("/")[0] for response in column(balanced, "answer")]
-    errors = lost_connections(balanced)
+    errors = connection_errors(balanced)
     outcomes = zip(peers, column(direct, "outcome"), strict=True)
-    return BalanceTrial(
+    return LoadBalancingTrial(
         region=source.region,
         node=source.node,
         known=known,
         direct=tuple(sorted(peer.region for peer, outcome in outcomes if outcome == ProbeOutcome.OPEN.value)),
-        answers=tuple(sorted(Counter(filter(None, regions)).items())),
-        unanswered=len(errors),
+        served_by=tuple(sorted(Counter(filter(None, regions)).items())),
+        failed=len(errors),
         detail=next(iter(errors), ""),
     )
 
 
-def lost_connections(batch: dict[str, Any]) -> list[str]:
+def connection_errors(batch: dict[str, Any]) -> list[str]:
     """Return the error of each connection in a batch result that received no response."""
     outcomes = zip(column(batch, "answer"), column(batch, "detail"), strict=True)
     return [detail or "" for response, detail in outcomes if not response]
@@ -215,4 +219,4 @@ def connections_needed(backends: Sequence[ProbePod]) -> int:
     share = min(counts.values()) / len(backends)
     if share == 1:
         return 1
-    return min(MOST_CONNECTIONS, math.ceil(math.log(1 / MISSED_ONCE_IN) / math.log(1 - share)))
+    return min(MAX_CONNECTIONS, math.ceil(math.log(1 / MISS_ODDS) / math.log(1 - share)))

@@ -9,21 +9,21 @@ from ipaddress import IPv4Address
 from typing import Any
 
 from analysis.core.fleet import Capability
-from analysis.facts import Gap, ProbeOutcome, StoreKnock
+from analysis.facts import DatastoreProbe, Gap, ProbeOutcome
 from kube.cluster import Cluster
 from kube.errors import ProbeError
-from probes.runtime.agent_client import ask_probe, column
+from probes.runtime.agent_client import column, run_operation
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 
-KNOCK_TIMEOUT_S = 3.0
-WITHIN = timedelta(seconds=20)
+CONNECT_TIMEOUT_S = 3.0
+EXEC_TIMEOUT = timedelta(seconds=20)
 PARTS = ("connects",)
 """The fields of `Federation` that gaps refer to."""
 
 
 @dataclass(frozen=True)
-class Place:
+class DatastoreEndpoint:
     """An address and port of the datastore of the cluster named `remote`."""
 
     remote: str
@@ -31,12 +31,12 @@ class Place:
     port: int
 
 
-def observe_knocks(
-    mesh: Mesh, probe_set: ProbeSet, endpoints: Mapping[str, Sequence[Place]]
-) -> tuple[tuple[StoreKnock, ...], tuple[Gap, ...]]:
+def probe_datastores(
+    mesh: Mesh, probe_set: ProbeSet, endpoints: Mapping[str, Sequence[DatastoreEndpoint]]
+) -> tuple[tuple[DatastoreProbe, ...], tuple[Gap, ...]]:
     """Connect from every node to the endpoints listed for its region, with one exec per node."""
     hosts = [pod for pod in probe_set.on_hosts() if endpoints.get(pod.region)]
-    probes: list[StoreKnock] = []
+    probes: list[DatastoreProbe] = []
     gaps: list[Gap] = []
     if Capability.NODE_PROBES in mesh.fleet.capabilities:  # otherwise host-network probes are disabled
         covered = {pod.region for pod in hosts}
@@ -45,8 +45,8 @@ def observe_knocks(
 
     def connect(cluster: Cluster, pod: ProbePod) -> dict[str, Any]:
         targets = [[str(target.address), target.port, ""] for target in endpoints[pod.region]]
-        batch = {"kind": "connect", "targets": targets, "timeout": KNOCK_TIMEOUT_S}
-        return ask_probe(cluster, pod, {"op": "probe", "batches": [batch]}, within=WITHIN)
+        batch = {"kind": "connect", "targets": targets, "timeout": CONNECT_TIMEOUT_S}
+        return run_operation(cluster, pod, {"op": "probe", "batches": [batch]}, within=EXEC_TIMEOUT)
 
     for pod, run in mesh.each(hosts, lambda pod: pod.region, connect):
         if isinstance(run, ProbeError):
@@ -55,7 +55,7 @@ def observe_knocks(
         batch = run["batches"][0]
         rows = zip(endpoints[pod.region], column(batch, "outcome"), column(batch, "detail"), strict=True)
         probes += (
-            StoreKnock(
+            DatastoreProbe(
                 pod.region, pod.node, target.remote, target.address, target.port, ProbeOutcome(outcome), detail or ""
             )
             for target, outcome, detail in rows

@@ -15,29 +15,29 @@ from http import HTTPStatus
 from ipaddress import IPv4Address
 from typing import Any
 
-from analysis.core.cidr import read_address
-from analysis.core.fleet import Capability, Stand
+from analysis.core.cidr import parse_ipv4
+from analysis.core.fleet import Capability, VantageKind
 from analysis.core.plan import Plan
 from analysis.dns.config import SERVICE_DOMAIN, namespace_of, zone_of
-from analysis.dns.coredns import reloaded_every, within, zone_forwards
+from analysis.dns.coredns import in_zone, reload_interval, zone_forwards
 from analysis.facts import (
-    DatabaseMember,
+    CloudNetworks,
+    DatabasePodDns,
     DatabaseService,
     Dns,
-    DnsAnswer,
     DnsConfiguration,
-    DnsEntrance,
     DnsForward,
+    DnsFrontend,
+    DnsResponse,
     DnsServer,
     Gap,
-    Networks,
     Node,
     ProbeOutcome,
     ProbeProtocol,
-    Purpose,
+    QueryPurpose,
 )
 from analysis.formation.members import database_of
-from analysis.parsers.corefile import parse
+from analysis.parsers.corefile import parse_corefile
 from analysis.parsers.images import image_tag
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ApiError, ProbeError
@@ -46,12 +46,12 @@ from probes.observers.formation.members import is_member
 from probes.observers.inventory import read_node
 from probes.observers.load_balancers import balancer_addresses
 from probes.observers.underlay.nodes import public_nodes
-from probes.runtime.agent_client import ask_probe
+from probes.runtime.agent_client import run_operation
 from probes.runtime.deploy import ipv4_of, is_ready
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import COREDNS_CONFIG, COREDNS_CUSTOM, DNS_NAMESPACE
 from probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
-from probes.runtime.vantage_point import outposts, run_agent_at
+from probes.runtime.vantage_point import list_vantage_points, run_agent_at
 
 TIMEOUT_S = 3.0
 TRIES = 2
@@ -60,24 +60,24 @@ TRIES = 2
 SERVER_FAILURE = "SERVFAIL"
 
 OUTSIDE_TIMEOUT_S = 1.5
-WITHIN = timedelta(seconds=15)
-MEMBER_WITHIN = timedelta(seconds=12)
+AGENT_TIMEOUT = timedelta(seconds=15)
+EXEC_TIMEOUT = timedelta(seconds=12)
 LOG_LINES = 2000
 """With query logging, configuration errors soon scroll out of a shorter tail."""
 
 DNS_LABEL = ("k8s-app", "kube-dns")
 LOCAL_NAME = f"kubernetes.default.{SERVICE_DOMAIN}"
-OWNER = "objectset.rio.cattle.io/owner-gvk"
+K3S_OWNER_ANNOTATION = "objectset.rio.cattle.io/owner-gvk"
 """Annotation with which k3s marks the objects of its packaged components."""
 
-RECONCILED = ("addonmanager.kubernetes.io/mode", "Reconcile")
+RECONCILE_LABEL = ("addonmanager.kubernetes.io/mode", "Reconcile")
 """Label of objects that the add-on manager (AKS, GKE) periodically resets to its own manifest."""
 
 K3S = "k3s"
-COMPLAINTS = ("[ERROR] Restart failed", "[ERROR] plugin/reload", "[FATAL]", "plugin/loop", "Corefile")
+LOG_ERROR_MARKERS = ("[ERROR] Restart failed", "[ERROR] plugin/reload", "[FATAL]", "plugin/loop", "Corefile")
 """Substrings of CoreDNS log lines that report a rejected configuration or a forwarding loop."""
 
-UNREADABLE = "Corefile parse failed"
+PARSE_FAILURE = "Corefile parse failed"
 """Logged at every reload check. Nothing is logged when the previous Corefile is restored."""
 
 MEMBER_SCRIPT = """
@@ -103,14 +103,14 @@ Only "not found" (2) and a timeout (124, or 143 with BusyBox) mean that a name d
 
 
 @dataclass(frozen=True)
-class Question:
+class DnsQuery:
     """A DNS query. The fields are described in `DnsResponse`."""
 
     server: IPv4Address
     port: int
     server_region: str
     direct: bool
-    purpose: Purpose
+    purpose: QueryPurpose
     name: str
     region: str
     kind: str = "A"
@@ -123,14 +123,14 @@ class Question:
 
 
 @dataclass(frozen=True)
-class Listed:
+class DnsObjects:
     """The DNS and database objects read from one cluster's API."""
 
     configuration: DnsConfiguration
     servers: tuple[DnsServer, ...]
-    frontends: tuple[DnsEntrance, ...]
+    frontends: tuple[DnsFrontend, ...]
     services: tuple[DatabaseService, ...]
-    members: tuple[DatabaseMember, ...]
+    members: tuple[DatabasePodDns, ...]
     nodes: tuple[Node, ...] = ()
     gaps: tuple[Gap, ...] = ()
 
@@ -139,7 +139,7 @@ def observe_dns(mesh: Mesh, probe_set: ProbeSet) -> Dns:
     """Gather the DNS facts of all regions. Probe and API errors become gaps."""
     plan = mesh.fleet.plan
     gaps: list[Gap] = []
-    by_region: dict[str, Listed] = {}
+    by_region: dict[str, DnsObjects] = {}
     for region, objects in mesh.each_region(lambda cluster: list_dns(cluster, plan)):
         if isinstance(objects, ProbeError):
             gaps.append(Gap(region, "DNS configuration, servers and database pods", str(objects)))
@@ -148,10 +148,10 @@ def observe_dns(mesh: Mesh, probe_set: ProbeSet) -> Dns:
             gaps += objects.gaps
     members = [member for objects in by_region.values() for member in objects.members]
     with ThreadPoolExecutor(max_workers=3, thread_name_prefix="dns") as pool:
-        namespace_task = pool.submit(_see_namespaces, mesh, by_region)
-        outside_task = pool.submit(_ask_from_outside, mesh, by_region)
-        member_task = pool.submit(_ask_members, mesh, members)
-        responses, query_gaps = _ask(mesh, probe_set, by_region)
+        namespace_task = pool.submit(_find_namespaces, mesh, by_region)
+        outside_task = pool.submit(_query_from_internet, mesh, by_region)
+        member_task = pool.submit(_resolve_in_database_pods, mesh, members)
+        responses, query_gaps = _query_from_pods(mesh, probe_set, by_region)
         namespaces, namespace_gaps = namespace_task.result()
         outside, outside_gaps = outside_task.result()
         resolved, member_gaps = member_task.result()
@@ -176,12 +176,12 @@ def observe_forwards(mesh: Mesh) -> tuple[tuple[DnsForward, ...], tuple[Gap, ...
         if isinstance(config, ProbeError):
             gaps.append(Gap(region, "DNS configuration", str(config)))
         else:
-            rules = zone_forwards(parse(config.files))
+            rules = zone_forwards(parse_corefile(config.files))
             forwards += (DnsForward(region, forward.zone, forward.forward.targets) for forward in rules)
     return tuple(forwards), tuple(gaps)
 
 
-def list_dns(cluster: Cluster, plan: Plan) -> Listed:
+def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
     """Read a cluster's DNS and database objects. Raises ApiError if a request fails."""
     database = database_of(plan)
     namespace = database.namespace(cluster.region)
@@ -194,10 +194,10 @@ def list_dns(cluster: Cluster, plan: Plan) -> Listed:
         if pod["metadata"]["namespace"] == DNS_NAMESPACE and DNS_LABEL in (pod["metadata"].get("labels") or {}).items()
     ]
     configuration = read_configuration(cluster)
-    reload_s = reloaded_every(parse(configuration.files))
+    reload_s = reload_interval(parse_corefile(configuration.files))
     balancers = {each["metadata"]["name"]: balancer_addresses(each) for each in services if _serves_dns(each)}
-    logs = [_complaints(cluster, pod["metadata"]["name"], reload_s) for pod in servers]
-    return Listed(
+    logs = [_fetch_log_errors(cluster, pod["metadata"]["name"], reload_s) for pod in servers]
+    return DnsObjects(
         configuration=configuration,
         servers=tuple(
             read_server(cluster.region, pod, log if isinstance(log, tuple) else ())
@@ -215,7 +215,7 @@ def list_dns(cluster: Cluster, plan: Plan) -> Listed:
             and service["metadata"]["name"] in (database.service, database.public_service)
         ),
         members=tuple(
-            DatabaseMember(cluster.region, pod["metadata"]["name"], namespace, ipv4_of(pod), ready=is_ready(pod))
+            DatabasePodDns(cluster.region, pod["metadata"]["name"], namespace, ipv4_of(pod), ready=is_ready(pod))
             for pod in pods
             if is_member(pod, database, cluster.region) and not pod["metadata"].get("deletionTimestamp")
         ),
@@ -249,7 +249,7 @@ def read_configuration(cluster: Cluster) -> DnsConfiguration:
     path = f"/api/v1/namespaces/{DNS_NAMESPACE}/configmaps"
     config_map = cluster.get(f"{path}/{COREDNS_CONFIG}")
     data = config_map.get("data") or {}
-    owner = (config_map["metadata"].get("annotations") or {}).get(OWNER, "")
+    owner = (config_map["metadata"].get("annotations") or {}).get(K3S_OWNER_ANNOTATION, "")
     try:
         custom = cluster.get(f"{path}/{COREDNS_CUSTOM}")
     except ApiError as error:
@@ -267,29 +267,29 @@ def read_configuration(cluster: Cluster) -> DnsConfiguration:
 
 def _reconciler(config_map: KubeObject) -> str:
     labels = config_map.get("metadata", {}).get("labels") or {}
-    return "the add-on manager" if RECONCILED in labels.items() else ""
+    return "the add-on manager" if RECONCILE_LABEL in labels.items() else ""
 
 
-def _complaints(cluster: Cluster, pod: str, reload_s: float) -> tuple[str, ...] | ProbeError:
+def _fetch_log_errors(cluster: Cluster, pod: str, reload_s: float) -> tuple[str, ...] | ProbeError:
     """Return the current configuration errors in a CoreDNS pod's log, or the error from reading it."""
     path = f"/api/v1/namespaces/{DNS_NAMESPACE}/pods/{pod}/log"
     try:
-        errors = read_complaints(cluster.text(path, tailLines=str(LOG_LINES)).splitlines())
-        if any(UNREADABLE in line for line in errors):
+        errors = parse_log_errors(cluster.text(path, tailLines=str(LOG_LINES)).splitlines())
+        if any(PARSE_FAILURE in line for line in errors):
             recent = cluster.text(path, sinceSeconds=str(round(2 * reload_s)))
-            errors = tuple(line for line in errors if UNREADABLE not in line or UNREADABLE in recent)
+            errors = tuple(line for line in errors if PARSE_FAILURE not in line or PARSE_FAILURE in recent)
         return errors
     except ProbeError as error:
         return error
 
 
-def read_complaints(lines: Sequence[str]) -> tuple[str, ...]:
+def parse_log_errors(lines: Sequence[str]) -> tuple[str, ...]:
     """Return the distinct configuration errors logged since the last start or successful reload."""
     errors: dict[str, None] = {}
     for line in lines:
         if "Reloading complete" in line or line.startswith("CoreDNS-"):
             errors.clear()
-        elif any(marker in line for marker in COMPLAINTS):
+        elif any(marker in line for marker in LOG_ERROR_MARKERS):
             errors[line.strip()] = None
     return tuple(errors)
 
@@ -320,7 +320,7 @@ def read_frontends(
     services: Iterable[KubeObject],
     nodes: Iterable[KubeObject],
     balancers: Mapping[str, Sequence[IPv4Address]],
-) -> Iterator[DnsEntrance]:
+) -> Iterator[DnsFrontend]:
     """Yield the ClusterIPs, NodePorts and load balancers of the Services that select the DNS pods.
 
     `balancers` maps Service names to their load balancer addresses.
@@ -329,7 +329,7 @@ def read_frontends(
         address
         for node in nodes
         for item in node.get("status", {}).get("addresses") or []
-        if item["type"] == "InternalIP" and (address := read_address(item["address"]))
+        if item["type"] == "InternalIP" and (address := parse_ipv4(item["address"]))
     ]
     for service in filter(_serves_dns, services):
         spec, name = service["spec"], service["metadata"]["name"]
@@ -337,12 +337,12 @@ def read_frontends(
             if port.get("targetPort", port["port"]) not in (DNS_PORT, "dns", "dns-tcp") and port["port"] != DNS_PORT:
                 continue
             protocol = ProbeProtocol(port.get("protocol", "TCP").lower())
-            if cluster_ip := read_address(spec.get("clusterIP")):
-                yield DnsEntrance(region, name, cluster_ip, port["port"], protocol, internal=True)
+            if cluster_ip := parse_ipv4(spec.get("clusterIP")):
+                yield DnsFrontend(region, name, cluster_ip, port["port"], protocol, internal=True)
             for address in addresses if port.get("nodePort") else ():
-                yield DnsEntrance(region, name, address, port["nodePort"], protocol, internal=False)
+                yield DnsFrontend(region, name, address, port["nodePort"], protocol, internal=False)
             for address in balancers.get(name, ()):
-                yield DnsEntrance(region, name, address, port["port"], protocol, internal=False, balancer=True)
+                yield DnsFrontend(region, name, address, port["port"], protocol, internal=False, balancer=True)
 
 
 def read_service(region: str, service: KubeObject) -> DatabaseService:
@@ -354,14 +354,14 @@ def read_service(region: str, service: KubeObject) -> DatabaseService:
         service["metadata"]["name"],
         headless=spec.get("clusterIP") == "None",
         publish_not_ready=bool(spec.get("publishNotReadyAddresses")),
-        address=read_address(spec.get("clusterIP")),
+        address=parse_ipv4(spec.get("clusterIP")),
         ports=tuple((port.get("name", ""), port["port"]) for port in spec.get("ports") or []),
     )
 
 
-def _ask(
-    mesh: Mesh, probe_set: ProbeSet, by_region: Mapping[str, Listed]
-) -> tuple[tuple[DnsAnswer, ...], tuple[Gap, ...]]:
+def _query_from_pods(
+    mesh: Mesh, probe_set: ProbeSet, by_region: Mapping[str, DnsObjects]
+) -> tuple[tuple[DnsResponse, ...], tuple[Gap, ...]]:
     """Run each region's queries from one of its probe pods."""
     plan = mesh.fleet.plan
     clients = {pod.region: pod for pod in reversed(first_on_each_node(probe_set))}
@@ -373,14 +373,14 @@ def _ask(
     databases = Capability.DATABASE_PODS in mesh.fleet.capabilities
     limit = plan.budgets.dns_answer.total_seconds()
 
-    def run(cluster: Cluster, pod: ProbePod) -> list[DnsAnswer]:
-        return ask_patiently(
-            lambda queries: ask_names(cluster, pod, queries),
-            lambda: list(questions_of(plan, pod.region, by_region, databases=databases)),
+    def run(cluster: Cluster, pod: ProbePod) -> list[DnsResponse]:
+        return query_with_retry(
+            lambda queries: send_queries(cluster, pod, queries),
+            lambda: list(build_queries(plan, pod.region, by_region, databases=databases)),
             limit,
         )
 
-    responses: list[DnsAnswer] = []
+    responses: list[DnsResponse] = []
     for pod, result in mesh.each(clients.values(), lambda pod: pod.region, run):
         if isinstance(result, ProbeError):
             gaps.append(Gap(pod.region, f"DNS queries from {pod.name}", str(result), ("responses",)))
@@ -389,22 +389,24 @@ def _ask(
     return tuple(responses), tuple(gaps)
 
 
-def ask_names(
-    cluster: Cluster, pod: ProbePod, queries: Sequence[Question], *, timeout: float = TIMEOUT_S
-) -> list[DnsAnswer]:
+def send_queries(
+    cluster: Cluster, pod: ProbePod, queries: Sequence[DnsQuery], *, timeout: float = TIMEOUT_S
+) -> list[DnsResponse]:
     """Send queries concurrently from a probe pod and return the results in order. `timeout` is in seconds.
 
     Raises:
         ProbeError: the agent or its positive control failed.
     """
     operation = {"op": "dns", "queries": [each.spec for each in queries], "timeout": timeout, "tries": TRIES}
-    responses = ask_probe(cluster, pod, operation, within=WITHIN)["answers"]
-    return [read_answer(pod, each, result) for each, result in zip(queries, responses, strict=True)]
+    responses = run_operation(cluster, pod, operation, within=AGENT_TIMEOUT)["answers"]
+    return [read_dns_response(pod, each, result) for each, result in zip(queries, responses, strict=True)]
 
 
-def ask_patiently(
-    send: Callable[[Sequence[Question]], list[DnsAnswer]], make_queries: Callable[[], Sequence[Question]], limit: float
-) -> list[DnsAnswer]:
+def query_with_retry(
+    send: Callable[[Sequence[DnsQuery]], list[DnsResponse]],
+    make_queries: Callable[[], Sequence[DnsQuery]],
+    limit: float,
+) -> list[DnsResponse]:
     """Send queries, and retry once those that return SERVFAIL or respond late.
 
     The retry separates misconfiguration from a lost upstream packet or a briefly overloaded node.
@@ -427,27 +429,29 @@ def ask_patiently(
     return responses
 
 
-def questions_of(plan: Plan, region: str, by_region: Mapping[str, Listed], *, databases: bool) -> Iterator[Question]:
+def build_queries(
+    plan: Plan, region: str, by_region: Mapping[str, DnsObjects], *, databases: bool
+) -> Iterator[DnsQuery]:
     """Yield the queries to send from a region. Database names are included only if `databases` is set."""
     resolver = plan.region(region).dns_address
     nonce = secrets.token_hex(4)  # avoids negative caching
 
-    def local(purpose: Purpose, name: str, owner: str, **options: Any) -> Question:
-        return Question(resolver, DNS_PORT, region, False, purpose, name, owner, **options)
+    def local(purpose: QueryPurpose, name: str, owner: str, **options: Any) -> DnsQuery:
+        return DnsQuery(resolver, DNS_PORT, region, False, purpose, name, owner, **options)
 
-    yield local(Purpose.LOCAL, LOCAL_NAME, region)
+    yield local(QueryPurpose.LOCAL, LOCAL_NAME, region)
     if plan.external_name:
-        yield local(Purpose.EXTERNAL, plan.external_name, "")
+        yield local(QueryPurpose.EXTERNAL, plan.external_name, "")
     for other in plan.regions:
         zone = zone_of(plan, other.name)
         if databases:
-            yield from _database_questions(plan, other.name, local)
+            yield from _database_queries(plan, other.name, local)
         if other.name == region:
             continue
         # UDP and TCP share the cache, so each needs its own name.
         for protocol in (ProbeProtocol.UDP, ProbeProtocol.TCP):
             name = f"absent-{nonce}-{protocol.value}.{zone}"
-            yield local(Purpose.ABSENT, name, other.name, protocol=protocol)
+            yield local(QueryPurpose.ABSENT, name, other.name, protocol=protocol)
         dns_pod = (
             next((server for server in by_region[other.name].servers if server.address), None)
             if other.name in by_region
@@ -455,27 +459,27 @@ def questions_of(plan: Plan, region: str, by_region: Mapping[str, Listed], *, da
         )
         if dns_pod:
             host = str(dns_pod.address).replace(".", "-")
-            yield local(Purpose.PRIVATE, f"{host}.kube-dns.{DNS_NAMESPACE}.{SERVICE_DOMAIN}", other.name)
+            yield local(QueryPurpose.PRIVATE, f"{host}.kube-dns.{DNS_NAMESPACE}.{SERVICE_DOMAIN}", other.name)
     if region in by_region:
-        yield from _direct_questions(plan, by_region[region], f"absent-{nonce}")
+        yield from _direct_queries(plan, by_region[region], f"absent-{nonce}")
 
 
-def _database_questions(plan: Plan, owner: str, local: Callable[..., Question]) -> Iterator[Question]:
+def _database_queries(plan: Plan, owner: str, local: Callable[..., DnsQuery]) -> Iterator[DnsQuery]:
     database, zone = database_of(plan), zone_of(plan, owner)
     for protocol in (ProbeProtocol.UDP, ProbeProtocol.TCP):
         query = partial(local, owner=owner, protocol=protocol)
         for number in range(database.replicas):
-            yield query(Purpose.DATABASE_POD, f"{database.service}-{number}.{database.service}.{zone}")
-        yield query(Purpose.DATABASE_MEMBERS, f"{database.service}.{zone}")
-        yield query(Purpose.DATABASE_PORTS, f"_grpc._tcp.{database.service}.{zone}", kind="SRV")
-        yield query(Purpose.DATABASE_PUBLIC, f"{database.public_service}.{zone}")
+            yield query(QueryPurpose.DATABASE_POD, f"{database.service}-{number}.{database.service}.{zone}")
+        yield query(QueryPurpose.DATABASE_MEMBERS, f"{database.service}.{zone}")
+        yield query(QueryPurpose.DATABASE_PORTS, f"_grpc._tcp.{database.service}.{zone}", kind="SRV")
+        yield query(QueryPurpose.DATABASE_PUBLIC, f"{database.public_service}.{zone}")
 
 
-def _direct_questions(plan: Plan, objects: Listed, host: str) -> Iterator[Question]:
+def _direct_queries(plan: Plan, objects: DnsObjects, host: str) -> Iterator[DnsQuery]:
     """Yield a UDP and a TCP query for each upstream of a planned zone."""
     regions = {zone_of(plan, region.name): region.name for region in plan.regions}
     seen: set[tuple[IPv4Address, int]] = set()
-    for rule in zone_forwards(parse(objects.configuration.files)):
+    for rule in zone_forwards(parse_corefile(objects.configuration.files)):
         if rule.zone not in regions:
             continue
         for address, port in rule.forward.targets:
@@ -485,15 +489,15 @@ def _direct_questions(plan: Plan, objects: Listed, host: str) -> Iterator[Questi
             region = regions[rule.zone]
             for protocol in (ProbeProtocol.UDP, ProbeProtocol.TCP):
                 name = f"{host}.{rule.zone}"
-                yield Question(address, port, region, True, Purpose.ABSENT, name, region, protocol=protocol)
+                yield DnsQuery(address, port, region, True, QueryPurpose.ABSENT, name, region, protocol=protocol)
 
 
-def read_answer(pod: ProbePod, query: Question, result: Mapping[str, Any]) -> DnsAnswer:
+def read_dns_response(pod: ProbePod, query: DnsQuery, result: Mapping[str, Any]) -> DnsResponse:
     """Convert the agent's result for a query."""
     records = [*result.get("answers", ()), *(result.get("additional", ()) if query.kind == "SRV" else ())]
-    addresses = [address for _, kind, _, value in records if kind == "A" and (address := read_address(value))]
+    addresses = [address for _, kind, _, value in records if kind == "A" and (address := parse_ipv4(value))]
     services = [value.split() for _, kind, _, value in result.get("answers", ()) if kind == "SRV"]
-    return DnsAnswer(
+    return DnsResponse(
         source=pod.endpoint,
         server=query.server,
         server_region=query.server_region,
@@ -515,22 +519,24 @@ def read_answer(pod: ProbePod, query: Question, result: Mapping[str, Any]) -> Dn
     )
 
 
-def _ask_members(mesh: Mesh, members: Sequence[DatabaseMember]) -> tuple[tuple[DatabaseMember, ...], tuple[Gap, ...]]:
+def _resolve_in_database_pods(
+    mesh: Mesh, members: Sequence[DatabasePodDns]
+) -> tuple[tuple[DatabasePodDns, ...], tuple[Gap, ...]]:
     """Look up the pod's FQDN and the join list inside each database pod."""
     if Capability.DATABASE_PODS not in mesh.fleet.capabilities:
         return (), ()
     plan = mesh.fleet.plan
     names = join_list(plan)
 
-    def run(cluster: Cluster, member: DatabaseMember) -> str:
+    def run(cluster: Cluster, member: DatabasePodDns) -> str:
         command = ["/bin/sh", "-c", MEMBER_SCRIPT, "sh", *names]
-        process = cluster.exec(member.namespace, member.pod, command, within=MEMBER_WITHIN)
+        process = cluster.exec(member.namespace, member.pod, command, within=EXEC_TIMEOUT)
         if process.exit_code:
             output = (process.stderr or process.stdout).decode("utf-8", "replace").strip()
             raise ProbeError(f"/bin/sh failed with exit code {process.exit_code}: {output}")
         return process.stdout.decode("utf-8", "replace")
 
-    resolved: list[DatabaseMember] = []
+    resolved: list[DatabasePodDns] = []
     gaps: list[Gap] = []
     for member, result in mesh.each(members, lambda member: member.region, run):
         if isinstance(result, ProbeError):
@@ -553,7 +559,7 @@ def join_list(plan: Plan) -> list[str]:
     ]
 
 
-def read_member(member: DatabaseMember, lines: Sequence[str]) -> DatabaseMember:
+def read_member(member: DatabasePodDns, lines: Sequence[str]) -> DatabasePodDns:
     """Return the pod with the parsed output of `MEMBER_SCRIPT` added."""
     words = [line.split() for line in lines[1:]]
     options = [option for line in words if line[:1] == ["options"] for option in line[1:]]
@@ -561,22 +567,22 @@ def read_member(member: DatabaseMember, lines: Sequence[str]) -> DatabaseMember:
     return replace(
         member,
         full_name=lines[0].strip() if lines else "",
-        short_names=tuple((line[1], read_address("".join(line[2:3]))) for line in words if line[:1] == ["="]),
+        short_names=tuple((line[1], parse_ipv4("".join(line[2:3]))) for line in words if line[:1] == ["="]),
         search=tuple(name for line in words if line[:1] == ["search"] for name in line[1:]),
         ndots=int(dots[-1]) if dots and dots[-1].isdigit() else 1,
         lookup_error=next((" ".join(line[1:]) for line in words if line[:1] == ["!"]), ""),
     )
 
 
-def _see_namespaces(
-    mesh: Mesh, by_region: Mapping[str, Listed]
+def _find_namespaces(
+    mesh: Mesh, by_region: Mapping[str, DnsObjects]
 ) -> tuple[tuple[tuple[str, tuple[str, ...]], ...], tuple[Gap, ...]]:
     """Return the planned or forwarded namespaces that exist in each cluster."""
     plan = mesh.fleet.plan
     names = {namespace_of(plan, region.name) for region in plan.regions}
     for objects in by_region.values():
-        for rule in zone_forwards(parse(objects.configuration.files)):
-            if within(rule.zone, SERVICE_DOMAIN) and rule.zone != SERVICE_DOMAIN:
+        for rule in zone_forwards(parse_corefile(objects.configuration.files)):
+            if in_zone(rule.zone, SERVICE_DOMAIN) and rule.zone != SERVICE_DOMAIN:
                 names.add(rule.zone.removesuffix(f".{SERVICE_DOMAIN}").rpartition(".")[2])
 
     def find_existing(cluster: Cluster) -> tuple[str, ...]:
@@ -592,12 +598,12 @@ def _see_namespaces(
     return tuple(namespaces), tuple(gaps)
 
 
-OutsideAnswers = tuple[tuple[str, IPv4Address, int, ProbeOutcome], ...]
+InternetResults = tuple[tuple[str, IPv4Address, int, ProbeOutcome], ...]
 
 
-def _ask_from_outside(mesh: Mesh, by_region: Mapping[str, Listed]) -> tuple[OutsideAnswers, tuple[Gap, ...]]:
+def _query_from_internet(mesh: Mesh, by_region: Mapping[str, DnsObjects]) -> tuple[InternetResults, tuple[Gap, ...]]:
     """Query the nodes' public addresses from the first internet vantage point."""
-    vantages = outposts(mesh.fleet, Stand.INTERNET)[:1]
+    vantages = list_vantage_points(mesh.fleet, VantageKind.INTERNET)[:1]
     if not vantages:
         return (), ()
     targets, gaps = outside_targets(mesh.networks(), by_region)
@@ -615,7 +621,7 @@ def _ask_from_outside(mesh: Mesh, by_region: Mapping[str, Listed]) -> tuple[Outs
     if vantages[0].address is not None:
         operation["source"] = str(vantages[0].address)
     try:
-        (result,) = run_agent_at(vantages[0], [operation], within=WITHIN).operations
+        (result,) = run_agent_at(vantages[0], [operation], within=AGENT_TIMEOUT).operations
         if "error" in result:
             raise ProbeError(f"{vantages[0].name}: {result['error']}")
     except ProbeError as error:
@@ -626,7 +632,7 @@ def _ask_from_outside(mesh: Mesh, by_region: Mapping[str, Listed]) -> tuple[Outs
 
 
 def outside_targets(
-    networks: Networks, by_region: Mapping[str, Listed]
+    networks: CloudNetworks, by_region: Mapping[str, DnsObjects]
 ) -> tuple[list[tuple[str, IPv4Address, int]], list[Gap]]:
     """Return the (region, public address, port) targets to query from the internet, and the gaps.
 
@@ -642,5 +648,5 @@ def outside_targets(
     return targets, [replace(gap, parts=("outside",)) for gap in networks.gaps if gap.region not in known]
 
 
-def _public_ports(objects: Listed) -> set[int]:
+def _public_ports(objects: DnsObjects) -> set[int]:
     return {DNS_PORT} | {frontend.port for frontend in objects.frontends if not frontend.internal}

@@ -8,35 +8,35 @@ from math import ceil
 from typing import Any
 
 from analysis.core.plan import DatabasePlan
-from analysis.facts import NodeRoom
+from analysis.facts import NodeCapacity
 from kube.cluster import Cluster, KubeObject
 from probes.observers.formation.members import is_member
 from probes.quantity import parse_quantity
 
 CPU, MEMORY = "cpu", "memory"
-ENDED = ("Succeeded", "Failed")
-KEEPING_OUT = ("NoSchedule", "NoExecute")
+TERMINAL_PHASES = ("Succeeded", "Failed")
+BLOCKING_EFFECTS = ("NoSchedule", "NoExecute")
 
 
-def read_rooms(cluster: Cluster, database: DatabasePlan) -> tuple[NodeRoom, ...]:
+def read_node_capacities(cluster: Cluster, database: DatabasePlan) -> tuple[NodeCapacity, ...]:
     """Return the capacity of each node that is eligible for database pods. Raises ApiError."""
     reserved: defaultdict[str, dict[str, int]] = defaultdict(dict)
     members = []
     for pod in cluster.items("/api/v1/pods"):
         if is_member(pod, database, cluster.region):
             members.append(pod["spec"])
-        elif (node := pod["spec"].get("nodeName")) and (pod.get("status") or {}).get("phase") not in ENDED:
-            for resource, amount in requested(pod).items():
+        elif (node := pod["spec"].get("nodeName")) and (pod.get("status") or {}).get("phase") not in TERMINAL_PHASES:
+            for resource, amount in pod_requests(pod).items():
                 reserved[node][resource] = reserved[node].get(resource, 0) + amount
     nodes = cluster.items("/api/v1/nodes")
     return tuple(
-        NodeRoom(
+        NodeCapacity(
             cluster.region,
             node["metadata"]["name"],
-            cpu=thousandths(allocatable[CPU]),
-            memory=whole(allocatable[MEMORY]),
-            cpu_taken=reserved[node["metadata"]["name"]].get(CPU, 0),
-            memory_taken=reserved[node["metadata"]["name"]].get(MEMORY, 0),
+            cpu=parse_millicores(allocatable[CPU]),
+            memory=parse_bytes(allocatable[MEMORY]),
+            cpu_requested=reserved[node["metadata"]["name"]].get(CPU, 0),
+            memory_requested=reserved[node["metadata"]["name"]].get(MEMORY, 0),
         )
         for node in nodes
         if all(may_run_on(node, pod) for pod in members[:1]) and (allocatable := node["status"].get("allocatable"))
@@ -48,7 +48,7 @@ def may_run_on(node: KubeObject, pod_spec: Mapping[str, Any]) -> bool:
     spec, labels = node.get("spec") or {}, node["metadata"].get("labels") or {}
     if not (pod_spec.get("nodeSelector") or {}).items() <= labels.items():
         return False
-    taints = [taint for taint in spec.get("taints") or () if taint.get("effect") in KEEPING_OUT]
+    taints = [taint for taint in spec.get("taints") or () if taint.get("effect") in BLOCKING_EFFECTS]
     if spec.get("unschedulable"):
         taints.append({"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"})
     tolerations = pod_spec.get("tolerations") or ()
@@ -63,7 +63,7 @@ def _tolerates(toleration: Mapping[str, Any], taint: Mapping[str, Any]) -> bool:
     return toleration.get("key") == taint["key"] and (toleration.get("value") or "") == (taint.get("value") or "")
 
 
-def requested(pod: KubeObject) -> dict[str, int]:
+def pod_requests(pod: KubeObject) -> dict[str, int]:
     """Return a pod's effective "cpu" (millicores) and "memory" (bytes) requests, omitting unset ones.
 
     The effective request is the larger of the containers' sum and the largest init container's request.
@@ -82,15 +82,15 @@ def requested(pod: KubeObject) -> dict[str, int]:
 def _requests(container: KubeObject) -> dict[str, int]:
     resources = container.get("resources") or {}
     values = {**(resources.get("limits") or {}), **(resources.get("requests") or {})}  # requests default to limits
-    parsers = {CPU: thousandths, MEMORY: whole}
+    parsers = {CPU: parse_millicores, MEMORY: parse_bytes}
     return {resource: parse(values[resource]) for resource, parse in parsers.items() if resource in values}
 
 
-def thousandths(quantity: str | int) -> int:
+def parse_millicores(quantity: str | int) -> int:
     """Parse a Kubernetes quantity into millicores, rounded up."""
     return ceil(parse_quantity(quantity) * 1000)
 
 
-def whole(quantity: str | int) -> int:
+def parse_bytes(quantity: str | int) -> int:
     """Parse a Kubernetes quantity into bytes, rounded up."""
     return ceil(parse_quantity(quantity))

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from analysis.core.plan import DatabasePlan
 from analysis.facts import COCKROACHDB, Database, Gap
-from analysis.formation.members import Member, database_of, member_of
+from analysis.formation.members import PlannedMember, database_of, member_of
 from kube.cluster import KubeObject
 from kube.errors import ProbeError
 from probes.database.factory import open_database
@@ -19,7 +19,7 @@ from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
 
 if TYPE_CHECKING:
-    from probes.database.cockroachdb.init import Shell
+    from probes.database.cockroachdb.init import ClientContainer
 
 
 def observe_database(mesh: Mesh, probe_set: ProbeSet) -> Database:
@@ -40,11 +40,11 @@ def observe_database(mesh: Mesh, probe_set: ProbeSet) -> Database:
             facts = database.observe()
             failure = tunnels.failure()
         if not failure:
-            return initialised_again(mesh, facts) if facts.engine == COCKROACHDB else facts
+            return probe_second_init(mesh, facts) if facts.engine == COCKROACHDB else facts
     raise ProbeError(failure)
 
 
-def initialised_again(mesh: Mesh, facts: Database) -> Database:
+def probe_second_init(mesh: Mesh, facts: Database) -> Database:
     """Add the result of running `cockroach init` against a live node.
 
     No other pod is ever used: one that has not joined would accept the command and form a second cluster.
@@ -61,15 +61,15 @@ def initialised_again(mesh: Mesh, facts: Database) -> Database:
         pods = cluster.items(f"/api/v1/namespaces/{database.namespace(member.region)}/pods")
     except ProbeError as error:
         return replace(facts, gaps=(*facts.gaps, Gap("", "a second init", str(error), ("init",))))
-    return replace(facts, init=(try_init(cluster, member, database, _shell(pods, member, database)),))
+    return replace(facts, init=(try_init(cluster, member, database, _choose_container(pods, member, database)),))
 
 
-def _shell(pods: Sequence[KubeObject], member: Member, database: DatabasePlan) -> Shell:
+def _choose_container(pods: Sequence[KubeObject], member: PlannedMember, database: DatabasePlan) -> ClientContainer:
     """Prefer a client pod, and fall back to the member's own container."""
-    from probes.database.cockroachdb.init import Shell, clients
+    from probes.database.cockroachdb.init import ClientContainer, find_client_containers
 
-    for container in clients(pods, database):
+    for container in find_client_containers(pods, database):
         return container
     containers = next((pod["spec"]["containers"] for pod in pods if pod["metadata"]["name"] == member.pod), None)
     name = database_container(containers, database.service)["name"] if containers else database.service
-    return Shell(member.pod, name, database.certificate_folder)
+    return ClientContainer(member.pod, name, database.certificate_folder)

@@ -11,7 +11,7 @@ from probes.runtime.deploy import ipv4_of
 
 
 @dataclass(frozen=True)
-class Member:
+class MemberPod:
     """An existing database pod.
 
     Attributes:
@@ -23,22 +23,22 @@ class Member:
     region: str
     namespace: str
     name: str
-    full_name: str
+    fqdn: str
     address: IPv4Address | None
-    folders: tuple[str, ...]
+    mount_paths: tuple[str, ...]
 
 
-def list_members(cluster: Cluster, plan: DatabasePlan) -> list[Member]:
+def list_members(cluster: Cluster, plan: DatabasePlan) -> list[MemberPod]:
     """Return the pods of the database's StatefulSet, except terminating ones. Raises ApiError."""
     namespace = plan.namespace(cluster.region)
     return [
-        Member(
+        MemberPod(
             cluster.region,
             namespace,
             pod["metadata"]["name"],
-            plan.pod_name(cluster.region, pod["metadata"]["name"]),
+            plan.pod_fqdn(cluster.region, pod["metadata"]["name"]),
             ipv4_of(pod),
-            mounted_folders(pod, plan),
+            key_search_paths(pod, plan),
         )
         for pod in cluster.items(f"/api/v1/namespaces/{namespace}/pods")
         if is_member(pod, plan, cluster.region) and not pod["metadata"].get("deletionTimestamp")
@@ -52,7 +52,7 @@ def is_member(pod: KubeObject, database: DatabasePlan, region: str) -> bool:
     return bool(metadata["namespace"] == database.namespace(region) and ordinal.isdigit())
 
 
-def mounted_folders(pod: KubeObject, plan: DatabasePlan) -> tuple[str, ...]:
+def key_search_paths(pod: KubeObject, plan: DatabasePlan) -> tuple[str, ...]:
     """Return the planned certificate directory and all mount paths except those of PersistentVolumeClaims."""
     claimed = {volume["name"] for volume in pod["spec"].get("volumes") or [] if "persistentVolumeClaim" in volume}
     mounts = (mount for container in pod["spec"]["containers"] for mount in container.get("volumeMounts") or [])

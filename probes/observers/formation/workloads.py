@@ -10,23 +10,23 @@ from typing import Any
 
 from analysis.core.plan import DatabasePlan
 from analysis.facts import (
-    Binding,
+    BindingSubject,
     DatabasePod,
     DisruptionBudget,
     Gap,
+    RoleBinding,
     StatefulSet,
     StorageClass,
-    Subject,
     VolumeClaim,
     Workloads,
 )
-from analysis.formation.join_list import expand, join_variables
+from analysis.formation.join_list import expand_variables, join_variables
 from analysis.formation.members import database_of
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
-from probes.observers.formation.capacity import CPU, MEMORY, read_rooms, requested, whole
+from probes.observers.formation.capacity import CPU, MEMORY, parse_bytes, pod_requests, read_node_capacities
 from probes.observers.formation.members import is_member
-from probes.observers.observer import joined
+from probes.observers.observer import merge_facts
 from probes.runtime.deploy import is_ready
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
@@ -48,7 +48,7 @@ def observe_database_workloads(mesh: Mesh, probe_set: ProbeSet) -> Workloads:
     readers: dict[tuple[str, ...], Callable[[Cluster], Workloads]] = {
         ("stateful_sets", "service_accounts"): lambda cluster: read_stateful_sets(cluster, database),
         ("pods",): lambda cluster: Workloads(pods=read_pods(cluster, database)),
-        ("capacities",): lambda cluster: Workloads(capacities=read_rooms(cluster, database)),
+        ("capacities",): lambda cluster: Workloads(capacities=read_node_capacities(cluster, database)),
         ("claims",): lambda cluster: read_claims(cluster, database),
         ("storage_classes",): read_storage_classes,
         ("budgets",): lambda cluster: read_budgets(cluster, database),
@@ -62,7 +62,7 @@ def observe_database_workloads(mesh: Mesh, probe_set: ProbeSet) -> Workloads:
         for (region, parts), result in results
         if isinstance(result, ProbeError)
     ]
-    return joined(
+    return merge_facts(
         Workloads, [*(result for _, result in results if isinstance(result, Workloads)), Workloads(gaps=tuple(gaps))]
     )
 
@@ -90,7 +90,7 @@ def read_stateful_set(region: str, obj: KubeObject) -> StatefulSet:
         region,
         metadata["namespace"],
         metadata["name"],
-        wanted=spec.get("replicas", 1),
+        replicas=spec.get("replicas", 1),
         ready=(obj.get("status") or {}).get("readyReplicas", 0),
         image=container["image"],
         command=command,
@@ -108,7 +108,7 @@ def _literal_environment(container: KubeObject, namespace: str) -> dict[str, str
     for variable in container.get("env") or ():
         name, source = variable["name"], variable.get("valueFrom")
         if not source:
-            values[name] = expand(variable.get("value", ""), values, shell=False)
+            values[name] = expand_variables(variable.get("value", ""), values, shell=False)
         elif source.get("fieldRef", {}).get("fieldPath") == "metadata.namespace":
             values[name] = namespace
         else:
@@ -127,7 +127,7 @@ def database_container(containers: Iterable[KubeObject], name: str) -> KubeObjec
 
 def read_pods(cluster: Cluster, database: DatabasePlan) -> tuple[DatabasePod, ...]:
     """Read the database's pods, sorted by ordinal. Raises ApiError."""
-    pods = [pod for pod in _own_pods(cluster, database) if is_member(pod, database, cluster.region)]
+    pods = [pod for pod in _namespace_pods(cluster, database) if is_member(pod, database, cluster.region)]
     pods.sort(key=lambda pod: int(pod["metadata"]["name"].rpartition("-")[2]))
     return tuple(read_pod(cluster.region, pod, database) for pod in pods)
 
@@ -139,7 +139,7 @@ def read_pod(region: str, pod: KubeObject, database: DatabasePlan) -> DatabasePo
     states = {state["name"]: state for state in status.get("containerStatuses") or []}
     state = states.get(container["name"]) or {}
     running = (state.get("state") or {}).get("running") or {}
-    requests = requested(pod)
+    requests = pod_requests(pod)
     return DatabasePod(
         region,
         metadata["namespace"],
@@ -163,10 +163,10 @@ def read_claims(cluster: Cluster, database: DatabasePlan) -> Workloads:
     """Read the PersistentVolumeClaims of the database's pods. Raises ApiError."""
     namespace = database.namespace(cluster.region)
     items = cluster.items(f"/api/v1/namespaces/{namespace}/persistentvolumeclaims")
-    return Workloads(claims=tuple(read_claim(cluster.region, obj) for obj in items if _of_member(obj, database)))
+    return Workloads(claims=tuple(read_claim(cluster.region, obj) for obj in items if _is_member_claim(obj, database)))
 
 
-def _of_member(claim: KubeObject, database: DatabasePlan) -> bool:
+def _is_member_claim(claim: KubeObject, database: DatabasePlan) -> bool:
     """Match the name TEMPLATE-STATEFULSET-ORDINAL."""
     stem, _, ordinal = claim["metadata"]["name"].rpartition("-")
     return bool(stem.endswith(f"-{database.service}") and ordinal.isdigit())
@@ -181,8 +181,8 @@ def read_claim(region: str, obj: KubeObject) -> VolumeClaim:
         obj["metadata"]["namespace"],
         obj["metadata"]["name"],
         phase=status.get("phase") or "Pending",
-        wanted=_requested_storage(obj),
-        size=None if size is None else whole(size),
+        requested=_requested_storage(obj),
+        size=None if size is None else parse_bytes(size),
         storage_class=spec.get("storageClassName") or "",
     )
 
@@ -205,7 +205,7 @@ def _is_default(storage_class: KubeObject) -> bool:
 def read_budgets(cluster: Cluster, database: DatabasePlan) -> Workloads:
     """Read the PodDisruptionBudgets of the database's namespace. Raises ApiError."""
     namespace = database.namespace(cluster.region)
-    pods = [pod for pod in _own_pods(cluster, database) if is_member(pod, database, cluster.region)]
+    pods = [pod for pod in _namespace_pods(cluster, database) if is_member(pod, database, cluster.region)]
     items = cluster.items(f"/apis/policy/v1/namespaces/{namespace}/poddisruptionbudgets")
     return Workloads(budgets=tuple(read_budget(cluster.region, obj, pods) for obj in items))
 
@@ -253,14 +253,16 @@ def read_bindings(cluster: Cluster, database: DatabasePlan) -> Workloads:
     return Workloads(bindings=tuple(read_binding(cluster.region, obj) for obj in (*local, *cluster_wide)))
 
 
-def read_binding(region: str, obj: KubeObject) -> Binding:
+def read_binding(region: str, obj: KubeObject) -> RoleBinding:
     """Convert a RoleBinding or ClusterRoleBinding object to a fact."""
     metadata = obj["metadata"]
     subjects = [
-        Subject(subject.get("kind") or "", subject.get("namespace") or "", subject["name"])
+        BindingSubject(subject.get("kind") or "", subject.get("namespace") or "", subject["name"])
         for subject in obj.get("subjects") or ()
     ]
-    return Binding(region, metadata.get("namespace") or "", metadata["name"], obj["roleRef"]["name"], tuple(subjects))
+    return RoleBinding(
+        region, metadata.get("namespace") or "", metadata["name"], obj["roleRef"]["name"], tuple(subjects)
+    )
 
 
 def read_namespaces(cluster: Cluster, names: Iterable[str]) -> Workloads:
@@ -269,10 +271,10 @@ def read_namespaces(cluster: Cluster, names: Iterable[str]) -> Workloads:
     return Workloads(namespaces=tuple((cluster.region, name) for name in existing))
 
 
-def _own_pods(cluster: Cluster, database: DatabasePlan) -> list[KubeObject]:
+def _namespace_pods(cluster: Cluster, database: DatabasePlan) -> list[KubeObject]:
     return cluster.items(f"/api/v1/namespaces/{database.namespace(cluster.region)}/pods")
 
 
 def _requested_storage(claim: KubeObject) -> int | None:
     request = ((claim["spec"].get("resources") or {}).get("requests") or {}).get("storage")
-    return None if request is None else whole(request)
+    return None if request is None else parse_bytes(request)

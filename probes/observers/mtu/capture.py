@@ -16,7 +16,7 @@ from typing import Any, TypeAlias
 from analysis.facts import CapturedPacket
 from probes.observers.mtu.crafted_packets import DISCARD_PORT, IP_IN_IP, UDP
 
-Program: TypeAlias = list[list[int]]
+BpfProgram: TypeAlias = list[list[int]]
 """Classic BPF instructions as [opcode, jt, jf, k]."""
 
 SNAP_BYTES = 256
@@ -40,21 +40,21 @@ _NEXT, _REJECT, _ACCEPT = "next", "reject", "accept"
 class _Assembler:
     """A classic BPF assembler with forward jumps to labels."""
 
-    steps: list[tuple[int, int, str, str]] = field(default_factory=list)
+    instructions: list[tuple[int, int, str, str]] = field(default_factory=list)
     labels: dict[str, int] = field(default_factory=dict)
 
-    def do(self, opcode: int, operand: int = 0, *, true: str = _NEXT, false: str = _NEXT) -> None:
-        self.steps.append((opcode, operand, true, false))
+    def emit(self, opcode: int, operand: int = 0, *, true: str = _NEXT, false: str = _NEXT) -> None:
+        self.instructions.append((opcode, operand, true, false))
 
     def label(self, name: str) -> None:
-        self.labels[name] = len(self.steps)
+        self.labels[name] = len(self.instructions)
 
-    def program(self, snap_length: int) -> Program:
+    def program(self, snap_length: int) -> BpfProgram:
         """Append the reject and accept instructions, and resolve the labels."""
         self.label(_REJECT)
-        self.do(_RETURN, 0)
+        self.emit(_RETURN, 0)
         self.label(_ACCEPT)
-        self.do(_RETURN, snap_length)
+        self.emit(_RETURN, snap_length)
         labels = dict(self.labels)
 
         def distance(index: int, name: str) -> int:
@@ -62,11 +62,11 @@ class _Assembler:
 
         return [
             [opcode, distance(index, true), distance(index, false), operand]
-            for index, (opcode, operand, true, false) in enumerate(self.steps)
+            for index, (opcode, operand, true, false) in enumerate(self.instructions)
         ]
 
 
-def capture_filter(pods: Iterable[IPv4Network], ports: Iterable[int], *, crafted: bool = True) -> Program:
+def capture_filter(pods: Iterable[IPv4Network], ports: Iterable[int], *, crafted: bool = True) -> BpfProgram:
     """Build a filter for packets that start at the IP header. An out-of-bounds load rejects the packet.
 
     Args:
@@ -78,43 +78,43 @@ def capture_filter(pods: Iterable[IPv4Network], ports: Iterable[int], *, crafted
         ValueError: there are too many CIDRs for BPF's 8-bit jump offsets.
     """
     code = _Assembler()
-    code.do(_LOAD_BYTE, 0)
-    code.do(_AND, 0xF0)
-    code.do(_IF_EQUAL, 0x40, false=_REJECT)  # version 4
+    code.emit(_LOAD_BYTE, 0)
+    code.emit(_AND, 0xF0)
+    code.emit(_IF_EQUAL, 0x40, false=_REJECT)  # version 4
     for cidr in pods:
         for offset in (12, 16):  # outer source, outer destination
-            code.do(_LOAD_WORD, offset)
-            code.do(_AND, int(cidr.netmask))
-            code.do(_IF_EQUAL, int(cidr.network_address), true=_ACCEPT)
-    code.do(_X_IS_HEADER_LENGTH, 0)
-    code.do(_LOAD_BYTE, 9)
-    code.do(_IF_EQUAL, IP_IN_IP, true="inner")
-    code.do(_IF_EQUAL, UDP, false=_REJECT)
-    code.do(_LOAD_HALF, 6)
-    code.do(_IF_ANY_BIT, 0x1FFF, true=_REJECT)  # non-initial fragments have no UDP header
-    code.do(_LOAD_HALF_AT_X, 2)
-    code.do(_IF_EQUAL, GENEVE_PORT, false="frame")
-    code.do(_LOAD_BYTE_AT_X, 8)  # skip the Geneve options
-    code.do(_AND, 0x3F)
-    code.do(_SHIFT_LEFT, 2)
-    code.do(_ADD_X)
-    code.do(_TO_X)
+            code.emit(_LOAD_WORD, offset)
+            code.emit(_AND, int(cidr.netmask))
+            code.emit(_IF_EQUAL, int(cidr.network_address), true=_ACCEPT)
+    code.emit(_X_IS_HEADER_LENGTH, 0)
+    code.emit(_LOAD_BYTE, 9)
+    code.emit(_IF_EQUAL, IP_IN_IP, true="inner")
+    code.emit(_IF_EQUAL, UDP, false=_REJECT)
+    code.emit(_LOAD_HALF, 6)
+    code.emit(_IF_ANY_BIT, 0x1FFF, true=_REJECT)  # non-initial fragments have no UDP header
+    code.emit(_LOAD_HALF_AT_X, 2)
+    code.emit(_IF_EQUAL, GENEVE_PORT, false="frame")
+    code.emit(_LOAD_BYTE_AT_X, 8)  # skip the Geneve options
+    code.emit(_AND, 0x3F)
+    code.emit(_SHIFT_LEFT, 2)
+    code.emit(_ADD_X)
+    code.emit(_TO_X)
     code.label("frame")
-    code.do(_FROM_X)
-    code.do(_ADD, 8 + 8 + 14)  # UDP; VXLAN or Geneve; Ethernet
-    code.do(_TO_X)
+    code.emit(_FROM_X)
+    code.emit(_ADD, 8 + 8 + 14)  # UDP; VXLAN or Geneve; Ethernet
+    code.emit(_TO_X)
     code.label("inner")
-    code.do(_LOAD_BYTE_AT_X, 0)
-    code.do(_IF_EQUAL, 0x45, false=_REJECT)  # probes have no IP options
-    code.do(_LOAD_BYTE_AT_X, 9)
-    code.do(_IF_EQUAL, UDP, false=_REJECT)
+    code.emit(_LOAD_BYTE_AT_X, 0)
+    code.emit(_IF_EQUAL, 0x45, false=_REJECT)  # probes have no IP options
+    code.emit(_LOAD_BYTE_AT_X, 9)
+    code.emit(_IF_EQUAL, UDP, false=_REJECT)
     if not crafted:
-        code.do(_LOAD_HALF_AT_X, 20)
-        code.do(_IF_EQUAL, DISCARD_PORT, true=_REJECT)
+        code.emit(_LOAD_HALF_AT_X, 20)
+        code.emit(_IF_EQUAL, DISCARD_PORT, true=_REJECT)
     for port in sorted(set(ports)):
         for offset in (20, 22):  # inner source port, inner destination port
-            code.do(_LOAD_HALF_AT_X, offset)
-            code.do(_IF_EQUAL, port, true=_ACCEPT)
+            code.emit(_LOAD_HALF_AT_X, offset)
+            code.emit(_IF_EQUAL, port, true=_ACCEPT)
     program = code.program(SNAP_BYTES)
     if any(jump > 255 for _, *jumps, _ in program for jump in jumps):
         raise ValueError("too many pod CIDRs for a BPF capture filter")
@@ -139,7 +139,7 @@ def dissect(data: bytes) -> CapturedPacket:
         inner = outer.payload.getlayer(IP)
     elif UdpLayer in outer:
         port = outer[UdpLayer].dport
-        tunnel = _tunnel(port, bytes(outer[UdpLayer].payload))
+        tunnel = _parse_tunnel(port, bytes(outer[UdpLayer].payload))
         if tunnel is not None:
             vni, inner = tunnel.vni, tunnel.getlayer(IP)
     return CapturedPacket(
@@ -155,7 +155,7 @@ def dissect(data: bytes) -> CapturedPacket:
     )
 
 
-def _tunnel(port: int, payload: bytes) -> Any:
+def _parse_tunnel(port: int, payload: bytes) -> Any:
     """Parse Geneve on its standard port and VXLAN on any other. Return None without an inner IP packet."""
     from scapy.layers.inet import IP
     from scapy.layers.vxlan import VXLAN
@@ -169,7 +169,7 @@ def _tunnel(port: int, payload: bytes) -> Any:
     return header if IP in header else None
 
 
-def pcap(packets: Sequence[tuple[float, bytes]]) -> str:
+def encode_pcap(packets: Sequence[tuple[float, bytes]]) -> str:
     """Return (Unix time in seconds, packet) pairs as a base64-encoded pcap file."""
     file = struct.pack("<IHHiIII", _PCAP_MAGIC, *_PCAP_VERSION, 0, 0, SNAP_BYTES, LINKTYPE_IPV4)
     for seconds, data in packets:

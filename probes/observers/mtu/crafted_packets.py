@@ -12,7 +12,7 @@ from analysis.core.plan import Encapsulation
 
 IP_IN_IP, UDP = 4, 17
 ETHERTYPE_IPV4 = 0x0800
-GENEVE_CARRIES_ETHERNET = 0x6558
+ETHERTYPE_ETHERNET_BRIDGING = 0x6558
 TTL = 64
 DISCARD_PORT = 9
 """Source port of crafted datagrams, so that any reply is discarded (RFC 863)."""
@@ -24,7 +24,7 @@ SENDER_MAC = bytes.fromhex("020000000001")
 """A locally administered address. Any source MAC works except that of the receiving device."""
 
 
-def datagram(source: IPv4Address, destination: IPv4Address, port: int, payload: bytes) -> bytes:
+def build_udp_packet(source: IPv4Address, destination: IPv4Address, port: int, payload: bytes) -> bytes:
     """Build an IPv4 packet with a UDP datagram from the discard port to `port`."""
     # Zero disables the UDP checksum.
     udp = struct.pack("!HHHH", DISCARD_PORT, port, 8 + len(payload), 0) + payload
@@ -34,7 +34,7 @@ def datagram(source: IPv4Address, destination: IPv4Address, port: int, payload: 
     return struct.pack("!BBHHHBBH", *fields, internet_checksum(header)) + addresses + udp
 
 
-def wrapped(encapsulation: Encapsulation, packet: bytes, *, vni: int | None, mac: str) -> bytes:
+def encapsulate(encapsulation: Encapsulation, packet: bytes, *, vni: int | None, mac: str) -> bytes:
     """Return the payload of the outer UDP datagram or, for IP-in-IP, of the outer IP packet.
 
     Args:
@@ -53,7 +53,7 @@ def wrapped(encapsulation: Encapsulation, packet: bytes, *, vni: int | None, mac
     if encapsulation is Encapsulation.VXLAN:
         return struct.pack("!II", 0x08 << 24, vni_field) + frame
     if encapsulation is Encapsulation.GENEVE:
-        return struct.pack("!HHI", 0, GENEVE_CARRIES_ETHERNET, vni_field) + frame
+        return struct.pack("!HHI", 0, ETHERTYPE_ETHERNET_BRIDGING, vni_field) + frame
     raise ValueError("cannot craft a tunnel packet: cni.encapsulation is none")
 
 

@@ -23,62 +23,62 @@ from ipaddress import IPv4Address
 from itertools import combinations
 from typing import Any, TypeAlias
 
-from analysis.core.fleet import Capability, Outpost, Stand
+from analysis.core.fleet import Capability, VantageKind, VantagePoint
 from analysis.core.plan import Encapsulation
 from analysis.facts import (
     Capture,
     CapturedPacket,
+    CraftedTunnelPacket,
+    EncapsulationFacts,
     Gap,
-    HandMadePacket,
     Instance,
     Node,
-    OnTheWire,
+    PacketOrigin,
     ProbeOutcome,
-    Sender,
-    TunnelEnd,
+    TunnelInterface,
 )
 from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.observers.inventory import read_node
-from probes.observers.mtu.capture import capture_filter, dissect, pcap
-from probes.observers.mtu.crafted_packets import IP_IN_IP, UDP, datagram, wrapped
+from probes.observers.mtu.capture import capture_filter, dissect, encode_pcap
+from probes.observers.mtu.crafted_packets import IP_IN_IP, UDP, build_udp_packet, encapsulate
 from probes.observers.underlay.nodes import public_nodes
 from probes.runtime.agent_client import Operation, column, run_probe
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
-from probes.runtime.vantage_point import outposts, run_agent_at
+from probes.runtime.vantage_point import list_vantage_points, run_agent_at
 
-MOST_PAIRS = 400
+MAX_PAIRS = 400
 """Target number of marked probes. In a larger mesh, the sample still includes every node."""
 
-MOST_PACKETS = 4096
+MAX_PACKETS = 4096
 """Packet limit per capture, excluding crafted packets."""
 
-MOST_BARE = 16
+MAX_LEAKED_FLOWS = 16
 """Limit per host on reported unmarked flows with an outer pod address."""
 
-CAPTURE_LIFE_S = 30.0
+CAPTURE_LIFETIME_S = 30.0
 TIMEOUT_S = 3.0
 TRIES = 3
-COPIES, APART_S = 3, 0.03
-PATIENCE_S = 2.0
+COPIES, INTERVAL_S = 3, 0.03
+DELIVERY_TIMEOUT_S = 2.0
 """Time that a pod waits for the last crafted packets."""
 
-WITHIN = timedelta(seconds=15)
+AGENT_TIMEOUT = timedelta(seconds=15)
 TUNNEL_KINDS = {Encapsulation.VXLAN: "vxlan", Encapsulation.GENEVE: "geneve", Encapsulation.IPIP: "ipip"}
-PORTS = {Encapsulation.VXLAN: 4789, Encapsulation.GENEVE: 6081, Encapsulation.IPIP: None}
+DEFAULT_PORTS = {Encapsulation.VXLAN: 4789, Encapsulation.GENEVE: 6081, Encapsulation.IPIP: None}
 """Used if the tunnel device reports no port."""
 
-UNSENT = "needs probes.capture: crafting IP-in-IP packets requires a raw socket"
-MARKED = b"mark "
-BEFORE, AFTER, STRANGE = "before", "after", "external"
+NEEDS_RAW_SOCKET = "needs probes.capture: crafting IP-in-IP packets requires a raw socket"
+MARK_PREFIX = b"mark "
+BEFORE, AFTER, EXTERNAL = "before", "after", "external"
 
-Place: TypeAlias = ProbePod | Outpost
-Answers: TypeAlias = dict[Place, tuple[dict[str, Any], ...] | ProbeError]
+AgentHost: TypeAlias = ProbePod | VantagePoint
+AgentResponses: TypeAlias = dict[AgentHost, tuple[dict[str, Any], ...] | ProbeError]
 
 
 @dataclass(frozen=True)
-class Pair:
+class MarkedProbe:
     """A UDP probe between pods of different regions. `number` is its index in the source's batch."""
 
     source: ProbePod
@@ -93,33 +93,33 @@ class Pair:
 
 
 @dataclass(frozen=True)
-class Throw:
+class Injection:
     """A crafted packet to send to `address` of the node `host`, with an inner datagram for `pod`."""
 
-    sender: Place
+    sender: AgentHost
     host: ProbePod
     pod: ProbePod
     address: IPv4Address
-    end: TunnelEnd
+    device: TunnelInterface
     number: int
 
 
-def observe_wire(mesh: Mesh, probe_set: ProbeSet) -> OnTheWire:
+def observe_encapsulation(mesh: Mesh, probe_set: ProbeSet) -> EncapsulationFacts:
     """Capture marked probes and send crafted packets, as far as capabilities allow. Probe errors become gaps."""
     if mesh.fleet.plan.encapsulation is Encapsulation.NONE:
-        return OnTheWire()
-    return _Survey(mesh, probe_set).observe()
+        return EncapsulationFacts()
+    return _EncapsulationObserver(mesh, probe_set).observe()
 
 
 @dataclass
-class _Survey:
+class _EncapsulationObserver:
     """The state of one observation."""
 
     mesh: Mesh
     probe_set: ProbeSet
     token: str = field(default_factory=lambda: secrets.token_hex(4))
     gaps: list[Gap] = field(default_factory=list)
-    failed_senders: set[Place] = field(default_factory=set)
+    failed_senders: set[AgentHost] = field(default_factory=set)
 
     def __post_init__(self) -> None:
         fleet = self.mesh.fleet
@@ -129,64 +129,66 @@ class _Survey:
         self.may_craft = self.may_capture or self.encapsulation is not Encapsulation.IPIP
         self.pods = {(pod.region, pod.node): pod for pod in first_on_each_node(self.probe_set)}
         self.hosts = [pod for pod in self.probe_set.on_hosts() if (pod.region, pod.node) in self.pods]
-        self.routers = list(outposts(fleet, Stand.ROUTER)) if self.may_capture else []
-        self.external_hosts = list(outposts(fleet, Stand.INTERNET))[:1] if self.may_craft else []
+        self.routers = list(list_vantage_points(fleet, VantageKind.ROUTER)) if self.may_capture else []
+        self.external_hosts = list(list_vantage_points(fleet, VantageKind.INTERNET))[:1] if self.may_craft else []
 
-    def observe(self) -> OnTheWire:
+    def observe(self) -> EncapsulationFacts:
         """Run the five steps."""
         self.gaps += self.probe_set.gaps
-        locations: list[Place] = [*self.hosts, *self.routers]
-        started = self._run({location: [{"op": "kernel"}, *self._capture(location)] for location in locations})
-        devices = self._tunnel_ends(started)
+        locations: list[AgentHost] = [*self.hosts, *self.routers]
+        started = self._run(
+            {location: [{"op": "kernel"}, *self._capture_operations(location)] for location in locations}
+        )
+        devices = self._read_devices(started)
         pairs = choose_pairs([self.pods[host.region, host.node] for host in self.hosts]) if self.may_capture else []
-        injections = self._throws(devices)
-        external = self._strange_throws(devices)
-        first_round = self._run({**self._probes(pairs), **self._sends(injections, BEFORE)})
-        send_errors = self._refusals(first_round, injections)
-        send_errors |= self._refusals(self._run(self._sends(external, STRANGE)), external)
+        injections = self._node_injections(devices)
+        external = self._external_injections(devices)
+        first_round = self._run({**self._probe_operations(pairs), **self._send_operations(injections, BEFORE)})
+        send_errors = self._send_errors(first_round, injections)
+        send_errors |= self._send_errors(self._run(self._send_operations(external, EXTERNAL)), external)
         stop = {
-            location: [{"op": "stop", "name": self._name}]
+            location: [{"op": "stop", "name": self._capture_name}]
             for location, response in started.items()
             if self.may_capture and not isinstance(response, ProbeError) and "error" not in response[1]
         }
-        controls = self._sends(injections, AFTER)
+        controls = self._send_operations(injections, AFTER)
         stopped = self._run(
             {location: controls.get(location, []) + stop.get(location, []) for location in {**controls, **stop}}
         )
-        self._refusals(stopped, injections)
+        self._send_errors(stopped, injections)
         arrived = self._arrivals(injections)
-        captured = self._captured(started, stopped)
-        return OnTheWire(
+        captured = self._read_captures(started, stopped)
+        return EncapsulationFacts(
             tunnels=tuple(device for node_devices in devices.values() for device in node_devices),
-            captures=tuple(self._captures(pairs, first_round, captured)),
+            captures=tuple(self._captures_by_probe(pairs, first_round, captured)),
             crafted=(
-                *(self._told(injection, send_errors, arrived, captured) for injection in injections),
+                *(self._injection_result(injection, send_errors, arrived, captured) for injection in injections),
                 *(
-                    self._told(injection, send_errors, arrived, captured)
+                    self._injection_result(injection, send_errors, arrived, captured)
                     for injection in external
                     if not send_errors.get(injection.number)
                 ),
             ),
             external_hosts=tuple(vantage.name for vantage in self.external_hosts),
-            skip_reason="" if self.may_craft else UNSENT,
+            skip_reason="" if self.may_craft else NEEDS_RAW_SOCKET,
             gaps=tuple(self.gaps),
         )
 
-    def _run(self, operations: Mapping[Place, list[Operation]]) -> Answers:
+    def _run(self, operations: Mapping[AgentHost, list[Operation]]) -> AgentResponses:
         """Run each host's agent operations concurrently."""
-        vantages = [location for location in operations if isinstance(location, Outpost)]
+        vantages = [location for location in operations if isinstance(location, VantagePoint)]
         pods = [location for location in operations if isinstance(location, ProbePod)]
 
-        def at_vantage(vantage: Outpost) -> tuple[dict[str, Any], ...] | ProbeError:
+        def at_vantage(vantage: VantagePoint) -> tuple[dict[str, Any], ...] | ProbeError:
             try:
-                return run_agent_at(vantage, operations[vantage], within=WITHIN).operations
+                return run_agent_at(vantage, operations[vantage], within=AGENT_TIMEOUT).operations
             except ProbeError as error:
                 return error
 
         def in_pod(cluster: Cluster, pod: ProbePod) -> tuple[dict[str, Any], ...] | ProbeError:
-            return run_probe(cluster, pod, operations[pod], within=WITHIN).operations
+            return run_probe(cluster, pod, operations[pod], within=AGENT_TIMEOUT).operations
 
-        responses: Answers = {}
+        responses: AgentResponses = {}
         with ThreadPoolExecutor(max_workers=max(1, len(vantages)), thread_name_prefix="encapsulation") as pool:
             futures = [(vantage, pool.submit(at_vantage, vantage)) for vantage in vantages]
             for pod, response in self.mesh.each(pods, lambda pod: pod.region, in_pod):
@@ -195,20 +197,20 @@ class _Survey:
                 responses[vantage] = future.result()
         return responses
 
-    def _missed(self, location: Place, subject: str, error: object, *parts: str) -> None:
-        name = location.name if isinstance(location, Outpost) else f"node {location.node}"
+    def _add_gap(self, location: AgentHost, subject: str, error: object, *parts: str) -> None:
+        name = location.name if isinstance(location, VantagePoint) else f"node {location.node}"
         self.gaps.append(Gap(location.region, f"{name}: {subject}", str(error), parts))
 
     @property
-    def _name(self) -> str:
+    def _capture_name(self) -> str:
         return f"capture-{self.token}"
 
-    def _capture(self, location: Place) -> list[Operation]:
+    def _capture_operations(self, location: AgentHost) -> list[Operation]:
         """Return the operation that captures on the interfaces that route to remote nodes, if permitted."""
         if not self.may_capture:
             return []
         toward = {host.region: str(host.address) for host in reversed(self.hosts) if host.region != location.region}
-        at_router = isinstance(location, Outpost)
+        at_router = isinstance(location, VantagePoint)
         program = capture_filter(
             (region.pod_cidr for region in self.mesh.fleet.plan.regions),
             (pod.udp_port for pod in self.pods.values()),
@@ -218,16 +220,16 @@ class _Survey:
         return [
             {
                 "op": "capture",
-                "name": self._name,
-                "lifetime": CAPTURE_LIFE_S,
+                "name": self._capture_name,
+                "lifetime": CAPTURE_LIFETIME_S,
                 "toward": list(toward.values()),
                 "filter": program,
-                "max_packets": MOST_PACKETS + (0 if at_router else packets_per_peer * COPIES * len(self.hosts)),
+                "max_packets": MAX_PACKETS + (0 if at_router else packets_per_peer * COPIES * len(self.hosts)),
             }
         ]
 
-    def _probes(self, pairs: Sequence[Pair]) -> dict[Place, list[Operation]]:
-        operations: dict[Place, list[Operation]] = {}
+    def _probe_operations(self, pairs: Sequence[MarkedProbe]) -> dict[AgentHost, list[Operation]]:
+        operations: dict[AgentHost, list[Operation]] = {}
         for pair in pairs:
             (batch,) = operations.setdefault(pair.source, [{"op": "probe", "batches": [_batch(pair.batch_mark)]}])[0][
                 "batches"
@@ -235,39 +237,41 @@ class _Survey:
             batch["targets"].append([str(pair.target.address), pair.target.udp_port, pair.target.identity])
         return operations
 
-    def _captured(self, started: Answers, stopped: Answers) -> dict[Place, _Taken]:
-        raw: dict[Place, _Taken] = {}
+    def _read_captures(self, started: AgentResponses, stopped: AgentResponses) -> dict[AgentHost, _RawCapture]:
+        raw: dict[AgentHost, _RawCapture] = {}
         if not self.may_capture:
             return raw
         for location, start in started.items():
             end = stopped.get(location, start)
             if isinstance(start, ProbeError) or isinstance(end, ProbeError):
-                self._missed(location, "capture", start if isinstance(start, ProbeError) else end, "captures")
+                self._add_gap(location, "capture", start if isinstance(start, ProbeError) else end, "captures")
                 continue
             error = start[1].get("error") or end[-1].get("error")
             if error:
-                self._missed(location, "capture", error, "captures")
+                self._add_gap(location, "capture", error, "captures")
                 continue
             if end[-1]["lost"]:
-                self._missed(location, "capture", f"{end[-1]['lost']} packets dropped: capture buffer full", "captures")
+                self._add_gap(
+                    location, "capture", f"{end[-1]['lost']} packets dropped: capture buffer full", "captures"
+                )
             regions = {str(host.address): host.region for host in self.hosts}
-            raw[location] = _Taken(
+            raw[location] = _RawCapture(
                 {regions[address]: interface for address, interface in end[-1]["toward"].items()},
-                *sort_out(self.token, ((seconds, b64decode(data)) for seconds, _, _, data in end[-1]["packets"])),
+                *split_crafted(self.token, ((seconds, b64decode(data)) for seconds, _, _, data in end[-1]["packets"])),
             )
         return raw
 
-    def _captures(
-        self, pairs: Sequence[Pair], first_round: Answers, captured: Mapping[Place, _Taken]
+    def _captures_by_probe(
+        self, pairs: Sequence[MarkedProbe], first_round: AgentResponses, captured: Mapping[AgentHost, _RawCapture]
     ) -> Iterable[Capture]:
         """Yield each probe's captures from both nodes and the routers of both regions."""
         hosts = {(host.region, host.node): host for host in self.hosts}
         routers = {router.region: router for router in self.routers}
         marks = {pair.mark for pair in pairs}
-        reported: set[Place] = set()
+        reported: set[AgentHost] = set()
         for pair, outcome in self._outcomes(pairs, first_round):
             source, target = pair.source, pair.target
-            locations: dict[Place | None, str] = {
+            locations: dict[AgentHost | None, str] = {
                 hosts[source.region, source.node]: target.region,
                 routers.get(source.region): target.region,
                 routers.get(target.region): source.region,
@@ -278,36 +282,38 @@ class _Survey:
                     continue
                 raw = captured[location]
                 marked = [(seconds, data) for seconds, data in raw.packets if pair.mark in data]
-                leaked = [] if location in reported else self._bare(raw, marks)
+                leaked = [] if location in reported else self._leaked_packets(raw, marks)
                 reported.add(location)
                 yield Capture(
                     region=location.region,
-                    place=location.name if isinstance(location, Outpost) else location.node,
-                    interface=raw.toward.get(other, ""),
+                    host=location.name if isinstance(location, VantagePoint) else location.node,
+                    interface=raw.interfaces.get(other, ""),
                     source=source.endpoint,
                     target=target.endpoint,
                     answered=outcome is ProbeOutcome.OPEN,
                     control_seen=bool(marked),
                     packets=(
-                        *(_dissected(data) for _, data in marked),
-                        *(replace(_dissected(data), marked=False) for _, data in leaked),
+                        *(_dissect_normalized(data) for _, data in marked),
+                        *(replace(_dissect_normalized(data), marked=False) for _, data in leaked),
                     ),
-                    pcap=pcap([*marked, *leaked]) if marked or leaked else "",
+                    pcap=encode_pcap([*marked, *leaked]) if marked or leaked else "",
                 )
 
-    def _outcomes(self, pairs: Sequence[Pair], first_round: Answers) -> Iterable[tuple[Pair, ProbeOutcome]]:
+    def _outcomes(
+        self, pairs: Sequence[MarkedProbe], first_round: AgentResponses
+    ) -> Iterable[tuple[MarkedProbe, ProbeOutcome]]:
         failed: set[ProbePod] = set()
         for pair in pairs:
             response = first_round[pair.source]
             if isinstance(response, ProbeError) or "error" in response[0]:
                 if pair.source not in failed:
                     error = response if isinstance(response, ProbeError) else response[0]["error"]
-                    self._missed(pair.source, "marked probes", error, "captures")
+                    self._add_gap(pair.source, "marked probes", error, "captures")
                     failed.add(pair.source)
                 continue
             yield pair, ProbeOutcome(column(response[0]["batches"][0], "outcome")[pair.number])
 
-    def _bare(self, raw: _Taken, marks: set[bytes]) -> list[tuple[float, bytes]]:
+    def _leaked_packets(self, raw: _RawCapture, marks: set[bytes]) -> list[tuple[float, bytes]]:
         """Return one unmarked packet with an outer pod address per (protocol, source, destination)."""
         pod_cidrs = [region.pod_cidr for region in self.mesh.fleet.plan.regions]
         by_flow: dict[bytes, tuple[float, bytes]] = {}
@@ -317,33 +323,33 @@ class _Survey:
                 mark in data for mark in marks
             ):
                 by_flow.setdefault(data[9:10] + data[12:20], (seconds, data))
-        return list(by_flow.values())[:MOST_BARE]
+        return list(by_flow.values())[:MAX_LEAKED_FLOWS]
 
-    def _tunnel_ends(self, started: Answers) -> dict[ProbePod, list[TunnelEnd]]:
-        devices: dict[ProbePod, list[TunnelEnd]] = {}
+    def _read_devices(self, started: AgentResponses) -> dict[ProbePod, list[TunnelInterface]]:
+        devices: dict[ProbePod, list[TunnelInterface]] = {}
         for host in self.hosts:
             response = started[host]
             if isinstance(response, ProbeError) or "error" in response[0]:
                 error = response if isinstance(response, ProbeError) else response[0]["error"]
-                self._missed(host, "tunnel devices", error, "tunnels", "crafted")
+                self._add_gap(host, "tunnel devices", error, "tunnels", "crafted")
                 continue
-            devices[host] = tunnel_ends(host.region, host.node, response[0]["links"], self.encapsulation)
+            devices[host] = parse_tunnel_devices(host.region, host.node, response[0]["links"], self.encapsulation)
             if not devices[host]:
                 kind = TUNNEL_KINDS[self.encapsulation]
-                self._missed(host, "tunnel device", f"no {kind} device is up", "tunnels", "crafted")
+                self._add_gap(host, "tunnel device", f"no {kind} device is up", "tunnels", "crafted")
         return devices
 
-    def _throws(self, devices: Mapping[ProbePod, list[TunnelEnd]]) -> list[Throw]:
+    def _node_injections(self, devices: Mapping[ProbePod, list[TunnelInterface]]) -> list[Injection]:
         if not self.may_craft:
             return []
         ready = [host for host in self.hosts if devices.get(host)]
         targets = [(sender, host) for sender in self.hosts for host in ready if host != sender]
         return [
-            Throw(sender, host, self.pods[host.region, host.node], _address(host), devices[host][0], number)
+            Injection(sender, host, self.pods[host.region, host.node], _address(host), devices[host][0], number)
             for number, (sender, host) in enumerate(targets)
         ]
 
-    def _strange_throws(self, devices: Mapping[ProbePod, list[TunnelEnd]]) -> list[Throw]:
+    def _external_injections(self, devices: Mapping[ProbePod, list[TunnelInterface]]) -> list[Injection]:
         """Target each node's public address, and its private address in case that is routed from outside."""
         if not self.external_hosts:
             return []
@@ -357,7 +363,7 @@ class _Survey:
             if address is not None
         ]
         return [
-            Throw(sender, host, self.pods[host.region, host.node], address, devices[host][0], -1 - number)
+            Injection(sender, host, self.pods[host.region, host.node], address, devices[host][0], -1 - number)
             for number, (host, address) in enumerate(targets)
         ]
 
@@ -370,9 +376,9 @@ class _Survey:
                 nodes += (read_node(region, node) for node in items)
         return public_nodes(self.mesh.networks(), nodes)
 
-    def _sends(self, injections: Iterable[Throw], phase: str) -> dict[Place, list[Operation]]:
+    def _send_operations(self, injections: Iterable[Injection], phase: str) -> dict[AgentHost, list[Operation]]:
         """Return the send operation of each sender."""
-        operations: dict[Place, list[Operation]] = {}
+        operations: dict[AgentHost, list[Operation]] = {}
         for injection in injections:
             sender = injection.sender
             operation: Operation = {
@@ -381,35 +387,35 @@ class _Survey:
                 "source": str(sender.address) if sender.address else None,
                 "packets": [],
                 "copies": COPIES,
-                "interval": APART_S,
+                "interval": INTERVAL_S,
             }
-            packet = datagram(
-                _address(self._imitated(injection)),
+            packet = build_udp_packet(
+                _address(self._inner_source(injection)),
                 _address(injection.pod),
                 injection.pod.udp_port,
                 self._mark(injection, phase),
             )
-            payload = wrapped(self.encapsulation, packet, vni=injection.end.vni, mac=injection.end.mac)
+            payload = encapsulate(self.encapsulation, packet, vni=injection.device.vni, mac=injection.device.mac)
             operations.setdefault(sender, [operation])[0]["packets"].append(
-                [str(injection.address), injection.end.port or 0, b64encode(payload).decode("ascii")]
+                [str(injection.address), injection.device.port or 0, b64encode(payload).decode("ascii")]
             )
         return operations
 
-    def _imitated(self, injection: Throw) -> ProbePod:
+    def _inner_source(self, injection: Injection) -> ProbePod:
         """Return the inner source: the sending node's pod or, for an external host, a pod in a remote region."""
         if isinstance(injection.sender, ProbePod):
             return self.pods[injection.sender.region, injection.sender.node]
         return next((pod for pod in self.pods.values() if pod.region != injection.host.region), injection.pod)
 
-    def _mark(self, injection: Throw, phase: str) -> bytes:
-        return MARKED + self._key(injection, phase).encode("ascii")
+    def _mark(self, injection: Injection, phase: str) -> bytes:
+        return MARK_PREFIX + self._key(injection, phase).encode("ascii")
 
-    def _key(self, injection: Throw, phase: str) -> str:
+    def _key(self, injection: Injection, phase: str) -> str:
         return f"{self.token}.{phase}.{injection.number}"
 
-    def _refusals(self, responses: Answers, injections: Iterable[Throw]) -> dict[int, str]:
+    def _send_errors(self, responses: AgentResponses, injections: Iterable[Injection]) -> dict[int, str]:
         """Return the send errors by injection number, and record failed senders."""
-        by_sender: dict[Place, list[Throw]] = {}
+        by_sender: dict[AgentHost, list[Injection]] = {}
         for injection in injections:
             by_sender.setdefault(injection.sender, []).append(injection)
         send_errors: dict[int, str] = {}
@@ -418,13 +424,13 @@ class _Survey:
             error = response if isinstance(response, ProbeError) else response[0].get("error")
             if error:
                 part = "crafted" if isinstance(sender, ProbePod) else "external_hosts"
-                self._missed(sender, "crafted packets", error, part)
+                self._add_gap(sender, "crafted packets", error, part)
                 self.failed_senders.add(sender)
             errors = [str(error)] * len(sent) if error else response[0]["errors"]  # type: ignore[index]
             send_errors.update((injection.number, text) for injection, text in zip(sent, errors, strict=True) if text)
         return send_errors
 
-    def _arrivals(self, injections: Sequence[Throw]) -> dict[ProbePod, set[str] | None]:
+    def _arrivals(self, injections: Sequence[Injection]) -> dict[ProbePod, set[str] | None]:
         """Return the marks that each pod received, or None if it could not be queried."""
         expected = dict.fromkeys(self.pods.values(), 0)
         for injection in injections:
@@ -439,7 +445,7 @@ class _Survey:
                         "name": pod.listener_name,
                         "prefix": f"{self.token}.{AFTER}.",
                         "count": number,
-                        "timeout": PATIENCE_S,
+                        "timeout": DELIVERY_TIMEOUT_S,
                     }
                 ]
                 for pod, number in expected.items()
@@ -450,29 +456,29 @@ class _Survey:
             response = responses[pod]
             error = response if isinstance(response, ProbeError) else response[0].get("error")
             if error:
-                self._missed(pod, "packets received by the probe pod", error, "crafted")
+                self._add_gap(pod, "packets received by the probe pod", error, "crafted")
             arrived[pod] = None if error else set(response[0]["seen"]["marked"])  # type: ignore[index]
         return arrived
 
-    def _told(
+    def _injection_result(
         self,
-        injection: Throw,
+        injection: Injection,
         send_errors: Mapping[int, str],
         arrived: Mapping[ProbePod, set[str] | None],
-        captured: Mapping[Place, _Taken],
-    ) -> HandMadePacket:
+        captured: Mapping[AgentHost, _RawCapture],
+    ) -> CraftedTunnelPacket:
         sender, marks = injection.sender, arrived[injection.pod]
         in_mesh = isinstance(sender, ProbePod)
-        phases = (BEFORE, AFTER) if in_mesh else (STRANGE,)
+        phases = (BEFORE, AFTER) if in_mesh else (EXTERNAL,)
         received = (
             []
             if marks is None or sender in self.failed_senders
             else [self._key(injection, phase) in marks for phase in phases]
         )
-        return HandMadePacket(
-            sender=Sender.MESH_NODE if in_mesh else Sender.STRANGER,
+        return CraftedTunnelPacket(
+            sender=PacketOrigin.MESH_NODE if in_mesh else PacketOrigin.EXTERNAL,
             from_region=sender.region,
-            from_place=sender.node if isinstance(sender, ProbePod) else sender.name,
+            from_host=sender.node if isinstance(sender, ProbePod) else sender.name,
             from_address=str(sender.address) if sender.address else "",
             region=injection.host.region,
             node=injection.host.node,
@@ -483,22 +489,24 @@ class _Survey:
             or ("only one of the two control packets arrived" if len(set(received)) > 1 else ""),
         )
 
-    def _reached(self, injection: Throw, phases: Sequence[str], captured: Mapping[Place, _Taken]) -> bool | None:
+    def _reached(
+        self, injection: Injection, phases: Sequence[str], captured: Mapping[AgentHost, _RawCapture]
+    ) -> bool | None:
         if injection.host not in captured:
             return None
         return any(self._mark(injection, phase) in captured[injection.host].marks for phase in phases)
 
 
 @dataclass(frozen=True)
-class _Taken:
+class _RawCapture:
     """One host's capture: the interface per remote region, timestamped packets and the marks of crafted packets."""
 
-    toward: Mapping[str, str]
+    interfaces: Mapping[str, str]
     packets: Sequence[tuple[float, bytes]]
     marks: set[bytes]
 
 
-def choose_pairs(pods: Sequence[ProbePod]) -> list[Pair]:
+def choose_pairs(pods: Sequence[ProbePod]) -> list[MarkedProbe]:
     """Plan one probe per unordered cross-region pair of pods, alternating the sender. Large meshes are sampled.
 
     One probe per pair suffices, because its reply covers the reverse direction.
@@ -508,7 +516,7 @@ def choose_pairs(pods: Sequence[ProbePod]) -> list[Pair]:
         regions.setdefault(pod.region, []).append(pod)
     region_pairs = list(combinations(regions.values(), 2))
     longest = max((max(len(a), len(b)) for a, b in region_pairs), default=1)
-    steps = max(1, MOST_PAIRS // max(1, len(region_pairs) * longest))
+    steps = max(1, MAX_PAIRS // max(1, len(region_pairs) * longest))
     marks = {pod: secrets.token_bytes(8) for pod in pods}
     sent = dict.fromkeys(pods, 0)
     pairs = []
@@ -518,14 +526,14 @@ def choose_pairs(pods: Sequence[ProbePod]) -> list[Pair]:
             for step in range(min(steps, len(smaller))):
                 second = smaller[(index + step) % len(smaller)]
                 source, target = (first, second) if (index + step) % 2 == 0 else (second, first)
-                pairs.append(Pair(source, target, marks[source], sent[source]))
+                pairs.append(MarkedProbe(source, target, marks[source], sent[source]))
                 sent[source] += 1
     return pairs
 
 
-def sort_out(token: str, packets: Iterable[tuple[float, bytes]]) -> tuple[list[tuple[float, bytes]], set[bytes]]:
+def split_crafted(token: str, packets: Iterable[tuple[float, bytes]]) -> tuple[list[tuple[float, bytes]], set[bytes]]:
     """Split (time, packet) pairs into the packets that were not crafted and the marks of those that were."""
-    pattern = re.compile(re.escape(MARKED + token.encode("ascii")) + rb"\.\w+\.-?\d+")
+    pattern = re.compile(re.escape(MARK_PREFIX + token.encode("ascii")) + rb"\.\w+\.-?\d+")
     others, marks = [], set()
     for seconds, data in packets:
         if match := pattern.search(data):
@@ -535,13 +543,15 @@ def sort_out(token: str, packets: Iterable[tuple[float, bytes]]) -> tuple[list[t
     return others, marks
 
 
-def tunnel_ends(
+def parse_tunnel_devices(
     region: str, node: str, links: Iterable[Mapping[str, Any]], encapsulation: Encapsulation
-) -> list[TunnelEnd]:
+) -> list[TunnelInterface]:
     """Return the devices of this encapsulation that are up, the CNI's first. VNI 0 means any and becomes None."""
-    kind, port = TUNNEL_KINDS[encapsulation], PORTS[encapsulation]
+    kind, port = TUNNEL_KINDS[encapsulation], DEFAULT_PORTS[encapsulation]
     devices = [
-        TunnelEnd(region, node, link["name"], kind, link.get("port") or port, link.get("vni") or None, link["mac"])
+        TunnelInterface(
+            region, node, link["name"], kind, link.get("port") or port, link.get("vni") or None, link["mac"]
+        )
         for link in links
         if link["kind"] == kind and link["up"]
     ]
@@ -559,11 +569,11 @@ def _address(pod: ProbePod) -> IPv4Address:
     return pod.address
 
 
-def _dissected(data: bytes) -> CapturedPacket:
+def _dissect_normalized(data: bytes) -> CapturedPacket:
     """Zero the TTL and checksum, which change per hop, so that all captures of a packet share a cache entry."""
-    return _dissect_once(data[:8] + b"\0" + data[9:10] + b"\0\0" + data[12:])
+    return _dissect_cached(data[:8] + b"\0" + data[9:10] + b"\0\0" + data[12:])
 
 
 @cache
-def _dissect_once(data: bytes) -> CapturedPacket:
+def _dissect_cached(data: bytes) -> CapturedPacket:
     return dissect(data)

@@ -8,33 +8,33 @@ from datetime import timedelta
 from ipaddress import IPv4Address
 from typing import Any
 
-from analysis.facts import BulkTransfer, Gap, Mtu, PathMtu, Refusal
+from analysis.facts import BulkTransfer, Gap, Mtu, OversizeFailure, PathMtu
 from kube.cluster import Cluster
 from kube.errors import ProbeError
-from probes.observers.reachability.performance import ends_of_regions
+from probes.observers.reachability.performance import select_region_probes
 from probes.runtime.agent_client import AgentRun, run_agent
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
-FLOOR = 512
+MIN_PACKET_BYTES = 512
 """Lower bound of the search, in bytes. Loss at this size is not an MTU problem."""
 
 TIMEOUT_S = 1.0
 TRIES = 3
-SEARCH_WITHIN = timedelta(seconds=20)
-MOST_TARGETS = 24
+SEARCH_TIMEOUT = timedelta(seconds=20)
+MAX_TARGETS = 24
 """Per source and remote region. Sources rotate through the targets of larger clusters."""
 
-SLOWEST = 1_000_000
+MIN_THROUGHPUT = 1_000_000
 """In bytes per second. A slower transfer is aborted and reports its progress."""
 
-LEAST_TIME = timedelta(seconds=8)
+MIN_TRANSFER_TIMEOUT = timedelta(seconds=8)
 STALL_MARGIN = 1.25
 """A transfer is aborted once it stalls for this multiple of the budget."""
 
 
 @dataclass(frozen=True)
-class Flow:
+class TransferSpec:
     """The endpoints of a planned bulk transfer."""
 
     source: ProbePod
@@ -44,20 +44,22 @@ class Flow:
 def observe_mtu(mesh: Mesh, probe_set: ProbeSet) -> Mtu:
     """Run all PMTU searches concurrently, then one bulk transfer per ordered pair of regions."""
     groups = (first_on_each_node(probe_set), list(probe_set.on_hosts()))
-    searches = [(source, targets) for group in groups for source in group if (targets := targets_of(source, group))]
+    searches = [
+        (source, targets) for group in groups for source in group if (targets := select_pmtu_targets(source, group))
+    ]
     paths: list[PathMtu] = []
     probed = {source.region for source in groups[0]}
     gaps = [Gap(region, "path MTU", "no running probe pod") for region in mesh.regions if region not in probed]
     gaps += (replace(gap, parts=("paths",)) for gap in probe_set.gaps)
     for (source, targets), results in mesh.each(
-        searches, lambda search: search[0].region, lambda cluster, search: _find(cluster, *search)
+        searches, lambda search: search[0].region, lambda cluster, search: _search_pmtu(cluster, *search)
     ):
         if isinstance(results, ProbeError):
             gaps.append(Gap(source.region, f"{source.identity} on {source.node}: path MTU", str(results)))
         else:
             paths += (read_path(source, target, result) for target, result in zip(targets, results, strict=True))
-    pods = [ends.pod for ends in ends_of_regions(probe_set).values()]
-    specs = [Flow(a, b) for a in pods for b in pods if a.region != b.region]
+    pods = [ends.pod for ends in select_region_probes(probe_set).values()]
+    specs = [TransferSpec(a, b) for a in pods for b in pods if a.region != b.region]
     transfers = [
         read_transfer(mesh, spec, response)
         for spec, response in mesh.each(
@@ -67,7 +69,7 @@ def observe_mtu(mesh: Mesh, probe_set: ProbeSet) -> Mtu:
     return Mtu(tuple(paths), tuple(transfers), tuple(gaps))
 
 
-def targets_of(source: ProbePod, group: Sequence[ProbePod]) -> list[ProbePod]:
+def select_pmtu_targets(source: ProbePod, group: Sequence[ProbePod]) -> list[ProbePod]:
     """Select up to `MAX_TARGETS` probe pods per remote region, starting at the source's index in its own."""
     by_region: dict[str, list[ProbePod]] = {}
     for probe in group:
@@ -77,26 +79,26 @@ def targets_of(source: ProbePod, group: Sequence[ProbePod]) -> list[ProbePod]:
         probes[(offset + step) % len(probes)]
         for region, probes in by_region.items()
         if region != source.region
-        for step in range(min(MOST_TARGETS, len(probes)))
+        for step in range(min(MAX_TARGETS, len(probes)))
     ]
 
 
-def _find(cluster: Cluster, source: ProbePod, targets: Sequence[ProbePod]) -> list[dict[str, Any]]:
+def _search_pmtu(cluster: Cluster, source: ProbePod, targets: Sequence[ProbePod]) -> list[dict[str, Any]]:
     operation = {
         "op": "mtu",
         "targets": [[str(target.address), target.tcp_port, target.udp_port, target.identity] for target in targets],
-        "floor": FLOOR,
+        "floor": MIN_PACKET_BYTES,
         "timeout": TIMEOUT_S,
         "tries": TRIES,
     }
-    run = run_agent(cluster, source.namespace, source.name, [operation], within=SEARCH_WITHIN, control=source.control)
-    results: list[dict[str, Any]] = _answer(source, run)["targets"]
+    run = run_agent(cluster, source.namespace, source.name, [operation], within=SEARCH_TIMEOUT, control=source.control)
+    results: list[dict[str, Any]] = _operation_result(source, run)["targets"]
     return results
 
 
-def _transfer(mesh: Mesh, cluster: Cluster, spec: Flow) -> dict[str, Any]:
+def _transfer(mesh: Mesh, cluster: Cluster, spec: TransferSpec) -> dict[str, Any]:
     plan = mesh.fleet.plan
-    seconds = max(LEAST_TIME.total_seconds(), plan.bulk_bytes / SLOWEST)
+    seconds = max(MIN_TRANSFER_TIMEOUT.total_seconds(), plan.bulk_bytes / MIN_THROUGHPUT)
     operation = {
         "op": "transfer",
         "target": [str(spec.target.address), spec.target.sink_port, spec.target.identity],
@@ -108,11 +110,11 @@ def _transfer(mesh: Mesh, cluster: Cluster, spec: Flow) -> dict[str, Any]:
     source = spec.source
     timeout = timedelta(seconds=seconds + 5)
     run = run_agent(cluster, source.namespace, source.name, [operation], within=timeout, control=source.control)
-    result: dict[str, Any] = _answer(source, run)["rounds"][0]
+    result: dict[str, Any] = _operation_result(source, run)["rounds"][0]
     return result
 
 
-def _answer(source: ProbePod, run: AgentRun) -> dict[str, Any]:
+def _operation_result(source: ProbePod, run: AgentRun) -> dict[str, Any]:
     """Return the result of a run's only operation. Raise ProbeError if it or its control failed."""
     response = run.operations[0]
     error = run.control_failure or response.get("error")
@@ -131,25 +133,25 @@ def read_path(source: ProbePod, target: ProbePod, result: dict[str, Any]) -> Pat
         route_mtu=result["route_mtu"],
         largest=result["largest"],
         refused=result.get("refused"),
-        refusal=Refusal(refusal) if refusal else None,
+        refusal=OversizeFailure(refusal) if refusal else None,
         refused_by=IPv4Address(icmp_source) if icmp_source else None,
         reported=result.get("reported"),
-        segment=result["segment"],
+        mss=result["segment"],
         detail=result.get("detail") or "",
     )
 
 
-def read_transfer(mesh: Mesh, spec: Flow, answer: dict[str, Any] | ProbeError) -> BulkTransfer:
+def read_transfer(mesh: Mesh, spec: TransferSpec, response: dict[str, Any] | ProbeError) -> BulkTransfer:
     """Parse the result of a `transfer` operation. An error becomes a transfer of zero duration."""
     requested = mesh.fleet.plan.bulk_bytes
-    if isinstance(answer, ProbeError):
-        return BulkTransfer(spec.source.endpoint, spec.target.endpoint, requested, 0, 0.0, 0.0, detail=str(answer))
+    if isinstance(response, ProbeError):
+        return BulkTransfer(spec.source.endpoint, spec.target.endpoint, requested, 0, 0.0, 0.0, detail=str(response))
     return BulkTransfer(
         source=spec.source.endpoint,
         target=spec.target.endpoint,
-        wanted=requested,
-        sent=answer["bytes"],
-        seconds=answer["seconds"],
-        longest_stall=answer["stall"],
-        retransmits=answer["retransmits"],
+        requested=requested,
+        sent=response["bytes"],
+        seconds=response["seconds"],
+        longest_stall=response["stall"],
+        retransmits=response["retransmits"],
     )

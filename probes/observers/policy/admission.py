@@ -15,8 +15,8 @@ from kube.cluster import Cluster, KubeObject
 from kube.errors import ApiError
 from probes.runtime.mesh import Mesh
 
-APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
-OFFERED = {
+LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
+_RESOURCES = {
     "NetworkPolicy": "networkpolicies",
     "ClusterNetworkPolicy": "clusternetworkpolicies",
     "GlobalNetworkPolicy": "globalnetworkpolicies",
@@ -28,13 +28,13 @@ OFFERED = {
 }
 """Resource names by kind. Staged policies are included because they will be enforced later."""
 
-REFUSALS = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.UNPROCESSABLE_ENTITY})
+_VALIDATION_ERRORS = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.UNPROCESSABLE_ENTITY})
 
 
-def offer_again(mesh: Mesh, objects: Iterable[PolicyObject]) -> Policies:
+def dry_run_policies(mesh: Mesh, objects: Iterable[PolicyObject]) -> Policies:
     """Dry-run each policy in its cluster. An error other than a validation failure becomes a gap."""
-    submitted = [policy for policy in objects if policy.kind in OFFERED]
-    results = mesh.each(submitted, lambda policy: policy.region, _offer)
+    submitted = [policy for policy in objects if policy.kind in _RESOURCES]
+    results = mesh.each(submitted, lambda policy: policy.region, _dry_run)
     gaps = {}
     admissions = []
     for policy, result in results:
@@ -50,37 +50,39 @@ def offer_again(mesh: Mesh, objects: Iterable[PolicyObject]) -> Policies:
     return Policies((), (), admissions=tuple(admissions), gaps=tuple(gaps.values()))
 
 
-def path_of(policy: PolicyObject) -> str:
+def policy_path(policy: PolicyObject) -> str:
     """Return the object's API path."""
     namespace = f"/namespaces/{policy.namespace}" if policy.namespace else ""
-    return f"/apis/{policy.api_version}{namespace}/{OFFERED[policy.kind]}/{policy.name}"
+    return f"/apis/{policy.api_version}{namespace}/{_RESOURCES[policy.kind]}/{policy.name}"
 
 
-def _offer(cluster: Cluster, policy: PolicyObject) -> Admission:
+def _dry_run(cluster: Cluster, policy: PolicyObject) -> Admission:
     stored: KubeObject = json.loads(policy.document)
-    submitted = _as_applied(stored)
+    submitted = _last_applied(stored)
     try:
-        returned = cluster.update(path_of(policy), submitted, dryRun="All", fieldValidation="Strict")
+        returned = cluster.update(policy_path(policy), submitted, dryRun="All", fieldValidation="Strict")
     except ApiError as error:
-        if error.status not in REFUSALS:
+        if error.status not in _VALIDATION_ERRORS:
             raise
         return Admission(
             policy.region, policy.kind, policy.namespace, policy.name, accepted=False, message=error.reason
         )
-    dropped = tuple(path for key in ("spec", "specs") for path in lost(submitted.get(key), returned.get(key), key))
+    dropped = tuple(
+        path for key in ("spec", "specs") for path in pruned_fields(submitted.get(key), returned.get(key), key)
+    )
     return Admission(policy.region, policy.kind, policy.namespace, policy.name, accepted=True, dropped=dropped)
 
 
-def _as_applied(stored: KubeObject) -> KubeObject:
+def _last_applied(stored: KubeObject) -> KubeObject:
     metadata = stored["metadata"]
     try:
-        applied = json.loads((metadata.get("annotations") or {})[APPLIED])
+        applied = json.loads((metadata.get("annotations") or {})[LAST_APPLIED])
     except (KeyError, ValueError):
         return stored
     return {**applied, "metadata": metadata}
 
 
-def lost(submitted: object, returned: object, path: str) -> Iterator[str]:
+def pruned_fields(submitted: object, returned: object, path: str) -> Iterator[str]:
     """Yield the dotted paths of the non-empty submitted fields that the response lacks."""
     if isinstance(submitted, Mapping):
         fields: Mapping[str, Any] = returned if isinstance(returned, Mapping) else {}
@@ -89,7 +91,7 @@ def lost(submitted: object, returned: object, path: str) -> Iterator[str]:
                 if value not in (None, [], {}, ""):
                     yield f"{path}.{key}"
             else:
-                yield from lost(value, fields[key], f"{path}.{key}")
+                yield from pruned_fields(value, fields[key], f"{path}.{key}")
     elif isinstance(submitted, list) and isinstance(returned, list):
         for index, (item, returned_item) in enumerate(zip(submitted, returned, strict=False)):
-            yield from lost(item, returned_item, f"{path}[{index}]")
+            yield from pruned_fields(item, returned_item, f"{path}[{index}]")

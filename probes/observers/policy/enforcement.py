@@ -10,14 +10,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 from analysis.core.fleet import Capability
 from analysis.facts import Enforcement, Gap
-from probes.observers.policy.flows import try_flows
-from probes.observers.policy.matrix import Scene, side_of
-from probes.observers.policy.nodeport_bypass import try_node_ports
+from probes.observers.policy.flows import probe_flows
+from probes.observers.policy.matrix import FlowMatrix, to_flow_endpoint
+from probes.observers.policy.nodeport_bypass import probe_node_ports
 from probes.observers.policy.objects import read_policies
-from probes.observers.policy.pods import cast
-from probes.observers.policy.port_scan import SweepWidth, sweep
-from probes.observers.policy.propagation import try_changes
-from probes.observers.policy.spoofing import try_disguises
+from probes.observers.policy.pods import deployed_test_pods
+from probes.observers.policy.port_scan import SweepWidth, sweep_ports
+from probes.observers.policy.propagation import probe_propagation
+from probes.observers.policy.spoofing import probe_spoofing
 from probes.observers.policy.witnesses import probe_witnesses
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
@@ -27,21 +27,23 @@ def observe_enforcement(mesh: Mesh, probe_set: ProbeSet) -> Enforcement:
     """Create the test pods, run all probes and delete the pods. Raises ProbeError if no pod starts."""
     if mesh.fleet.plan.policy is None or Capability.POLICY not in mesh.fleet.capabilities:
         return Enforcement((), (), gaps=(Gap("", "flows under policy", "the environment file has no policy section"),))
-    with cast(mesh, probe_set) as pod_set:
-        matrix = Scene.of(mesh, probe_set, pod_set)
+    with deployed_test_pods(mesh, probe_set) as pod_set:
+        matrix = FlowMatrix.build(mesh, probe_set, pod_set)
         with ThreadPoolExecutor(max_workers=5, thread_name_prefix="policy") as pool:
-            sweep_job = pool.submit(sweep, mesh, matrix, SweepWidth(mesh.sweep_width))
-            change_job = pool.submit(try_changes, mesh, probe_set, matrix, pod_set)
-            bypass_job = pool.submit(try_node_ports, mesh, matrix)
-            spoof_job = pool.submit(try_disguises, mesh, matrix)
+            sweep_job = pool.submit(sweep_ports, mesh, matrix, SweepWidth(mesh.port_scan_width))
+            change_job = pool.submit(probe_propagation, mesh, probe_set, matrix, pod_set)
+            bypass_job = pool.submit(probe_node_ports, mesh, matrix)
+            spoof_job = pool.submit(probe_spoofing, mesh, matrix)
             policy_job = pool.submit(read_policies, mesh)
-            direct = try_flows(mesh, matrix.sides, matrix.flows())
+            direct = probe_flows(mesh, matrix.endpoints, matrix.flows())
             scans, changes, bypass = sweep_job.result(), change_job.result(), bypass_job.result()
             spoofed = spoof_job.result()
         witnesses = probe_witnesses(mesh, probe_set, matrix, policy_job.result())
     gaps = [*pod_set.gaps, *matrix.gaps, *direct.gaps, *scans.gaps, *changes.gaps, *bypass.gaps, *spoofed.gaps]
     sctp_regions = {
-        test_pod.pod.region for test_pod in pod_set.actors if any(protocol == "SCTP" for protocol, _ in test_pod.doors)
+        test_pod.pod.region
+        for test_pod in pod_set.test_pods
+        if any(protocol == "SCTP" for protocol, _ in test_pod.listeners)
     }
     gaps += (
         Gap(region, "flows over SCTP", "no test pod could open an SCTP listener", ("sctp",))
@@ -49,11 +51,11 @@ def observe_enforcement(mesh: Mesh, probe_set: ProbeSet) -> Enforcement:
         if region not in sctp_regions
     )
     # A network set may still list the pods that were deleted, so their addresses are recorded too.
-    reused = {endpoint.participant.address for endpoint in changes.sides}
-    deleted = [side_of(test_pod) for test_pod in pod_set.leaving if test_pod.pod.address not in reused]
+    reused = {endpoint.participant.address for endpoint in changes.endpoints}
+    deleted = [to_flow_endpoint(test_pod) for test_pod in pod_set.to_recreate if test_pod.pod.address not in reused]
     participants = (
-        *matrix.participants(direct.unwell),
-        *(endpoint.participant for endpoint in (*changes.sides, *deleted)),
+        *matrix.participants(direct.unhealthy),
+        *(endpoint.participant for endpoint in (*changes.endpoints, *deleted)),
     )
     return Enforcement(
         participants,

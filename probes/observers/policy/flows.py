@@ -12,8 +12,8 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, TypeAlias
 
-from analysis.facts import FlowTrial, Gap, Participant, ProbeOutcome, Way
-from analysis.policy.judges.observed import Fate, tried_flows
+from analysis.facts import FlowTrial, Gap, Participant, ProbeMode, ProbeOutcome
+from analysis.policy.judges.observed import FlowResult, resolve_trials
 from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.runtime.agent_client import AgentRun, Operation, column, run_agent
@@ -23,10 +23,10 @@ from probes.runtime.probe_pods import ProbePod
 TIMEOUT_S = 1.3
 """Covers one SYN retransmission, which the kernel sends after 1 s."""
 
-HASTY_S = 0.5
+POLL_TIMEOUT_S = 0.5
 TRIES = 2
 WINDOW = 512
-WITHIN = timedelta(seconds=15)
+EXEC_TIMEOUT = timedelta(seconds=15)
 PROTOCOLS = {
     "tcp": "TCP",
     "connect": "TCP",
@@ -45,7 +45,7 @@ PASSED = (ProbeOutcome.OPEN, ProbeOutcome.REFUSED)
 
 
 @dataclass(frozen=True)
-class Side:
+class FlowEndpoint:
     """A source or target of probes.
 
     Attributes:
@@ -57,13 +57,13 @@ class Side:
 
     participant: Participant
     pod: ProbePod | None = None
-    doors: str = ""
+    listener_name: str = ""
     identity: str = ""
     node_ports: tuple[tuple[int, int], ...] = ()
 
 
 @dataclass(frozen=True)
-class Flow:
+class FlowSpec:
     """A flow to probe.
 
     Attributes:
@@ -78,14 +78,14 @@ class Flow:
     target: int
     kind: str
     port: int
-    mode: Way = Way.DIRECT
+    mode: ProbeMode = ProbeMode.DIRECT
     must_pass: bool = False
-    controls: tuple[Flow, ...] = ()
-    through: tuple[str, int] | None = None
+    controls: tuple[FlowSpec, ...] = ()
+    via: tuple[str, int] | None = None
 
 
 @dataclass(frozen=True)
-class Tried:
+class TrialBatch:
     """The results of probing a list of flows.
 
     Attributes:
@@ -95,19 +95,20 @@ class Tried:
     """
 
     trials: tuple[FlowTrial, ...]
-    unwell: frozenset[int] = frozenset()
+    unhealthy: frozenset[int] = frozenset()
     gaps: tuple[Gap, ...] = ()
-    deaf: Mapping[int, str] = field(default_factory=dict)
+    listener_errors: Mapping[int, str] = field(default_factory=dict)
 
 
-def try_flows(mesh: Mesh, endpoints: Sequence[Side], flows: Sequence[Flow]) -> Tried:
+def probe_flows(mesh: Mesh, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec]) -> TrialBatch:
     """Probe all flows concurrently, and retry those whose failure could be due to load."""
     first = _try_once(mesh, endpoints, flows, timeout=TIMEOUT_S, tries=TRIES)
-    results = tried_flows(tuple(endpoint.participant for endpoint in endpoints), first.trials)
+    results = resolve_trials(tuple(endpoint.participant for endpoint in endpoints), first.trials)
     retries = [
         index
         for index, (flow, observed) in enumerate(zip(flows, results, strict=True))
-        if (flow.must_pass or observed.fate is not Fate.PASSED) and _in_doubt(flow, observed.trial, first.deaf)
+        if (flow.must_pass or observed.result is not FlowResult.PASSED)
+        and _needs_retry(flow, observed.trial, first.listener_errors)
     ]
     if not retries:
         return first
@@ -116,12 +117,12 @@ def try_flows(mesh: Mesh, endpoints: Sequence[Side], flows: Sequence[Flow]) -> T
     for index, trial in zip(retries, second.trials, strict=True):
         if trial.outcome is not ProbeOutcome.INCONCLUSIVE:
             trials[index] = replace(trial, detail=f"{trial.detail} (retried)".lstrip())
-    return Tried(
-        tuple(trials), (first.unwell - {flows[index].source for index in retries}) | second.unwell, second.gaps
+    return TrialBatch(
+        tuple(trials), (first.unhealthy - {flows[index].source for index in retries}) | second.unhealthy, second.gaps
     )
 
 
-def _in_doubt(flow: Flow, trial: FlowTrial, listener_errors: Container[int]) -> bool:
+def _needs_retry(flow: FlowSpec, trial: FlowTrial, listener_errors: Container[int]) -> bool:
     return (
         trial.control is False
         or (flow.must_pass and trial.outcome not in PASSED)
@@ -129,17 +130,21 @@ def _in_doubt(flow: Flow, trial: FlowTrial, listener_errors: Container[int]) -> 
     )
 
 
-def knock(mesh: Mesh, endpoints: Sequence[Side], flows: Sequence[Flow], *, timeout: float = HASTY_S) -> Tried:
+def quick_probe(
+    mesh: Mesh, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec], *, timeout: float = POLL_TIMEOUT_S
+) -> TrialBatch:
     """Probe each flow once without controls, for polling. `timeout` is in seconds."""
     return _try_once(mesh, endpoints, [replace(flow, controls=()) for flow in flows], timeout=timeout, tries=1)
 
 
-def _try_once(mesh: Mesh, endpoints: Sequence[Side], flows: Sequence[Flow], *, timeout: float, tries: int) -> Tried:
+def _try_once(
+    mesh: Mesh, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec], *, timeout: float, tries: int
+) -> TrialBatch:
     token = secrets.token_hex(4)
-    plans: dict[int, _Plan] = {}
+    plans: dict[int, _SourcePlan] = {}
 
-    def plan_of(index: int) -> _Plan:
-        return plans.setdefault(index, _Plan(f"{token}{index:04x}"))
+    def plan_of(index: int) -> _SourcePlan:
+        return plans.setdefault(index, _SourcePlan(f"{token}{index:04x}"))
 
     for flow in flows:
         plan_of(flow.source).flows.append(flow)
@@ -150,18 +155,20 @@ def _try_once(mesh: Mesh, endpoints: Sequence[Side], flows: Sequence[Flow], *, t
         pod = endpoints[index].pod
         assert pod is not None, "a source must have an agent pod"
         operations = plans[index].operations(endpoints, timeout, tries)
-        return run_agent(cluster, pod.namespace, pod.name, operations, within=WITHIN, control=pod.control)
+        return run_agent(cluster, pod.namespace, pod.name, operations, within=EXEC_TIMEOUT, control=pod.control)
 
     runs = dict(mesh.each(plans, lambda index: endpoints[index].participant.region, run))
     before, results, after = (
         {flow: result for index, plan in plans.items() for flow, result in plan.read(phase, runs[index])}
         for phase in range(3)
     )
-    logs = _hear(mesh, endpoints, {flow.target for flow in flows if not flow.through})
+    logs = _query_listeners(mesh, endpoints, {flow.target for flow in flows if not flow.via})
     received = {index: arrivals for index, arrivals in logs.items() if not isinstance(arrivals, ProbeError)}
     listener_errors = {index: str(arrivals) for index, arrivals in logs.items() if isinstance(arrivals, ProbeError)}
-    passed = [{flow for flow, result in each.items() if _proves(flow, result.outcome)} for each in (before, after)]
-    return Tried(
+    passed = [
+        {flow for flow, result in each.items() if _control_passed(flow, result.outcome)} for each in (before, after)
+    ]
+    return TrialBatch(
         trials=tuple(
             FlowTrial(
                 flow.source,
@@ -170,15 +177,17 @@ def _try_once(mesh: Mesh, endpoints: Sequence[Side], flows: Sequence[Flow], *, t
                 flow.port,
                 results[flow].outcome,
                 flow.mode,
-                received=_was_heard(endpoints, flow, results[flow], received.get(flow.target)),
+                received=_was_received(endpoints, flow, results[flow], received.get(flow.target)),
                 control=all(set(flow.controls) <= each for each in passed) if flow.controls else None,
                 detail=": ".join(
-                    filter(None, (_way_in(flow), results[flow].detail, listener_errors.get(flow.target, "")))
+                    filter(
+                        None, (_describe_node_port(flow), results[flow].detail, listener_errors.get(flow.target, ""))
+                    )
                 ),
             )
             for flow in flows
         ),
-        unwell=frozenset(
+        unhealthy=frozenset(
             index for index, output in runs.items() if isinstance(output, ProbeError) or output.control_failure
         ),
         gaps=tuple(
@@ -191,21 +200,21 @@ def _try_once(mesh: Mesh, endpoints: Sequence[Side], flows: Sequence[Flow], *, t
             for index, output in runs.items()
             if isinstance(output, ProbeError)
         ),
-        deaf=listener_errors,
+        listener_errors=listener_errors,
     )
 
 
-def _proves(control: Flow, outcome: ProbeOutcome) -> bool:
+def _control_passed(control: FlowSpec, outcome: ProbeOutcome) -> bool:
     """Return whether a control passed. For a plain TCP connect, a reset also proves that the target was reached."""
     return outcome is ProbeOutcome.OPEN or (control.kind == "connect" and outcome is ProbeOutcome.REFUSED)
 
 
-_Heard: TypeAlias = Mapping[str, Mapping[str, int]]
+_Arrivals: TypeAlias = Mapping[str, Mapping[str, int]]
 """Per protocol, the number of arrivals by datagram mark or by "PORT SOURCE"."""
 
 
 @dataclass(frozen=True)
-class _Answer:
+class _ProbeResult:
     """The result of one probe. `mark` identifies its datagrams."""
 
     outcome: ProbeOutcome
@@ -214,21 +223,21 @@ class _Answer:
 
 
 @dataclass
-class _Plan:
+class _SourcePlan:
     """The flows and distinct controls that one endpoint sends."""
 
     mark: str
-    flows: list[Flow] = field(default_factory=list)
-    controls: dict[Flow, None] = field(default_factory=dict)
+    flows: list[FlowSpec] = field(default_factory=list)
+    controls: dict[FlowSpec, None] = field(default_factory=dict)
 
-    def row(self, phase: int) -> list[tuple[str, list[Flow]]]:
+    def batches(self, phase: int) -> list[tuple[str, list[FlowSpec]]]:
         """Return the flows of a phase, grouped by probe kind. Phases 0 and 2 are the controls."""
-        kinds: dict[str, list[Flow]] = {}
+        kinds: dict[str, list[FlowSpec]] = {}
         for flow in self.flows if phase == 1 else self.controls:
             kinds.setdefault(flow.kind, []).append(flow)
         return list(kinds.items())
 
-    def operations(self, endpoints: Sequence[Side], timeout: float, tries: int) -> list[Operation]:
+    def operations(self, endpoints: Sequence[FlowEndpoint], timeout: float, tries: int) -> list[Operation]:
         """Return one agent operation per phase."""
         return [
             {
@@ -242,64 +251,68 @@ class _Plan:
                         "window": WINDOW,
                         "mark": f"{self.mark}{phase:04x}",
                     }
-                    for kind, flows in self.row(phase)
+                    for kind, flows in self.batches(phase)
                 ],
             }
             for phase in range(3)
         ]
 
-    def read(self, phase: int, run: AgentRun | ProbeError) -> Iterable[tuple[Flow, _Answer]]:
+    def read(self, phase: int, run: AgentRun | ProbeError) -> Iterable[tuple[FlowSpec, _ProbeResult]]:
         """Yield the result of each flow of a phase."""
         response = {"error": str(run)} if isinstance(run, ProbeError) else run.operations[phase]
         if "error" in response:
-            for _kind, flows in self.row(phase):
-                yield from ((flow, _Answer(ProbeOutcome.INCONCLUSIVE, response["error"])) for flow in flows)
+            for _kind, flows in self.batches(phase):
+                yield from ((flow, _ProbeResult(ProbeOutcome.INCONCLUSIVE, response["error"])) for flow in flows)
             return
-        for (_kind, flows), batch in zip(self.row(phase), response["batches"], strict=True):
+        for (_kind, flows), batch in zip(self.batches(phase), response["batches"], strict=True):
             columns = (column(batch, name) for name in ("outcome", "detail"))
             for index, (flow, outcome, detail) in enumerate(zip(flows, *columns, strict=True)):
                 mark = f"{self.mark}{phase:04x} {index}"
-                yield flow, _Answer(ProbeOutcome(outcome), detail or "", mark)
+                yield flow, _ProbeResult(ProbeOutcome(outcome), detail or "", mark)
 
 
-def _way_in(flow: Flow) -> str:
-    return "port {1} of {0}".format(*flow.through) if flow.through else ""
+def _describe_node_port(flow: FlowSpec) -> str:
+    return "port {1} of {0}".format(*flow.via) if flow.via else ""
 
 
-def _target(endpoints: Sequence[Side], flow: Flow) -> list[Any]:
+def _target(endpoints: Sequence[FlowEndpoint], flow: FlowSpec) -> list[Any]:
     target = endpoints[flow.target]
-    address, port = flow.through or (str(target.participant.address), flow.port)
+    address, port = flow.via or (str(target.participant.address), flow.port)
     return [address, port, target.identity]
 
 
-def _hear(mesh: Mesh, endpoints: Sequence[Side], targets: Iterable[int]) -> dict[int, _Heard | ProbeError]:
+def _query_listeners(
+    mesh: Mesh, endpoints: Sequence[FlowEndpoint], targets: Iterable[int]
+) -> dict[int, _Arrivals | ProbeError]:
     """Return each target's arrivals since the last query, or the error."""
 
-    def query(cluster: Cluster, index: int) -> _Heard:
+    def query(cluster: Cluster, index: int) -> _Arrivals:
         pod = endpoints[index].pod
         assert pod is not None
-        operation: Operation = {"op": "take_counters", "name": endpoints[index].doors}
-        result = run_agent(cluster, pod.namespace, pod.name, [operation], within=WITHIN).operations[0]
+        operation: Operation = {"op": "take_counters", "name": endpoints[index].listener_name}
+        result = run_agent(cluster, pod.namespace, pod.name, [operation], within=EXEC_TIMEOUT).operations[0]
         if "error" in result:
             raise ProbeError(result["error"])
-        arrivals: _Heard = result["seen"]
+        arrivals: _Arrivals = result["seen"]
         return arrivals
 
-    listening = [index for index in targets if endpoints[index].doors and endpoints[index].pod]
+    listening = [index for index in targets if endpoints[index].listener_name and endpoints[index].pod]
     return dict(mesh.each(listening, lambda index: endpoints[index].participant.region, query))
 
 
-def _was_heard(endpoints: Sequence[Side], flow: Flow, answer: _Answer, arrivals: _Heard | None) -> bool | None:
+def _was_received(
+    endpoints: Sequence[FlowEndpoint], flow: FlowSpec, result: _ProbeResult, arrivals: _Arrivals | None
+) -> bool | None:
     """Return whether the target's listener recorded the flow; None if it has none or the query failed."""
     protocol = PROTOCOLS[flow.kind]
     if (protocol, flow.port) not in endpoints[flow.target].participant.listening:
         return None
-    if answer.outcome is ProbeOutcome.OPEN:
+    if result.outcome is ProbeOutcome.OPEN:
         return True
-    if flow.through:
+    if flow.via:
         return False  # SNAT hides the source; the controls show that the listener is up
     if arrivals is None:
         return None
     if protocol == "UDP":
-        return answer.mark in arrivals["udp"]
+        return result.mark in arrivals["udp"]
     return f"{flow.port} {endpoints[flow.source].participant.address}" in arrivals[protocol.lower()]

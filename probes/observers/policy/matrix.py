@@ -7,24 +7,24 @@ from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Address
 
 from analysis.core.plan import CLIENT, DATABASE, PolicyPlan, PolicyRole
-from analysis.facts import Gap, Participant, Party, Way
+from analysis.facts import Gap, Participant, PeerKind, ProbeMode
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
 from probes.observers.dns.service import DNS_PORT, IDENTIFYING_NAME
-from probes.observers.policy.flows import Flow, Side
-from probes.observers.policy.pods import ARBITRARY, Actor, Cast
+from probes.observers.policy.flows import FlowEndpoint, FlowSpec
+from probes.observers.policy.pods import UNDECLARED_PORT, PolicyPod, PolicyPodSet
 from probes.runtime.deploy import OWNED, ipv4_of
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
 
-MEMBERS = 2
+_MAX_WORKLOAD_PODS = 2
 """Workload pods probed per role and region."""
 
 API_PORT = 443
 
 
 @dataclass(frozen=True)
-class Scene:
+class FlowMatrix:
     """The endpoints of the policy test. Flows refer to them by index.
 
     Attributes:
@@ -36,31 +36,33 @@ class Scene:
 
     policy: PolicyPlan
     services_routed: bool
-    sides: tuple[Side, ...]
+    endpoints: tuple[FlowEndpoint, ...]
     gaps: tuple[Gap, ...] = ()
     ipv6: tuple[str, ...] | None = None
-    _indexes: dict[tuple[str, Party, str], list[int]] = field(default_factory=dict, compare=False)
+    _indexes: dict[tuple[str, PeerKind, str], list[int]] = field(default_factory=dict, compare=False)
 
     def __post_init__(self) -> None:
-        for index, endpoint in enumerate(self.sides):
+        for index, endpoint in enumerate(self.endpoints):
             participant = endpoint.participant
-            self._indexes.setdefault((participant.region, participant.party, participant.role), []).append(index)
+            self._indexes.setdefault((participant.region, participant.kind, participant.role), []).append(index)
 
     @classmethod
-    def of(cls, mesh: Mesh, probe_set: ProbeSet, pod_set: Cast) -> Scene:
+    def build(cls, mesh: Mesh, probe_set: ProbeSet, pod_set: PolicyPodSet) -> FlowMatrix:
         """Build the matrix from the test pods and the endpoints discovered in the clusters."""
         plan = mesh.fleet.plan
         assert plan.policy is not None
-        endpoints = [side_of(test_pod) for test_pod in pod_set.actors]
-        nodes = {(test_pod.pod.region, test_pod.pod.node) for test_pod in pod_set.actors}
+        endpoints = [to_flow_endpoint(test_pod) for test_pod in pod_set.test_pods]
+        nodes = {(test_pod.pod.region, test_pod.pod.node) for test_pod in pod_set.test_pods}
         endpoints += [
-            Side(Participant(pod.region, Party.NODE, pod.node, pod.address, node=pod.node), pod, identity=pod.identity)
+            FlowEndpoint(
+                Participant(pod.region, PeerKind.NODE, pod.node, pod.address, node=pod.node), pod, identity=pod.identity
+            )
             for pod in probe_set.on_hosts()
             if (pod.region, pod.node) in nodes and pod.address is not None
         ]
         gaps: list[Gap] = []
         ipv6: list[str] = []
-        for region, result in mesh.each_region(lambda cluster: _found_in(cluster, plan.policy)):
+        for region, result in mesh.each_region(lambda cluster: _discover_endpoints(cluster, plan.policy)):
             if isinstance(result, ProbeError):
                 gaps.append(Gap(region, "workload pods and API server", str(result), ("trials",)))
             else:
@@ -68,21 +70,25 @@ class Scene:
                 endpoints += members
                 ipv6 += [region] if has_ipv6 else []
         endpoints += [
-            Side(Participant(region.name, Party.DNS, "cluster DNS", region.dns_address), identity=IDENTIFYING_NAME)
+            FlowEndpoint(
+                Participant(region.name, PeerKind.DNS, "cluster DNS", region.dns_address), identity=IDENTIFYING_NAME
+            )
             for region in plan.regions
         ]
         if plan.egress is not None:
-            endpoints.append(Side(Participant("", Party.OUTSIDE, f"port {plan.egress.port}", plan.egress.address)))
+            endpoints.append(
+                FlowEndpoint(Participant("", PeerKind.OUTSIDE, f"port {plan.egress.port}", plan.egress.address))
+            )
         return cls(plan.policy, plan.services_routed, tuple(endpoints), tuple(gaps), None if gaps else tuple(ipv6))
 
     def participants(self, unhealthy: Iterable[int] = ()) -> tuple[Participant, ...]:
         """Return the endpoints as facts, with the given indexes marked unhealthy."""
         failed = set(unhealthy)
         return tuple(
-            replace(endpoint.participant, healthy=index not in failed) for index, endpoint in enumerate(self.sides)
+            replace(endpoint.participant, healthy=index not in failed) for index, endpoint in enumerate(self.endpoints)
         )
 
-    def places(self, kind: Party, role: str = "", region: str | None = None) -> list[int]:
+    def select(self, kind: PeerKind, role: str = "", region: str | None = None) -> list[int]:
         """Return the indexes of the endpoints of a kind and role, optionally in one region."""
         return [
             index
@@ -91,44 +97,44 @@ class Scene:
             for index in indexes
         ]
 
-    def flows(self) -> list[Flow]:
+    def flows(self) -> list[FlowSpec]:
         """Return all flows to probe, without duplicates."""
-        database = self.places(Party.ROLE, DATABASE)
-        no_role = self.places(Party.STRANGER)
-        clients = self.places(Party.ROLE, CLIENT)
-        first = first_of_each_region(self.sides, clients)
+        database = self.select(PeerKind.ROLE, DATABASE)
+        no_role = self.select(PeerKind.NO_ROLE)
+        clients = self.select(PeerKind.ROLE, CLIENT)
+        first = first_of_each_region(self.endpoints, clients)
         others = [
             index
             for role in self.policy.roles
             if role.name not in (DATABASE, CLIENT)
-            for index in self.places(Party.ROLE, role.name)
+            for index in self.select(PeerKind.ROLE, role.name)
         ]
-        flows: list[Flow] = []
+        flows: list[FlowSpec] = []
         for target in database:
             for source in [*database, *no_role, *first, *others]:
-                flows += self.doors(source, target)
+                flows += self.listener_flows(source, target)
             for source in set(clients) - set(first):
-                flows += (flow for flow in self.doors(source, target) if flow.must_pass)
+                flows += (flow for flow in self.listener_flows(source, target) if flow.must_pass)
         for source in database:
             for target in [*no_role, *first]:
-                flows += self.doors(source, target)
-            flows += self._beyond(source)
+                flows += self.listener_flows(source, target)
+            flows += self._to_infrastructure(source)
         flows += self._to_others(database, others)
         flows += self._baseline(no_role)
         flows += self._to_members(database, no_role, first, others)
         flows += self._from_nodes(database)
-        flows += self._in_fragments(database, no_role)
+        flows += self._fragmented(database, no_role)
         return list(dict.fromkeys(flows))
 
-    def doors(self, source: int, target: int) -> Iterator[Flow]:
+    def listener_flows(self, source: int, target: int) -> Iterator[FlowSpec]:
         """Yield a flow to each listener of the target, and an ICMP echo."""
         if source == target:
             return
-        open_ports = self.must_pass(source, target)
+        open_ports = self.allowed_ports(source, target)
         controls = self.controls(source, target)
-        for protocol, port in self.sides[target].participant.listening:
+        for protocol, port in self.endpoints[target].participant.listening:
             must_pass = protocol == "TCP" and port in open_ports
-            yield Flow(
+            yield FlowSpec(
                 source,
                 target,
                 protocol.lower(),
@@ -136,82 +142,84 @@ class Scene:
                 must_pass=must_pass,
                 controls=() if must_pass else controls,
             )
-        yield Flow(source, target, "icmp", 0, controls=controls)
+        yield FlowSpec(source, target, "icmp", 0, controls=controls)
 
-    def _to_others(self, database: Sequence[int], others: Sequence[int]) -> Iterator[Flow]:
+    def _to_others(self, database: Sequence[int], others: Sequence[int]) -> Iterator[FlowSpec]:
         """Yield the undeclared flows from one database pod per region to test pods of other roles.
 
         Declared flows are probed only against workload pods, since a rule that names their namespace does not match
         test pods. For the same reason they cannot be controls here.
         """
-        for source in first_of_each_region(self.sides, database):
+        for source in first_of_each_region(self.endpoints, database):
             for target in others:
-                open_ports = self.must_pass(source, target)
-                controls = self._controls_beyond(source, target, "tcp", self._some_door(target))
-                for protocol, port in self.sides[target].participant.listening:
+                open_ports = self.allowed_ports(source, target)
+                controls = self._egress_controls(source, target, "tcp", self._any_tcp_port(target))
+                for protocol, port in self.endpoints[target].participant.listening:
                     if protocol == "TCP" and port not in open_ports:
-                        yield Flow(source, target, "tcp", port, controls=controls)
+                        yield FlowSpec(source, target, "tcp", port, controls=controls)
 
-    def _beyond(self, source: int) -> Iterator[Flow]:
+    def _to_infrastructure(self, source: int) -> Iterator[FlowSpec]:
         """Yield the flows from a database pod to DNS, the egress host and the API server."""
-        region = self.sides[source].participant.region
-        for target in self.places(Party.DNS):
-            local = self.sides[target].participant.region == region
+        region = self.endpoints[source].participant.region
+        for target in self.select(PeerKind.DNS):
+            local = self.endpoints[target].participant.region == region
             if local or self.services_routed:
                 for kind in ("dns-udp", "dns-tcp"):
-                    controls = () if local else self._controls_beyond(source, target, kind, DNS_PORT)
-                    yield Flow(source, target, kind, DNS_PORT, must_pass=local, controls=controls)
-        for target in self.places(Party.OUTSIDE):
-            port = int(self.sides[target].participant.name.split()[1])
-            yield Flow(source, target, "line", port, controls=self._controls_beyond(source, target, "line", port))
-        for target in self.places(Party.API_SERVER, region=region):
-            controls = self._controls_beyond(source, target, "connect", API_PORT)
-            yield Flow(source, target, "connect", API_PORT, controls=controls)
+                    controls = () if local else self._egress_controls(source, target, kind, DNS_PORT)
+                    yield FlowSpec(source, target, kind, DNS_PORT, must_pass=local, controls=controls)
+        for target in self.select(PeerKind.OUTSIDE):
+            port = int(self.endpoints[target].participant.name.split()[1])
+            yield FlowSpec(source, target, "line", port, controls=self._egress_controls(source, target, "line", port))
+        for target in self.select(PeerKind.API_SERVER, region=region):
+            controls = self._egress_controls(source, target, "connect", API_PORT)
+            yield FlowSpec(source, target, "connect", API_PORT, controls=controls)
 
-    def _baseline(self, no_role: Sequence[int]) -> Iterator[Flow]:
+    def _baseline(self, no_role: Sequence[int]) -> Iterator[FlowSpec]:
         """Yield the flows between pods without a role, which must all pass."""
-        ports = {*self._database_ports(), ARBITRARY}
+        ports = {*self._database_ports(), UNDECLARED_PORT}
         for source in no_role:
             for target in no_role:
-                for protocol, port in self.sides[target].participant.listening if source != target else ():
+                for protocol, port in self.endpoints[target].participant.listening if source != target else ():
                     if port in ports and protocol != "SCTP":
-                        yield Flow(source, target, protocol.lower(), port, must_pass=True)
+                        yield FlowSpec(source, target, protocol.lower(), port, must_pass=True)
 
     def _to_members(
         self, database: Sequence[int], no_role: Sequence[int], clients: Sequence[int], others: Sequence[int]
-    ) -> Iterator[Flow]:
+    ) -> Iterator[FlowSpec]:
         """Yield TCP connects to workload pods, only on ports that the intent declares for their role."""
-        database_sources = first_of_each_region(self.sides, database)
+        database_sources = first_of_each_region(self.endpoints, database)
         for role in self.policy.roles:
             sources = [*database_sources, *no_role, *clients, *others] if role.name == DATABASE else database
             ports = sorted({port for flow in self.policy.allow if flow.target == role.name for port in flow.ports})
-            for target in self.places(Party.MEMBER, role.name):
+            for target in self.select(PeerKind.MEMBER, role.name):
                 for source in sources:
-                    open_ports = self.must_pass(source, target)
+                    open_ports = self.allowed_ports(source, target)
                     for port in ports:
                         must_pass = port in open_ports
                         controls = () if must_pass else self.controls(source, target, ("connect", port))
-                        yield Flow(source, target, "connect", port, must_pass=must_pass, controls=controls)
+                        yield FlowSpec(source, target, "connect", port, must_pass=must_pass, controls=controls)
 
-    def _from_nodes(self, database: Sequence[int]) -> Iterator[Flow]:
+    def _from_nodes(self, database: Sequence[int]) -> Iterator[FlowSpec]:
         """Yield the flows from one node per region to pods on other nodes. A pod's own node is always allowed."""
-        for source in first_of_each_region(self.sides, self.places(Party.NODE)):
+        for source in first_of_each_region(self.endpoints, self.select(PeerKind.NODE)):
             for target in database:
-                if self.sides[source].participant.node != self.sides[target].participant.node:
-                    for port in (*self._database_ports(), ARBITRARY):
-                        yield Flow(source, target, "tcp", port, Way.NODE, controls=self.controls(source, target))
+                if self.endpoints[source].participant.node != self.endpoints[target].participant.node:
+                    for port in (*self._database_ports(), UNDECLARED_PORT):
+                        yield FlowSpec(
+                            source, target, "tcp", port, ProbeMode.NODE, controls=self.controls(source, target)
+                        )
 
-    def _in_fragments(self, database: Sequence[int], no_role: Sequence[int]) -> Iterator[Flow]:
+    def _fragmented(self, database: Sequence[int], no_role: Sequence[int]) -> Iterator[FlowSpec]:
         """Yield fragmented UDP flows, in which only the first fragment has the port."""
-        ports = {*self._database_ports(), ARBITRARY}
+        ports = {*self._database_ports(), UNDECLARED_PORT}
         pairs = [pair for pod in database for other in no_role for pair in ((pod, other), (other, pod))]
         for source, target in pairs:
             controls = self.controls(source, target)
-            for protocol, port in self.sides[target].participant.listening:
+            for protocol, port in self.endpoints[target].participant.listening:
                 if protocol == "UDP" and port in ports:
-                    yield Flow(source, target, "udp-fragments", port, Way.FRAGMENTED, controls=controls)
+                    yield FlowSpec(source, target, "udp-fragments", port, ProbeMode.FRAGMENTED, controls=controls)
 
-    def controls(self, source: int, target: int, probe: tuple[str, int] | None = None) -> tuple[Flow, ...]:
+    def controls(self, source: int, target: int, probe: tuple[str, int] | None = None) -> tuple[FlowSpec, ...]:
         """Return the flows that must pass for a timeout between two endpoints to prove a denial.
 
         `probe` is the (probe kind, port) for a target without test listeners.
@@ -219,52 +227,52 @@ class Scene:
         direct = self._allowed(source, target)
         if direct is not None:
             return (direct,)
-        sender = self.sides[source].participant
+        sender = self.endpoints[source].participant
         if sender.role == DATABASE:
-            kind, port = probe or ("tcp", self._some_door(target))
-            return self._controls_beyond(source, target, kind, port)
+            kind, port = probe or ("tcp", self._any_tcp_port(target))
+            return self._egress_controls(source, target, kind, port)
         neighbour = next(iter(self.clients_near(target)), None)
         client_flows = (self._allowed(index, target) for index in self.clients_near(source))
         allowed = next((flow for flow in client_flows if flow is not None), None)
         if allowed is None:
-            peers = (self._allowed(index, target) for index in self.places(Party.ROLE, DATABASE, sender.region))
+            peers = (self._allowed(index, target) for index in self.select(PeerKind.ROLE, DATABASE, sender.region))
             allowed = next((flow for flow in peers if flow is not None), None)
         reached = (
             None
             if neighbour is None or neighbour == source
-            else Flow(source, neighbour, "tcp", self._some_door(neighbour))
+            else FlowSpec(source, neighbour, "tcp", self._any_tcp_port(neighbour))
         )
         return tuple(flow for flow in (reached, allowed) if flow is not None)
 
-    def _controls_beyond(self, source: int, target: int, kind: str, port: int) -> tuple[Flow, ...]:
+    def _egress_controls(self, source: int, target: int, kind: str, port: int) -> tuple[FlowSpec, ...]:
         """Return an allowed flow from the source, and a flow to the target from a client near the source."""
-        region = self.sides[target].participant.region
-        peers = [*self.places(Party.ROLE, DATABASE, region), *self.places(Party.ROLE, DATABASE)]
+        region = self.endpoints[target].participant.region
+        peers = [*self.select(PeerKind.ROLE, DATABASE, region), *self.select(PeerKind.ROLE, DATABASE)]
         outbound = next((flow for flow in (self._allowed(source, peer) for peer in peers) if flow is not None), None)
         neighbour = next((index for index in self.clients_near(source) if index != target), None)
-        reached = None if neighbour is None else Flow(neighbour, target, kind, port)
+        reached = None if neighbour is None else FlowSpec(neighbour, target, kind, port)
         return tuple(flow for flow in (outbound, reached) if flow is not None)
 
-    def _allowed(self, source: int, target: int) -> Flow | None:
-        ports = sorted(self.must_pass(source, target))
+    def _allowed(self, source: int, target: int) -> FlowSpec | None:
+        ports = sorted(self.allowed_ports(source, target))
         if source == target or not ports:
             return None
-        listening = self.sides[target].participant.listening
-        return Flow(source, target, "tcp" if listening else "connect", ports[0], must_pass=True)
+        listening = self.endpoints[target].participant.listening
+        return FlowSpec(source, target, "tcp" if listening else "connect", ports[0], must_pass=True)
 
-    def must_pass(self, source: int, target: int) -> frozenset[int]:
+    def allowed_ports(self, source: int, target: int) -> frozenset[int]:
         """Return the TCP ports that the intent allows from source to target."""
-        sender, receiver = self.sides[source].participant, self.sides[target].participant
+        sender, receiver = self.endpoints[source].participant, self.endpoints[target].participant
         return self.policy.ports((sender.role, sender.region), (receiver.role, receiver.region))
 
     def clients_near(self, index: int) -> list[int]:
         """Return the client pods in the endpoint's region, those on its node first."""
-        origin = self.sides[index].participant
-        clients = self.places(Party.ROLE, CLIENT, origin.region)
-        return sorted(clients, key=lambda client: self.sides[client].participant.node != origin.node)
+        origin = self.endpoints[index].participant
+        clients = self.select(PeerKind.ROLE, CLIENT, origin.region)
+        return sorted(clients, key=lambda client: self.endpoints[client].participant.node != origin.node)
 
-    def _some_door(self, index: int | None) -> int:
-        listening = self.sides[index].participant.listening if index is not None else ()
+    def _any_tcp_port(self, index: int | None) -> int:
+        listening = self.endpoints[index].participant.listening if index is not None else ()
         return next((port for protocol, port in listening if protocol == "TCP"), 0)
 
     def _database_ports(self) -> tuple[int, ...]:
@@ -273,29 +281,29 @@ class Scene:
         )
 
 
-def side_of(test_pod: Actor) -> Side:
+def to_flow_endpoint(test_pod: PolicyPod) -> FlowEndpoint:
     """Convert a running test pod to an endpoint."""
     pod = test_pod.pod
     assert pod.address is not None, "the pod must be running"
-    return Side(
+    return FlowEndpoint(
         Participant(
             pod.region,
-            test_pod.party,
+            test_pod.kind,
             pod.name,
             pod.address,
             test_pod.role,
             pod.node,
             pod.namespace,
-            listening=test_pod.doors,
+            listening=test_pod.listeners,
         ),
         pod,
-        test_pod.doors_name,
+        test_pod.listener_name,
         pod.identity,
         test_pod.node_ports,
     )
 
 
-def first_of_each_region(endpoints: Sequence[Side], indexes: Iterable[int]) -> list[int]:
+def first_of_each_region(endpoints: Sequence[FlowEndpoint], indexes: Iterable[int]) -> list[int]:
     """Return the first of the indexes in each region."""
     first: dict[str, int] = {}
     for index in indexes:
@@ -303,23 +311,25 @@ def first_of_each_region(endpoints: Sequence[Side], indexes: Iterable[int]) -> l
     return list(first.values())
 
 
-def _found_in(cluster: Cluster, policy: PolicyPlan | None) -> tuple[list[Side], bool]:
+def _discover_endpoints(cluster: Cluster, policy: PolicyPlan | None) -> tuple[list[FlowEndpoint], bool]:
     """Return the workload and API server endpoints, and whether any pod has an IPv6 address. Raises ApiError."""
     pods = cluster.items("/api/v1/pods")
     serving = {flow.target for flow in policy.allow} if policy else set()
     roles = [role for role in policy.roles if role.name in serving and role.name != CLIENT] if policy else []
-    endpoints = [endpoint for role in roles for endpoint in _members(cluster.region, pods, role)[:MEMBERS]]
+    endpoints = [
+        endpoint for role in roles for endpoint in _workload_endpoints(cluster.region, pods, role)[:_MAX_WORKLOAD_PODS]
+    ]
     for service in cluster.items("/api/v1/services"):
         key = service["metadata"]["namespace"], service["metadata"]["name"]
         if key == ("default", "kubernetes") and ":" not in service["spec"]["clusterIP"]:
             address = IPv4Address(service["spec"]["clusterIP"])
-            endpoints.append(Side(Participant(cluster.region, Party.API_SERVER, "kubernetes", address)))
+            endpoints.append(FlowEndpoint(Participant(cluster.region, PeerKind.API_SERVER, "kubernetes", address)))
     on_pod_network = (pod for pod in pods if not pod["spec"].get("hostNetwork"))  # others have their node's addresses
     addresses = (item.get("ip", "") for pod in on_pod_network for item in pod.get("status", {}).get("podIPs") or ())
     return endpoints, any(":" in address for address in addresses)
 
 
-def _members(region: str, pods: Iterable[KubeObject], role: PolicyRole) -> list[Side]:
+def _workload_endpoints(region: str, pods: Iterable[KubeObject], role: PolicyRole) -> list[FlowEndpoint]:
     endpoints = []
     for pod in pods:
         metadata, spec = pod["metadata"], pod["spec"]
@@ -328,5 +338,7 @@ def _members(region: str, pods: Iterable[KubeObject], role: PolicyRole) -> list[
         has_role = labels.get(role.key) == role.value and OWNED not in labels
         if has_role and running and not spec.get("hostNetwork") and address is not None:
             name, node, namespace = metadata["name"], spec["nodeName"], metadata["namespace"]
-            endpoints.append(Side(Participant(region, Party.MEMBER, name, address, role.name, node, namespace)))
+            endpoints.append(
+                FlowEndpoint(Participant(region, PeerKind.MEMBER, name, address, role.name, node, namespace))
+            )
     return endpoints

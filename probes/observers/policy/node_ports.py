@@ -8,7 +8,7 @@ from kube.cluster import Cluster, KubeObject
 from probes.runtime.deploy import owned_service
 from probes.runtime.probe_pods import ProbePod
 
-SELECTED = "meshproof/pod"
+POD_NAME_LABEL = "meshproof/pod"
 """A label whose value is unique to each test pod."""
 
 NodePorts = tuple[tuple[int, int], ...]
@@ -20,7 +20,7 @@ def open_node_ports(cluster: Cluster, pod: ProbePod, created: KubeObject, ports:
     spec = {
         "type": "NodePort",
         "publishNotReadyAddresses": True,  # the pod has a readiness gate
-        "selector": {SELECTED: pod.name},
+        "selector": {POD_NAME_LABEL: pod.name},
         "ports": [{"name": f"tcp-{port}", "protocol": "TCP", "port": port, "targetPort": port} for port in ports],
     }
     service = cluster.create(f"/api/v1/namespaces/{pod.namespace}/services", owned_service(created, pod.name, spec))

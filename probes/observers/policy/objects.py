@@ -12,25 +12,25 @@ from functools import partial
 from http import HTTPStatus
 from typing import Any
 
-from analysis.core.cidr import read_address
+from analysis.core.cidr import parse_ipv4
 from analysis.core.plan import Cni, DatabasePlan
 from analysis.facts import (
     Gap,
     LabelledAccount,
     LabelledNamespace,
-    NamedService,
     Policies,
     PolicyEndpoint,
     PolicyObject,
+    PolicyService,
 )
 from analysis.formation.members import database_of
 from analysis.policy.judges.labels import database_pods
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ApiError, ProbeError, suppress_status
 from probes.observers.cilium.api import cilium_objects, cilium_pods, config_map
-from probes.observers.observer import joined
-from probes.observers.policy.admission import offer_again
-from probes.observers.policy.pods import PART
+from probes.observers.observer import merge_facts
+from probes.observers.policy.admission import dry_run_policies
+from probes.observers.policy.pods import TEST_POD_ROLE
 from probes.observers.policy.remote_endpoints import read_federation, read_identities, read_network_sets
 from probes.observers.policy.removal import is_temporary
 from probes.runtime.calico_api import VERSIONS, calico_group, calico_objects
@@ -70,16 +70,16 @@ SETTINGS = (
 )
 """Cilium settings that affect policy evaluation."""
 
-ENDED = ("Succeeded", "Failed")
+_TERMINAL_PHASES = ("Succeeded", "Failed")
 
 
 def observe_policies(mesh: Mesh, _probe_set: ProbeSet) -> Policies:
     """Read the policies of every cluster, dry-run them and, for Cilium, read the remote identities."""
     plan, policies = mesh.fleet.plan, read_policies(mesh)
-    extras = [offer_again(mesh, policies.objects)]
+    extras = [dry_run_policies(mesh, policies.objects)]
     if plan.cni is Cni.CILIUM_CLUSTERMESH:
         extras.append(read_identities(mesh, database_pods(plan, policies)))
-    return joined(Policies, [policies, *extras])
+    return merge_facts(Policies, [policies, *extras])
 
 
 def read_policies(mesh: Mesh) -> Policies:
@@ -100,7 +100,7 @@ def read_policies(mesh: Mesh) -> Policies:
         )
     tasks = [(region, part) for region in mesh.regions for part in readers]
     results = mesh.each(tasks, lambda task: task[0], lambda cluster, task: readers[task[1]](cluster))
-    return joined(
+    return merge_facts(
         Policies,
         [
             *(result for _, result in results if isinstance(result, Policies)),
@@ -115,7 +115,7 @@ def read_policies(mesh: Mesh) -> Policies:
 
 def _read_objects(cluster: Cluster, cni: Cni) -> Iterator[PolicyObject]:
     for built_in, plural, kind in BUILT_IN_KINDS:
-        for item in _if_there(partial(cluster.items, f"/apis/{built_in}/{plural}")):
+        for item in _list_if_served(partial(cluster.items, f"/apis/{built_in}/{plural}")):
             if not is_temporary(item):
                 yield _read_object(cluster.region, item, kind, built_in)
     if cni is Cni.NATIVE:
@@ -124,11 +124,11 @@ def _read_objects(cluster: Cluster, cni: Cni) -> Iterator[PolicyObject]:
     version = f"{group}/{VERSIONS[group] if cni is Cni.CALICO_BGP else 'v2'}"
     list_kind = partial(calico_objects, cluster, group) if cni is Cni.CALICO_BGP else partial(cilium_objects, cluster)
     for plural, kind in KINDS[cni].items():
-        for item in _if_there(partial(list_kind, plural)):
+        for item in _list_if_served(partial(list_kind, plural)):
             yield _read_object(cluster.region, item, kind, str(item.get("apiVersion") or version))
 
 
-def _if_there(read: Callable[[], list[KubeObject]]) -> list[KubeObject]:
+def _list_if_served(read: Callable[[], list[KubeObject]]) -> list[KubeObject]:
     with suppress_status(HTTPStatus.NOT_FOUND):
         return read()
     return []
@@ -144,7 +144,9 @@ def _read_object(region: str, item: KubeObject, kind: str, version: str) -> Poli
 
 
 def _read_pods(cluster: Cluster, database: DatabasePlan) -> Policies:
-    pods = [pod for pod in cluster.items("/api/v1/pods") if (pod.get("status") or {}).get("phase") not in ENDED]
+    pods = [
+        pod for pod in cluster.items("/api/v1/pods") if (pod.get("status") or {}).get("phase") not in _TERMINAL_PHASES
+    ]
     endpoints = tuple(_read_endpoints(cluster, database, pods))
     addresses = {ipv4_of(pod) for pod in pods if not pod["spec"].get("hostNetwork")}
     return Policies(
@@ -157,11 +159,11 @@ def _read_endpoints(cluster: Cluster, database: DatabasePlan, pods: list[KubeObj
     namespace = database.namespace(cluster.region)
     templates = {
         stateful_set["metadata"]["name"]: stateful_set["spec"]["template"]["metadata"].get("labels") or {}
-        for stateful_set in _items_if_any(cluster, f"/apis/apps/v1/namespaces/{namespace}/statefulsets")
+        for stateful_set in _list_if_permitted(cluster, f"/apis/apps/v1/namespaces/{namespace}/statefulsets")
     }
     for pod in pods:
         metadata, spec = pod["metadata"], pod["spec"]
-        is_test_pod = (metadata.get("labels") or {}).get(ROLE) == PART
+        is_test_pod = (metadata.get("labels") or {}).get(ROLE) == TEST_POD_ROLE
         if is_test_pod or metadata.get("deletionTimestamp"):
             continue
         owner: KubeObject = next((ref for ref in metadata.get("ownerReferences") or () if ref.get("controller")), {})
@@ -181,7 +183,7 @@ def _read_endpoints(cluster: Cluster, database: DatabasePlan, pods: list[KubeObj
         )
 
 
-def _items_if_any(cluster: Cluster, path: str) -> list[KubeObject]:
+def _list_if_permitted(cluster: Cluster, path: str) -> list[KubeObject]:
     try:
         return cluster.items(path)
     except ApiError as error:
@@ -207,16 +209,16 @@ def _read_accounts(cluster: Cluster) -> Iterator[LabelledAccount]:
         yield LabelledAccount(cluster.region, metadata["namespace"], metadata["name"], _pairs(metadata.get("labels")))
 
 
-def _read_services(cluster: Cluster) -> Iterator[NamedService]:
+def _read_services(cluster: Cluster) -> Iterator[PolicyService]:
     for item in cluster.items("/api/v1/services"):
         metadata, spec = item["metadata"], item["spec"]
-        yield NamedService(
+        yield PolicyService(
             cluster.region,
             metadata["namespace"],
             metadata["name"],
             _pairs(metadata.get("labels")),
             _pairs(spec["selector"]) if spec.get("selector") else None,
-            read_address(spec.get("clusterIP")),
+            parse_ipv4(spec.get("clusterIP")),
             tuple(
                 (port.get("protocol") or "TCP", int(port["port"]), str(port.get("targetPort") or port["port"]))
                 for port in spec.get("ports") or ()

@@ -17,12 +17,12 @@ from threading import Lock
 
 from analysis.core.fleet import Capability, Fleet
 from analysis.core.plan import CLIENT, DATABASE, PolicyPlan
-from analysis.facts import Gap, Party
+from analysis.facts import Gap, PeerKind
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ApiError, ProbeError
-from probes.observers.policy.node_ports import SELECTED, NodePorts, open_node_ports
+from probes.observers.policy.node_ports import POD_NAME_LABEL, NodePorts, open_node_ports
 from probes.runtime import deploy
-from probes.runtime.listeners import open_doors
+from probes.runtime.listeners import start_port_listeners
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 from probes.runtime.selectors import pod_selectors
@@ -30,20 +30,20 @@ from probes.runtime.selectors import pod_selectors
 NODE_PORTS = "node-ports"
 """The gap part for NodePorts that could not be created."""
 
-PART = "policy"
+TEST_POD_ROLE = "policy"
 """The value of the `meshproof/probe` label on test pods."""
 
-DOORS = "policy"
+_LISTENER_SUFFIX = "policy"
 """Appended to the pod name to form the agent's name for the test listeners."""
 
-LIFE = timedelta(minutes=15)
-READY_WITHIN = timedelta(seconds=60)
-DOORS_WITHIN = timedelta(seconds=10)
+POD_TTL = timedelta(minutes=15)
+START_TIMEOUT = timedelta(seconds=60)
+LISTEN_TIMEOUT = timedelta(seconds=10)
 
-ARBITRARY = 5432
+UNDECLARED_PORT = 5432
 """The port that represents undeclared ports in tests that probe only a few."""
 
-SPREAD = (22, 53, 80, 443, 2379, 5432, 6443, 10250, 26258)
+WELL_KNOWN_PORTS = (22, 53, 80, 443, 2379, 5432, 6443, 10250, 26258)
 """SSH, DNS, HTTP, HTTPS, etcd, PostgreSQL, the Kubernetes API, the kubelet and CockroachDB's separate RPC port."""
 
 _NEVER_READY = {"conditionType": "meshproof/never-ready"}
@@ -55,7 +55,7 @@ _PORT_START = {"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}
 
 
 @dataclass(frozen=True)
-class Actor:
+class PolicyPod:
     """A test pod that sends and receives probes.
 
     Attributes:
@@ -68,22 +68,22 @@ class Actor:
     """
 
     pod: ProbePod
-    party: Party
+    kind: PeerKind
     role: str = ""
-    doors: tuple[tuple[str, int], ...] = ()
-    entrances: tuple[int, ...] = ()
+    listeners: tuple[tuple[str, int], ...] = ()
+    exposed_ports: tuple[int, ...] = ()
     node_ports: NodePorts = ()
-    crafts: bool = False
+    net_raw: bool = False
     labels: tuple[tuple[str, str], ...] = ()
 
     @property
-    def doors_name(self) -> str:
+    def listener_name(self) -> str:
         """The agent's name for the test listeners, distinct from that of a probe pod's regular listeners."""
-        return f"{self.pod.name}-{DOORS}"
+        return f"{self.pod.name}-{_LISTENER_SUFFIX}"
 
 
 @dataclass(frozen=True)
-class Cast:
+class PolicyPodSet:
     """The running test pods.
 
     Attributes:
@@ -93,28 +93,28 @@ class Cast:
         gaps: pods, listeners and NodePorts that could not be set up.
     """
 
-    actors: tuple[Actor, ...]
-    newcomers: tuple[Actor, ...] = ()
-    leaving: tuple[Actor, ...] = ()
+    test_pods: tuple[PolicyPod, ...]
+    to_relabel: tuple[PolicyPod, ...] = ()
+    to_recreate: tuple[PolicyPod, ...] = ()
     gaps: tuple[Gap, ...] = ()
 
 
-def may_craft(fleet: Fleet) -> bool:
+def may_spoof(fleet: Fleet) -> bool:
     """Return whether test pods may have CAP_NET_RAW: only with `probes.capture`, and only in the probe namespace."""
     policy = fleet.plan.policy
     in_probe_namespace = policy is not None and policy.namespace in ("", fleet.probe_namespace)
     return in_probe_namespace and Capability.PACKET_CAPTURE in fleet.capabilities
 
 
-def ports_to_try(policy: PolicyPlan) -> tuple[int, ...]:
+def ports_to_probe(policy: PolicyPlan) -> tuple[int, ...]:
     """Return the declared ports, their adjacent ports and some well-known ports."""
     allowed = {port for flow in policy.allow for port in flow.ports}
     neighbours = {port + step for port in allowed for step in (-1, 1) if 0 < port + step < 1 << 16}
-    return tuple(sorted(allowed | neighbours | set(SPREAD)))
+    return tuple(sorted(allowed | neighbours | set(WELL_KNOWN_PORTS)))
 
 
 @contextmanager
-def cast(mesh: Mesh, probe_set: ProbeSet) -> Iterator[Cast]:
+def deployed_test_pods(mesh: Mesh, probe_set: ProbeSet) -> Iterator[PolicyPodSet]:
     """Run the test pods for the duration of the context. A pod that does not start becomes a gap.
 
     Each region uses two nodes, each with a database pod and a probe pod. The first also has a pod without a role, the
@@ -125,14 +125,14 @@ def cast(mesh: Mesh, probe_set: ProbeSet) -> Iterator[Cast]:
     """
     policy = mesh.fleet.plan.policy
     assert policy is not None
-    planned, extras = _wanted(mesh.fleet, policy, probe_set), _extras(mesh.fleet, probe_set)
+    planned, extras = _matrix_pods(mesh.fleet, policy, probe_set), _propagation_pods(mesh.fleet, probe_set)
     try:
-        yield _opened(mesh, policy, probe_set, planned, extras)
+        yield _start_all(mesh, policy, probe_set, planned, extras)
     finally:
-        remove(mesh, [test_pod.pod for test_pod in (*planned, *extras)])
+        delete_test_pods(mesh, [test_pod.pod for test_pod in (*planned, *extras)])
 
 
-def remove(mesh: Mesh, pods: Sequence[ProbePod]) -> None:
+def delete_test_pods(mesh: Mesh, pods: Sequence[ProbePod]) -> None:
     """Delete the pods, ignoring errors: a leftover pod stops at its deadline and the next run deletes it."""
     for _pod, _error in mesh.each(
         pods,
@@ -142,25 +142,25 @@ def remove(mesh: Mesh, pods: Sequence[ProbePod]) -> None:
         pass
 
 
-def new_actor(fleet: Fleet, region: str, node: str, role: str, *, party: Party = Party.ROLE) -> Actor:
+def define_test_pod(fleet: Fleet, region: str, node: str, role: str, *, kind: PeerKind = PeerKind.ROLE) -> PolicyPod:
     """Define a test pod with a unique name, without creating it."""
     policy = fleet.plan.policy
     assert policy is not None
     suffix = re.sub(r"[^a-z0-9]+", "-", (role or "no-role").lower())[:12].strip("-")
     name = deploy.pod_name(secrets.token_hex(3), node, suffix)
-    return Actor(ProbePod(region, node, policy.namespace or fleet.probe_namespace, name, on_host=False), party, role)
+    return PolicyPod(ProbePod(region, node, policy.namespace or fleet.probe_namespace, name, on_host=False), kind, role)
 
 
-def enter(
-    mesh: Mesh, probe_set: ProbeSet, test_pods: Sequence[Actor], ports: Sequence[int]
-) -> tuple[tuple[Actor, ...], tuple[Gap, ...]]:
+def start_test_pods(
+    mesh: Mesh, probe_set: ProbeSet, test_pods: Sequence[PolicyPod], ports: Sequence[int]
+) -> tuple[tuple[PolicyPod, ...], tuple[Gap, ...]]:
     """Create the pods and start their listeners. Return (running pods, gaps); the caller must delete the pods."""
     policy = mesh.fleet.plan.policy
     assert policy is not None
-    expires = (datetime.now(UTC) + LIFE).isoformat(timespec="seconds")
+    expires = (datetime.now(UTC) + POD_TTL).isoformat(timespec="seconds")
     selectors, locks = cache(pod_selectors), {region: Lock() for region in mesh.regions}
 
-    def create(cluster: Cluster, test_pod: Actor) -> tuple[NodePorts, str]:
+    def create(cluster: Cluster, test_pod: PolicyPod) -> tuple[NodePorts, str]:
         manifest = _manifest(mesh.fleet, policy, test_pod, probe_set.run, expires)
         with locks[cluster.region]:
             selectors(cluster, test_pod.pod.namespace).refuse(manifest["metadata"]["labels"])
@@ -178,13 +178,13 @@ def enter(
     by_pod = {test_pod.pod.identity: test_pod for test_pod in created}
     running = []
     for region, outcome in mesh.each_region(
-        lambda cluster: deploy.start_in(
+        lambda cluster: deploy.start_when_ready(
             cluster,
             mesh,
             [test_pod.pod for test_pod in created if test_pod.pod.region == cluster.region],
             probe_set.run,
-            READY_WITHIN,
-            partial(_open_in_new, ports=ports),
+            START_TIMEOUT,
+            partial(_listen_in_new_pod, ports=ports),
         )
     ):
         if isinstance(outcome, ProbeError):
@@ -195,57 +195,57 @@ def enter(
             if isinstance(started, str):
                 gaps.append(Gap(pod.region, f"{test_pod.role or 'no-role'} test pod on node {pod.node}", started))
             else:
-                running.append(replace(test_pod, pod=started[0], doors=started[1]))
+                running.append(replace(test_pod, pod=started[0], listeners=started[1]))
     order = {test_pod.pod.identity: index for index, test_pod in enumerate(test_pods)}
     running.sort(key=lambda test_pod: order[test_pod.pod.identity])
     return tuple(running), tuple(gaps)
 
 
-def nodes_of(probe_set: ProbeSet, region: str) -> list[str]:
+def pick_nodes(probe_set: ProbeSet, region: str) -> list[str]:
     """Return two nodes of the region that run probe pods: the same node twice if there is only one, or none."""
     nodes = list(dict.fromkeys(pod.node for pod in probe_set.on_pods() if pod.region == region))
     return [nodes[0], nodes[1 % len(nodes)]] if nodes else []
 
 
-def _wanted(fleet: Fleet, policy: PolicyPlan, probe_set: ProbeSet) -> list[Actor]:
+def _matrix_pods(fleet: Fleet, policy: PolicyPlan, probe_set: ProbeSet) -> list[PolicyPod]:
     planned = []
     others = [role.name for role in policy.roles if role.name not in (DATABASE, CLIENT)]
     for region in (handle.region for handle in fleet.clusters):
-        nodes = nodes_of(probe_set, region)
+        nodes = pick_nodes(probe_set, region)
         if not nodes:
             continue
-        first, *rest = (new_actor(fleet, region, node, DATABASE) for node in nodes)
-        no_role = new_actor(fleet, region, nodes[0], "", party=Party.STRANGER)
-        no_role = replace(no_role, entrances=(ARBITRARY,), crafts=may_craft(fleet))
-        planned += [replace(first, entrances=_entrances(policy)), *rest, no_role]
-        planned += [new_actor(fleet, region, nodes[1], role) for role in others]
+        first, *rest = (define_test_pod(fleet, region, node, DATABASE) for node in nodes)
+        no_role = define_test_pod(fleet, region, nodes[0], "", kind=PeerKind.NO_ROLE)
+        no_role = replace(no_role, exposed_ports=(UNDECLARED_PORT,), net_raw=may_spoof(fleet))
+        planned += [replace(first, exposed_ports=_exposed_ports(policy)), *rest, no_role]
+        planned += [define_test_pod(fleet, region, nodes[1], role) for role in others]
     return planned
 
 
-def _entrances(policy: PolicyPlan) -> tuple[int, ...]:
+def _exposed_ports(policy: PolicyPlan) -> tuple[int, ...]:
     """Return one declared and one undeclared database port."""
-    declared = next((port for flow in policy.allow if flow.target == DATABASE for port in flow.ports), ARBITRARY)
-    return tuple(dict.fromkeys((declared, ARBITRARY)))
+    declared = next((port for flow in policy.allow if flow.target == DATABASE for port in flow.ports), UNDECLARED_PORT)
+    return tuple(dict.fromkeys((declared, UNDECLARED_PORT)))
 
 
-def _extras(fleet: Fleet, probe_set: ProbeSet) -> list[Actor]:
+def _propagation_pods(fleet: Fleet, probe_set: ProbeSet) -> list[PolicyPod]:
     """Define a pod to relabel and a pod to recreate in each region that has probe pods."""
     return [
         test_pod
         for region in (handle.region for handle in fleet.clusters)
-        for node in nodes_of(probe_set, region)[1:]
+        for node in pick_nodes(probe_set, region)[1:]
         for test_pod in (
-            new_actor(fleet, region, node, "", party=Party.STRANGER),
-            new_actor(fleet, region, node, DATABASE),
+            define_test_pod(fleet, region, node, "", kind=PeerKind.NO_ROLE),
+            define_test_pod(fleet, region, node, DATABASE),
         )
     ]
 
 
-def _opened(
-    mesh: Mesh, policy: PolicyPlan, probe_set: ProbeSet, planned: Sequence[Actor], extras: Sequence[Actor]
-) -> Cast:
-    ports = ports_to_try(policy)
-    started, gaps = enter(mesh, probe_set, [*planned, *extras], ports)
+def _start_all(
+    mesh: Mesh, policy: PolicyPlan, probe_set: ProbeSet, planned: Sequence[PolicyPod], extras: Sequence[PolicyPod]
+) -> PolicyPodSet:
+    ports = ports_to_probe(policy)
+    started, gaps = start_test_pods(mesh, probe_set, [*planned, *extras], ports)
     extra_ids = {test_pod.pod.identity for test_pod in extras}
     running = [test_pod for test_pod in started if test_pod.pod.identity not in extra_ids]
     changing = [test_pod for test_pod in started if test_pod.pod.identity in extra_ids]
@@ -254,59 +254,65 @@ def _opened(
     has_client_role = any(role.name == CLIENT for role in policy.roles)
     probes = []
     for region in mesh.regions:
-        for node in dict.fromkeys(nodes_of(probe_set, region)):
+        for node in dict.fromkeys(pick_nodes(probe_set, region)):
             pod = next(pod for pod in probe_set.on_pods() if (pod.region, pod.node) == (region, node))
             probes.append(
-                Actor(pod, Party.ROLE if has_client_role else Party.STRANGER, CLIENT if has_client_role else "")
+                PolicyPod(
+                    pod, PeerKind.ROLE if has_client_role else PeerKind.NO_ROLE, CLIENT if has_client_role else ""
+                )
             )
     missing = list(gaps)
     clients = []
     for test_pod, listeners in mesh.each(
         probes,
         lambda test_pod: test_pod.pod.region,
-        lambda cluster, test_pod: _open(cluster, test_pod.pod, [port for port in ports if port >= FIRST_UNPRIVILEGED]),
+        lambda cluster, test_pod: _listen(
+            cluster, test_pod.pod, [port for port in ports if port >= FIRST_UNPRIVILEGED]
+        ),
     ):
         if isinstance(listeners, ProbeError):
             missing.append(Gap(test_pod.pod.region, f"listeners of {test_pod.pod.name}", str(listeners)))
         else:
-            clients.append(replace(test_pod, doors=listeners))
-    return Cast(
+            clients.append(replace(test_pod, listeners=listeners))
+    return PolicyPodSet(
         (*running, *clients),
-        newcomers=tuple(test_pod for test_pod in changing if test_pod.party is Party.STRANGER),
-        leaving=tuple(test_pod for test_pod in changing if test_pod.party is Party.ROLE),
+        to_relabel=tuple(test_pod for test_pod in changing if test_pod.kind is PeerKind.NO_ROLE),
+        to_recreate=tuple(test_pod for test_pod in changing if test_pod.kind is PeerKind.ROLE),
         gaps=tuple(missing),
     )
 
 
-def _create(cluster: Cluster, test_pod: Actor, manifest: KubeObject) -> tuple[NodePorts, str]:
+def _create(cluster: Cluster, test_pod: PolicyPod, manifest: KubeObject) -> tuple[NodePorts, str]:
     """Create the pod and its Service. Return (NodePorts, Service error); raise ApiError if the pod is rejected."""
     created = deploy.create(cluster, test_pod.pod, manifest)
     try:
-        return (open_node_ports(cluster, test_pod.pod, created, test_pod.entrances) if test_pod.entrances else ()), ""
+        return (
+            open_node_ports(cluster, test_pod.pod, created, test_pod.exposed_ports) if test_pod.exposed_ports else ()
+        ), ""
     except ApiError as error:
         return (), str(error)
 
 
-def _manifest(fleet: Fleet, policy: PolicyPlan, test_pod: Actor, run: str, expires: str) -> KubeObject:
+def _manifest(fleet: Fleet, policy: PolicyPlan, test_pod: PolicyPod, run: str, expires: str) -> KubeObject:
     manifest = deploy.pod_manifest(fleet, test_pod.pod, run, expires)
     labels = policy.labels(test_pod.role, test_pod.pod.region) if test_pod.role else dict(test_pod.labels)
-    run_labels = {deploy.OWNED: "true", deploy.RUN: run, deploy.ROLE: PART, SELECTED: test_pod.pod.name}
+    run_labels = {deploy.OWNED: "true", deploy.RUN: run, deploy.ROLE: TEST_POD_ROLE, POD_NAME_LABEL: test_pod.pod.name}
     manifest["metadata"]["labels"] = labels | run_labels
     manifest["spec"]["securityContext"]["sysctls"].append(_PORT_START)
-    manifest["spec"] |= {"readinessGates": [_NEVER_READY], "activeDeadlineSeconds": int(LIFE.total_seconds())}
-    if test_pod.crafts:
-        deploy.let_craft(manifest["spec"])
+    manifest["spec"] |= {"readinessGates": [_NEVER_READY], "activeDeadlineSeconds": int(POD_TTL.total_seconds())}
+    if test_pod.net_raw:
+        deploy.grant_net_raw(manifest["spec"])
     return manifest
 
 
-def _open_in_new(
+def _listen_in_new_pod(
     cluster: Cluster, pod: ProbePod, *, ports: Sequence[int]
 ) -> tuple[ProbePod, tuple[tuple[str, int], ...]]:
     """Start the listeners of a new pod and use one of them for its loopback self-check."""
-    listeners = _open(cluster, pod, ports)
+    listeners = _listen(cluster, pod, ports)
     return replace(pod, tcp_port=next(port for protocol, port in listeners if protocol == "TCP")), listeners
 
 
-def _open(cluster: Cluster, pod: ProbePod, ports: Sequence[int]) -> tuple[tuple[str, int], ...]:
+def _listen(cluster: Cluster, pod: ProbePod, ports: Sequence[int]) -> tuple[tuple[str, int], ...]:
     by_protocol = dict.fromkeys(("tcp", "udp", "sctp"), ports)
-    return open_doors(cluster, pod, DOORS, by_protocol, life=LIFE, within=DOORS_WITHIN)
+    return start_port_listeners(cluster, pod, _LISTENER_SUFFIX, by_protocol, ttl=POD_TTL, within=LISTEN_TIMEOUT)

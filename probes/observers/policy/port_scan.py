@@ -13,25 +13,25 @@ from random import Random
 from typing import Any
 
 from analysis.core.plan import DATABASE
-from analysis.facts import Gap, Party, ProbeOutcome, Sweep
+from analysis.facts import Gap, PeerKind, PortSweep, ProbeOutcome
 from kube.cluster import Cluster
 from kube.errors import ProbeError
-from probes.observers.policy.flows import PASSED, Side
-from probes.observers.policy.matrix import Scene
+from probes.observers.policy.flows import PASSED, FlowEndpoint
+from probes.observers.policy.matrix import FlowMatrix
 from probes.runtime.agent_client import Operation, column, run_agent
-from probes.runtime.listeners import open_doors
+from probes.runtime.listeners import start_port_listeners
 from probes.runtime.mesh import Mesh
 
 TIMEOUT_S = 1.2
 """Covers one SYN retransmission (after 1 s) for packets lost in the burst."""
 
 WINDOW = 16_384
-SAMPLE = 1_500
+TCP_SAMPLE = 1_500
 UDP_SAMPLE = 96
 UDP_TRIES = 2
-LAST = (1 << 16) - 1
-LIFE = timedelta(minutes=2)
-WITHIN = timedelta(seconds=90)
+MAX_PORT = (1 << 16) - 1
+LISTENER_TTL = timedelta(minutes=2)
+EXEC_TIMEOUT = timedelta(seconds=90)
 """A full scan takes about 6 s on an idle host."""
 
 
@@ -44,49 +44,49 @@ class SweepWidth(str, Enum):
 
 
 @dataclass(frozen=True)
-class Swept:
+class SweepResults:
     """The results of all port scans."""
 
-    sweeps: tuple[Sweep, ...]
+    sweeps: tuple[PortSweep, ...]
     gaps: tuple[Gap, ...] = ()
 
 
-def sweep(mesh: Mesh, matrix: Scene, width: SweepWidth) -> Swept:
+def sweep_ports(mesh: Mesh, matrix: FlowMatrix, width: SweepWidth) -> SweepResults:
     """Scan all region pairs concurrently, TCP first and then UDP."""
     if width is SweepWidth.NONE:
-        return Swept(())
+        return SweepResults(())
     rng = Random(mesh.run_id)  # noqa: S311 - to sample ports, not to keep a secret
-    all_ports = range(1, LAST + 1)
-    tcp = sorted(rng.sample(all_ports, SAMPLE)) if width is SweepWidth.SAMPLE else []
+    all_ports = range(1, MAX_PORT + 1)
+    tcp = sorted(rng.sample(all_ports, TCP_SAMPLE)) if width is SweepWidth.SAMPLE else []
     udp = sorted(rng.sample(all_ports, UDP_SAMPLE))
     pairs = list(_pairs(matrix))
     targets = {target for _, target in pairs}
     listeners = dict(
-        mesh.each(targets, lambda index: _region(matrix, index), lambda c, t: _listen_udp(c, matrix.sides[t], udp))
+        mesh.each(targets, lambda index: _region(matrix, index), lambda c, t: _listen_udp(c, matrix.endpoints[t], udp))
     )
     gaps = [
         Gap(_region(matrix, target), "UDP sweep listeners", str(ports or "none could be opened"), ("sweeps",))
         for target, ports in listeners.items()
-        if not _doors(ports)
+        if not _bound_ports(ports)
     ]
-    sweeps: list[Sweep] = []
+    sweeps: list[PortSweep] = []
 
-    def run(cluster: Cluster, pair: tuple[int, int]) -> list[Sweep]:
-        return list(_sweep_one(cluster, matrix, *pair, tcp, _doors(listeners[pair[1]])))
+    def run(cluster: Cluster, pair: tuple[int, int]) -> list[PortSweep]:
+        return list(_sweep_pair(cluster, matrix, *pair, tcp, _bound_ports(listeners[pair[1]])))
 
     for (source, _target), result in mesh.each(pairs, lambda pair: _region(matrix, pair[0]), run):
         if isinstance(result, ProbeError):
-            name = matrix.sides[source].participant.name
+            name = matrix.endpoints[source].participant.name
             gaps.append(Gap(_region(matrix, source), f"sweeps from {name}", str(result), ("sweeps",)))
         else:
             sweeps += result
-    return Swept(tuple(sweeps), tuple(gaps))
+    return SweepResults(tuple(sweeps), tuple(gaps))
 
 
-def _pairs(matrix: Scene) -> Iterator[tuple[int, int]]:
+def _pairs(matrix: FlowMatrix) -> Iterator[tuple[int, int]]:
     """Pair the first database pod of each region with the last one of every other."""
     pods: dict[str, list[int]] = {}
-    for index in matrix.places(Party.ROLE, DATABASE):
+    for index in matrix.select(PeerKind.ROLE, DATABASE):
         pods.setdefault(_region(matrix, index), []).append(index)
     for source_region, sources in pods.items():
         for target_region, targets in pods.items():
@@ -94,31 +94,34 @@ def _pairs(matrix: Scene) -> Iterator[tuple[int, int]]:
                 yield sources[0], targets[-1]
 
 
-def _region(matrix: Scene, index: int) -> str:
-    return matrix.sides[index].participant.region
+def _region(matrix: FlowMatrix, index: int) -> str:
+    return matrix.endpoints[index].participant.region
 
 
-def _listen_udp(cluster: Cluster, endpoint: Side, ports: Sequence[int]) -> tuple[int, ...]:
+def _listen_udp(cluster: Cluster, endpoint: FlowEndpoint, ports: Sequence[int]) -> tuple[int, ...]:
     """Start UDP listeners and return the bound ports. Raises ProbeError."""
     assert endpoint.pod is not None
     return tuple(
-        port for _, port in open_doors(cluster, endpoint.pod, "sweep", {"udp": ports}, life=LIFE, within=WITHIN)
+        port
+        for _, port in start_port_listeners(
+            cluster, endpoint.pod, "sweep", {"udp": ports}, ttl=LISTENER_TTL, within=EXEC_TIMEOUT
+        )
     )
 
 
-def _doors(result: tuple[int, ...] | ProbeError) -> tuple[int, ...]:
+def _bound_ports(result: tuple[int, ...] | ProbeError) -> tuple[int, ...]:
     return () if isinstance(result, ProbeError) else result
 
 
-def _sweep_one(
-    cluster: Cluster, matrix: Scene, source: int, target: int, tcp: Sequence[int], udp: Sequence[int]
-) -> Iterator[Sweep]:
+def _sweep_pair(
+    cluster: Cluster, matrix: FlowMatrix, source: int, target: int, tcp: Sequence[int], udp: Sequence[int]
+) -> Iterator[PortSweep]:
     """Scan one pair. Raises ProbeError if the agent fails or no declared port, the positive control, responds."""
-    pod, peer = matrix.sides[source].pod, matrix.sides[target]
+    pod, peer = matrix.endpoints[source].pod, matrix.endpoints[target]
     assert pod is not None
     address = str(peer.participant.address)
-    ranges = [[port, port] for port in tcp] or [[1, LAST]]
-    allowed = matrix.must_pass(source, target)
+    ranges = [[port, port] for port in tcp] or [[1, MAX_PORT]]
+    allowed = matrix.allowed_ports(source, target)
     ranges += [[port, port] for port in sorted(allowed) if tcp and port not in tcp]
     operations: list[Operation] = [
         {"op": "port_scan", "address": address, "ports": ranges, "timeout": TIMEOUT_S, "window": WINDOW},
@@ -135,22 +138,22 @@ def _sweep_one(
             ],
         },
     ]
-    tcp_result, udp_result = _checked(
-        run_agent(cluster, pod.namespace, pod.name, operations, within=WITHIN, control=pod.control).operations
+    tcp_result, udp_result = _raise_on_error(
+        run_agent(cluster, pod.namespace, pod.name, operations, within=EXEC_TIMEOUT, control=pod.control).operations
     )
     if not allowed & set(tcp_result["reached"]):
         raise ProbeError(f"no declared port of {peer.participant.name} responded")
     reached, undecided = tuple(tcp_result["reached"]), tuple(tcp_result["undecided"])
-    yield Sweep(source, target, "TCP", 1, LAST, reached, undecided, tcp_result["seconds"], tuple(tcp))
+    yield PortSweep(source, target, "TCP", 1, MAX_PORT, reached, undecided, tcp_result["seconds"], tuple(tcp))
     if not udp:  # an empty `ports` would mean that all ports were scanned
         return
     outcomes = column(udp_result["batches"][0], "outcome")
     responded = tuple(port for port, outcome in zip(udp, outcomes, strict=True) if outcome in PASSED)
     unknown = tuple(port for port, outcome in zip(udp, outcomes, strict=True) if outcome == ProbeOutcome.INCONCLUSIVE)
-    yield Sweep(source, target, "UDP", 1, LAST, responded, unknown, udp_result["seconds"], tuple(udp))
+    yield PortSweep(source, target, "UDP", 1, MAX_PORT, responded, unknown, udp_result["seconds"], tuple(udp))
 
 
-def _checked(responses: Sequence[dict[str, Any]]) -> Sequence[dict[str, Any]]:
+def _raise_on_error(responses: Sequence[dict[str, Any]]) -> Sequence[dict[str, Any]]:
     error = next((response["error"] for response in responses if "error" in response), "")
     if error:
         raise ProbeError(error)

@@ -14,12 +14,20 @@ from datetime import timedelta
 from tenacity import wait_fixed
 
 from analysis.core.plan import DATABASE
-from analysis.facts import FlowTrial, Gap, Party, ProbeOutcome, Way
+from analysis.facts import FlowTrial, Gap, PeerKind, ProbeMode, ProbeOutcome
 from kube.cluster import Cluster
 from kube.errors import ProbeError
-from probes.observers.policy.flows import Flow, Side, Tried, knock, try_flows
-from probes.observers.policy.matrix import Scene, side_of
-from probes.observers.policy.pods import ARBITRARY, Actor, Cast, enter, new_actor, ports_to_try, remove
+from probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows, quick_probe
+from probes.observers.policy.matrix import FlowMatrix, to_flow_endpoint
+from probes.observers.policy.pods import (
+    UNDECLARED_PORT,
+    PolicyPod,
+    PolicyPodSet,
+    define_test_pod,
+    delete_test_pods,
+    ports_to_probe,
+    start_test_pods,
+)
 from probes.runtime import deploy
 from probes.runtime.agent_client import ROUND_MARK, Operation, run_agent
 from probes.runtime.mesh import Mesh
@@ -27,30 +35,30 @@ from probes.runtime.polling import poll
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 from probes.runtime.selectors import pod_selectors
 
-HOLD_EVERY_S = 0.1
-HOLD_AT_MOST = timedelta(seconds=60)
-STANDS_WITHIN = timedelta(seconds=10)
+HOLD_INTERVAL_S = 0.1
+MAX_HOLD = timedelta(seconds=60)
+CONNECT_TIMEOUT = timedelta(seconds=10)
 STALLED_S = 1.0
 """A connection without an acknowledgement for this long counts as interrupted."""
 
-LOOK_AGAIN = wait_fixed(0.2)
+POLL_WAIT = wait_fixed(0.2)
 
 
 @dataclass(frozen=True)
-class Changes:
+class PropagationResults:
     """The results. The indexes of `endpoints` continue after those of the matrix."""
 
-    sides: tuple[Side, ...] = ()
+    endpoints: tuple[FlowEndpoint, ...] = ()
     trials: tuple[FlowTrial, ...] = ()
     gaps: tuple[Gap, ...] = ()
 
 
-def try_changes(mesh: Mesh, probe_set: ProbeSet, matrix: Scene, pod_set: Cast) -> Changes:
+def probe_propagation(mesh: Mesh, probe_set: ProbeSet, matrix: FlowMatrix, pod_set: PolicyPodSet) -> PropagationResults:
     """Relabel one pod and recreate another in every region, concurrently. A failed test becomes a gap."""
-    results = [Changes()]
+    results = [PropagationResults()]
     planned = [
-        *(("relabelled test pod", test_pod, _labelled_later) for test_pod in pod_set.newcomers),
-        *(("recreated test pod", test_pod, _made_anew) for test_pod in pod_set.leaving),
+        *(("relabelled test pod", test_pod, _probe_relabelled) for test_pod in pod_set.to_relabel),
+        *(("recreated test pod", test_pod, _probe_recreated) for test_pod in pod_set.to_recreate),
     ]
     with ThreadPoolExecutor(max_workers=len(planned) or 1, thread_name_prefix="changes") as pool:
         attempts = [
@@ -61,85 +69,89 @@ def try_changes(mesh: Mesh, probe_set: ProbeSet, matrix: Scene, pod_set: Cast) -
         try:
             endpoint, trials = attempt.result()
         except ProbeError as error:
-            results.append(Changes(gaps=(Gap(test_pod.pod.region, subject, str(error), ("changes",)),)))
+            results.append(PropagationResults(gaps=(Gap(test_pod.pod.region, subject, str(error), ("changes",)),)))
             continue
-        index = len(matrix.sides) + sum(len(each.sides) for each in results)
+        index = len(matrix.endpoints) + sum(len(each.endpoints) for each in results)
         reindexed = (replace(trial, target=index) for trial in trials)
-        results.append(Changes((endpoint,), tuple(reindexed)))
-    return Changes(
-        tuple(endpoint for each in results for endpoint in each.sides),
+        results.append(PropagationResults((endpoint,), tuple(reindexed)))
+    return PropagationResults(
+        tuple(endpoint for each in results for endpoint in each.endpoints),
         tuple(trial for each in results for trial in each.trials),
         tuple(gap for each in results for gap in each.gaps),
     )
 
 
-def _labelled_later(
-    mesh: Mesh, _probe_set: ProbeSet, matrix: Scene, test_pod: Actor
-) -> tuple[Side, tuple[FlowTrial, ...]]:
+def _probe_relabelled(
+    mesh: Mesh, _probe_set: ProbeSet, matrix: FlowMatrix, test_pod: PolicyPod
+) -> tuple[FlowEndpoint, tuple[FlowTrial, ...]]:
     """Probe a pod before and after it gets the database labels. Raises ProbeError."""
     region = test_pod.pod.region
     pod_selectors(mesh.cluster(region), test_pod.pod.namespace).refuse(matrix.policy.labels(DATABASE, region))
-    extended, target = _with(matrix, replace(test_pod, party=Party.ROLE, role=DATABASE))
-    denied, allowed = _flows(extended, target, Way.LABELLED_LATER)
+    extended, target = _add_pod(matrix, replace(test_pod, kind=PeerKind.ROLE, role=DATABASE))
+    denied, allowed = _flows(extended, target, ProbeMode.LABELLED_LATER)
     open_before = [replace(flow, must_pass=True, controls=()) for flow in denied]
-    held, port = denied[0], _sink(mesh.cluster(region), test_pod.pod)
+    held, port = denied[0], _start_sink(mesh.cluster(region), test_pod.pod)
     stop, connected = threading.Event(), threading.Event()
     with ThreadPoolExecutor(max_workers=1, thread_name_prefix="hold") as pool:
-        holding = pool.submit(_hold, mesh, extended.sides[held.source], test_pod.pod, port, connected, stop)
+        holding = pool.submit(_hold, mesh, extended.endpoints[held.source], test_pod.pod, port, connected, stop)
         try:
-            before = try_flows(mesh, extended.sides, open_before)
-            connected.wait(STANDS_WITHIN.total_seconds())
+            before = probe_flows(mesh, extended.endpoints, open_before)
+            connected.wait(CONNECT_TIMEOUT.total_seconds())
             mesh.cluster(region).patch(
                 deploy.pod_path(test_pod.pod), {"metadata": {"labels": matrix.policy.labels(DATABASE, region)}}
             )
-            _await(mesh, extended, denied[:1], passes=False, within=mesh.fleet.plan.budgets.convergence)
-            _await(mesh, extended, allowed[:1], passes=True, within=mesh.fleet.plan.budgets.pod_ready)
-            after = try_flows(mesh, extended.sides, [*denied, *allowed])
+            _await(mesh, extended, denied[:1], passes=False, timeout=mesh.fleet.plan.budgets.convergence)
+            _await(mesh, extended, allowed[:1], passes=True, timeout=mesh.fleet.plan.budgets.pod_ready)
+            after = probe_flows(mesh, extended.endpoints, [*denied, *allowed])
         finally:
             stop.set()
         outcome, detail = holding.result()
-    established = FlowTrial(held.source, target, "TCP", port, outcome, Way.ESTABLISHED, detail=detail)
-    trials = (*_told(before, "before"), *_told(after, "after"), established)
-    return extended.sides[target], trials
+    established = FlowTrial(held.source, target, "TCP", port, outcome, ProbeMode.ESTABLISHED, detail=detail)
+    trials = (*_tag_trials(before, "before"), *_tag_trials(after, "after"), established)
+    return extended.endpoints[target], trials
 
 
-def _made_anew(mesh: Mesh, probe_set: ProbeSet, matrix: Scene, test_pod: Actor) -> tuple[Side, tuple[FlowTrial, ...]]:
+def _probe_recreated(
+    mesh: Mesh, probe_set: ProbeSet, matrix: FlowMatrix, test_pod: PolicyPod
+) -> tuple[FlowEndpoint, tuple[FlowTrial, ...]]:
     """Replace a pod by one with the same node and labels, and probe that. Raises ProbeError."""
     mesh.cluster(test_pod.pod.region).delete(deploy.pod_path(test_pod.pod), grace_seconds=0)
-    replacement = new_actor(mesh.fleet, test_pod.pod.region, test_pod.pod.node, DATABASE)
+    replacement = define_test_pod(mesh.fleet, test_pod.pod.region, test_pod.pod.node, DATABASE)
     try:
-        running, gaps = enter(mesh, probe_set, [replacement], ports_to_try(matrix.policy))
+        running, gaps = start_test_pods(mesh, probe_set, [replacement], ports_to_probe(matrix.policy))
         if not running:
             raise ProbeError(gaps[0].error)
-        extended, target = _with(matrix, running[0])
-        denied, allowed = _flows(extended, target, Way.AFTER_RESTART)
-        _await(mesh, extended, allowed[:1], passes=True, within=mesh.fleet.plan.budgets.pod_ready)
-        return extended.sides[target], try_flows(mesh, extended.sides, [*denied, *allowed]).trials
+        extended, target = _add_pod(matrix, running[0])
+        denied, allowed = _flows(extended, target, ProbeMode.AFTER_RESTART)
+        _await(mesh, extended, allowed[:1], passes=True, timeout=mesh.fleet.plan.budgets.pod_ready)
+        return extended.endpoints[target], probe_flows(mesh, extended.endpoints, [*denied, *allowed]).trials
     finally:
-        remove(mesh, [replacement.pod])
+        delete_test_pods(mesh, [replacement.pod])
 
 
-def _with(matrix: Scene, test_pod: Actor) -> tuple[Scene, int]:
+def _add_pod(matrix: FlowMatrix, test_pod: PolicyPod) -> tuple[FlowMatrix, int]:
     """Return the matrix with the pod appended, and the pod's index."""
-    return Scene(matrix.policy, matrix.services_routed, (*matrix.sides, side_of(test_pod))), len(matrix.sides)
+    return FlowMatrix(matrix.policy, matrix.services_routed, (*matrix.endpoints, to_flow_endpoint(test_pod))), len(
+        matrix.endpoints
+    )
 
 
-def _flows(matrix: Scene, target: int, mode: Way) -> tuple[list[Flow], list[Flow]]:
+def _flows(matrix: FlowMatrix, target: int, mode: ProbeMode) -> tuple[list[FlowSpec], list[FlowSpec]]:
     """Return (denied, allowed) flows to the target, preferably from another region."""
-    region = matrix.sides[target].participant.region
+    region = matrix.endpoints[target].participant.region
 
     def remote_first(indexes: Sequence[int]) -> list[int]:
         return sorted(
             (index for index in indexes if index != target), key=lambda index: _region(matrix, index) == region
         )
 
-    no_role = remote_first(matrix.places(Party.STRANGER))[:1]
-    database = remote_first(matrix.places(Party.ROLE, DATABASE))[:1]
-    ports = {ARBITRARY, *(port for index in database for port in matrix.must_pass(index, target))}
+    no_role = remote_first(matrix.select(PeerKind.NO_ROLE))[:1]
+    database = remote_first(matrix.select(PeerKind.ROLE, DATABASE))[:1]
+    ports = {UNDECLARED_PORT, *(port for index in database for port in matrix.allowed_ports(index, target))}
     flows = [
         replace(flow, mode=mode)
         for source in (*no_role, *database)
-        for flow in matrix.doors(source, target)
+        for flow in matrix.listener_flows(source, target)
         if flow.kind == "tcp" and flow.port in ports
     ]
     denied = [flow for flow in flows if flow.source in no_role and not flow.must_pass]
@@ -149,25 +161,25 @@ def _flows(matrix: Scene, target: int, mode: Way) -> tuple[list[Flow], list[Flow
     return denied, allowed
 
 
-def _region(matrix: Scene, index: int) -> str:
-    return matrix.sides[index].participant.region
+def _region(matrix: FlowMatrix, index: int) -> str:
+    return matrix.endpoints[index].participant.region
 
 
-def _await(mesh: Mesh, matrix: Scene, flows: Sequence[Flow], *, passes: bool, within: timedelta) -> None:
+def _await(mesh: Mesh, matrix: FlowMatrix, flows: Sequence[FlowSpec], *, passes: bool, timeout: timedelta) -> None:
     """Wait for the expected result. A timeout is not an error: the subsequent probes record the state."""
     poll(
-        lambda: knock(mesh, matrix.sides, flows).trials,
+        lambda: quick_probe(mesh, matrix.endpoints, flows).trials,
         until=lambda trials: all((trial.outcome is ProbeOutcome.OPEN) is passes for trial in trials),
-        within=within,
-        wait=LOOK_AGAIN,
+        within=timeout,
+        wait=POLL_WAIT,
     )
 
 
-def _told(batch: Tried, phase: str) -> tuple[FlowTrial, ...]:
+def _tag_trials(batch: TrialBatch, phase: str) -> tuple[FlowTrial, ...]:
     return tuple(replace(trial, detail=f"{phase}: {trial.detail}".rstrip(": ")) for trial in batch.trials)
 
 
-def _sink(cluster: Cluster, pod: ProbePod) -> int:
+def _start_sink(cluster: Cluster, pod: ProbePod) -> int:
     """Start a listener for the long-lived connection and return its port. Raises ProbeError."""
     operation: Operation = {
         "op": "listen",
@@ -175,16 +187,16 @@ def _sink(cluster: Cluster, pod: ProbePod) -> int:
         "identity": pod.identity,
         "address": str(pod.address),
         "sink": [deploy.SINK_PORT],
-        "lifetime": HOLD_AT_MOST.total_seconds(),
+        "lifetime": MAX_HOLD.total_seconds(),
     }
-    response = run_agent(cluster, pod.namespace, pod.name, [operation], within=STANDS_WITHIN).operations[0]
+    response = run_agent(cluster, pod.namespace, pod.name, [operation], within=CONNECT_TIMEOUT).operations[0]
     if "error" in response:
         raise ProbeError(f"{pod.identity}: {response['error']}")
     return int(response["ports"]["sink"][0])
 
 
 def _hold(
-    mesh: Mesh, source: Side, target: ProbePod, port: int, connected: threading.Event, stop: threading.Event
+    mesh: Mesh, source: FlowEndpoint, target: ProbePod, port: int, connected: threading.Event, stop: threading.Event
 ) -> tuple[ProbeOutcome, str]:
     """Hold a connection until `stop` is set. Return OPEN if it still carried data at the end."""
     pod = source.pod
@@ -192,8 +204,8 @@ def _hold(
     operation: Operation = {
         "op": "hold",
         "target": [str(target.address), port, target.identity],
-        "interval": HOLD_EVERY_S,
-        "seconds": HOLD_AT_MOST.total_seconds(),
+        "interval": HOLD_INTERVAL_S,
+        "seconds": MAX_HOLD.total_seconds(),
     }
 
     def on_output(output: bytes) -> bytes:
@@ -203,7 +215,7 @@ def _hold(
 
     try:
         cluster = mesh.cluster(pod.region)
-        run = run_agent(cluster, pod.namespace, pod.name, [operation], within=2 * HOLD_AT_MOST, hear=on_output)
+        run = run_agent(cluster, pod.namespace, pod.name, [operation], within=2 * MAX_HOLD, on_stdout=on_output)
     except ProbeError as error:
         return ProbeOutcome.INCONCLUSIVE, str(error)
     finally:

@@ -7,33 +7,38 @@ from dataclasses import replace
 from ipaddress import AddressValueError, IPv4Network, NetmaskValueError
 
 from analysis.core.plan import DATABASE, Plan, PolicyPlan, RegionPlan, mesh_name
-from analysis.facts import Gap, Policies, PolicyEndpoint, RemoteKnowledge
+from analysis.facts import Gap, Policies, PolicyEndpoint, RemoteEndpoints
 from analysis.parsers.cilium import AgentStatus, parse_ipcache, parse_status
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ApiError, ProbeError
-from probes.observers.calico.federation import NO_TYPHA, meant_cluster, remote_configurations, typha_words
-from probes.observers.cilium.api import AgentPod, Answer, all_agents, ask_agents, ipcache_of
+from probes.observers.calico.federation import (
+    NO_TYPHA,
+    read_typha_connections,
+    remote_configurations,
+    resolve_cluster_name,
+)
+from probes.observers.cilium.api import AgentPod, CliOutput, all_agents, ipcache_lookup_command, query_agents
 from probes.runtime.calico_api import calico_group, calico_objects
 from probes.runtime.mesh import Mesh
 
 
-def read_federation(cluster: Cluster, plan: Plan) -> Iterator[RemoteKnowledge]:
+def read_federation(cluster: Cluster, plan: Plan) -> Iterator[RemoteEndpoints]:
     """Yield the sync status of each RemoteClusterConfiguration from Typha's log. Raises ApiError."""
     names = [item["metadata"]["name"] for item in remote_configurations(cluster, calico_group(cluster))]
-    statuses = typha_words(cluster) if names else {}
+    statuses = read_typha_connections(cluster) if names else {}
     for name in names:
         status = statuses.get(name) if statuses is not None else NO_TYPHA
-        yield RemoteKnowledge(
+        yield RemoteEndpoints(
             cluster.region,
             "",
-            meant_cluster(name, plan),
+            resolve_cluster_name(name, plan),
             "federation",
             None if status is None else status.synced,
             detail="Typha's log has no status for this cluster" if status is None else status.message,
         )
 
 
-def read_network_sets(cluster: Cluster, plan: Plan) -> Iterator[RemoteKnowledge]:
+def read_network_sets(cluster: Cluster, plan: Plan) -> Iterator[RemoteEndpoints]:
     """Yield the GlobalNetworkSets with the database label, split by remote pod CIDR. Raises ApiError."""
     try:
         sets = calico_objects(cluster, calico_group(cluster), "globalnetworksets")
@@ -42,22 +47,22 @@ def read_network_sets(cluster: Cluster, plan: Plan) -> Iterator[RemoteKnowledge]
             raise
         sets = []
     for item in sets:
-        if plan.policy is None or not _passes_for_database(item, plan.policy):
+        if plan.policy is None or not _has_database_label(item, plan.policy):
             continue
-        cidrs = list(_networks((item.get("spec") or {}).get("nets") or ()))
+        cidrs = list(_parse_cidrs((item.get("spec") or {}).get("nets") or ()))
         for region in plan.others(cluster.region):
             in_region = tuple(cidr for cidr in cidrs if cidr.overlaps(region.pod_cidr))
             if in_region:
                 name = f"GlobalNetworkSet {item['metadata']['name']}"
-                yield RemoteKnowledge(cluster.region, "", region.name, "network-set", None, in_region, name)
+                yield RemoteEndpoints(cluster.region, "", region.name, "network-set", None, in_region, name)
 
 
-def _passes_for_database(item: KubeObject, policy: PolicyPlan) -> bool:
+def _has_database_label(item: KubeObject, policy: PolicyPlan) -> bool:
     role = next((role for role in policy.roles if role.name == DATABASE), None)
     return role is not None and (item["metadata"].get("labels") or {}).get(role.key) == role.value
 
 
-def _networks(texts: Iterable[str]) -> Iterator[IPv4Network]:
+def _parse_cidrs(texts: Iterable[str]) -> Iterator[IPv4Network]:
     for text in texts:
         try:
             yield IPv4Network(text, strict=False)
@@ -68,28 +73,28 @@ def _networks(texts: Iterable[str]) -> Iterator[IPv4Network]:
 def read_identities(mesh: Mesh, pods: Collection[PolicyEndpoint]) -> Policies:
     """Read which of the pods are in each Cilium agent's ipcache, and whether its remote clusters are ready."""
     addresses = {pod.address: pod.region for pod in pods if pod.address is not None}
-    commands = {"ipcache": ipcache_of(addresses), "status": '"$cilium" status -o json'}
+    commands = {"ipcache": ipcache_lookup_command(addresses), "status": '"$cilium" status -o json'}
 
-    def read(result: dict[str, Answer]) -> tuple[AgentStatus, list[IPv4Network]]:
+    def read(result: dict[str, CliOutput]) -> tuple[AgentStatus, list[IPv4Network]]:
         return result["status"].read(parse_status), [entry.prefix for entry in result["ipcache"].read(parse_ipcache)]
 
     agents, gaps = all_agents(mesh, "pods of other clusters")
-    remotes: list[RemoteKnowledge] = []
-    for agent, result in ask_agents(mesh, agents, commands, read):
+    remotes: list[RemoteEndpoints] = []
+    for agent, result in query_agents(mesh, agents, commands, read):
         if isinstance(result, ProbeError):
             gaps.append(Gap(agent.region, f"node {agent.node}: pods of other clusters", str(result)))
             continue
         status, cached = result
         for region in mesh.fleet.plan.others(agent.region):
             cidrs = tuple(cidr for cidr in cached if addresses.get(cidr[0]) == region.name)
-            remotes.append(_known_to(agent, region, cidrs, status))
+            remotes.append(_agent_view(agent, region, cidrs, status))
     return Policies((), (), remotes=tuple(remotes), gaps=tuple(replace(gap, parts=("remotes",)) for gap in gaps))
 
 
-def _known_to(
+def _agent_view(
     agent: AgentPod, region: RegionPlan, cidrs: tuple[IPv4Network, ...], status: AgentStatus
-) -> RemoteKnowledge:
+) -> RemoteEndpoints:
     remote = next((remote for remote in status.remotes if remote.name == mesh_name(region)), None)
     ready = remote is not None and remote.ready
     detail = "" if ready else f"the agent is not connected to {mesh_name(region)}"
-    return RemoteKnowledge(agent.region, agent.node, region.name, "identity", ready, cidrs, detail)
+    return RemoteEndpoints(agent.region, agent.node, region.name, "identity", ready, cidrs, detail)

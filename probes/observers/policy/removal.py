@@ -10,15 +10,15 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from itertools import product
 
-from analysis.diagnosis.partition import Cuts
-from analysis.facts import Party, PolicyRemoval, ProbeOutcome
+from analysis.diagnosis.partition import Partitions
+from analysis.facts import PeerKind, PolicyRemoval, ProbeOutcome
 from analysis.formation.members import database_of
 from kube.cluster import KubeObject
 from kube.labels import OWNED
-from probes.observers.policy.flows import Flow, Side, Tried, knock, try_flows
-from probes.observers.policy.matrix import side_of
-from probes.observers.policy.node_ports import SELECTED
-from probes.observers.policy.pods import ARBITRARY, enter, new_actor, nodes_of, remove
+from probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows, quick_probe
+from probes.observers.policy.matrix import to_flow_endpoint
+from probes.observers.policy.node_ports import POD_NAME_LABEL
+from probes.observers.policy.pods import UNDECLARED_PORT, define_test_pod, delete_test_pods, pick_nodes, start_test_pods
 from probes.runtime import deploy
 from probes.runtime.mesh import Mesh
 from probes.runtime.polling import poll
@@ -28,7 +28,7 @@ CONTROL_PORT = deploy.TCP_PORT
 """The only TCP port that the temporary policy allows: the positive control of its denials."""
 
 
-def observe_removal(mesh: Mesh, probe_set: ProbeSet, partitions: Cuts) -> PolicyRemoval:
+def observe_removal(mesh: Mesh, probe_set: ProbeSet, partitions: Partitions) -> PolicyRemoval:
     """Probe between each selected pod and a peer in every region, in both directions.
 
     Args:
@@ -40,25 +40,25 @@ def observe_removal(mesh: Mesh, probe_set: ProbeSet, partitions: Cuts) -> Policy
         ApiError: a temporary policy could not be created or deleted.
     """
     planned = [
-        new_actor(mesh.fleet, region, node, "", party=Party.STRANGER)
+        define_test_pod(mesh.fleet, region, node, "", kind=PeerKind.NO_ROLE)
         for region in mesh.regions
-        for node in nodes_of(probe_set, region)
+        for node in pick_nodes(probe_set, region)
     ]
     to_select = {test_pod.pod.region: test_pod.pod.name for test_pod in planned}.values()
-    ports = sorted({ARBITRARY, *database_of(mesh.fleet.plan).ports})
+    ports = sorted({UNDECLARED_PORT, *database_of(mesh.fleet.plan).ports})
     try:
-        test_pods, gaps = enter(mesh, probe_set, planned, [CONTROL_PORT, *ports])
-        endpoints = [side_of(test_pod) for test_pod in test_pods]
+        test_pods, gaps = start_test_pods(mesh, probe_set, planned, [CONTROL_PORT, *ports])
+        endpoints = [to_flow_endpoint(test_pod) for test_pod in test_pods]
         selected = [index for index, test_pod in enumerate(test_pods) if test_pod.pod.name in to_select]
         flows = list(_flows(endpoints, selected, ports, partitions))
-        before = try_flows(mesh, endpoints, flows)
+        before = probe_flows(mesh, endpoints, flows)
         passed = [flow for flow, trial in zip(flows, before.trials, strict=True) if trial.outcome is ProbeOutcome.OPEN]
         with isolated(mesh, [test_pods[index].pod for index in selected]):
-            during = _once_converged(mesh, endpoints, flows, passed, must_pass=False)
-        after = _once_converged(mesh, endpoints, flows, passed, must_pass=True)
+            during = _probe_after_convergence(mesh, endpoints, flows, passed, must_pass=False)
+        after = _probe_after_convergence(mesh, endpoints, flows, passed, must_pass=True)
     finally:
-        remove(mesh, [test_pod.pod for test_pod in planned])
-    unhealthy = before.unwell | during.unwell | after.unwell
+        delete_test_pods(mesh, [test_pod.pod for test_pod in planned])
+    unhealthy = before.unhealthy | during.unhealthy | after.unhealthy
     participants = tuple(
         replace(endpoint.participant, healthy=index not in unhealthy) for index, endpoint in enumerate(endpoints)
     )
@@ -89,7 +89,7 @@ def is_temporary(policy: KubeObject) -> bool:
 def _spec(pod: str) -> KubeObject:
     control = [{"ports": [{"protocol": "TCP", "port": CONTROL_PORT}]}]
     return {
-        "podSelector": {"matchLabels": {OWNED: "true", SELECTED: pod}},
+        "podSelector": {"matchLabels": {OWNED: "true", POD_NAME_LABEL: pod}},
         "policyTypes": ["Ingress", "Egress"],
         "ingress": control,
         "egress": control,
@@ -97,24 +97,29 @@ def _spec(pod: str) -> KubeObject:
 
 
 def _flows(
-    endpoints: Sequence[Side], selected: Sequence[int], ports: Sequence[int], partitions: Cuts
-) -> Iterator[Flow]:
+    endpoints: Sequence[FlowEndpoint], selected: Sequence[int], ports: Sequence[int], partitions: Partitions
+) -> Iterator[FlowSpec]:
     """Yield flows with exactly one selected end, so that ingress and egress are tested separately."""
     for (source, sender), (target, receiver) in product(enumerate(endpoints), repeat=2):
         partitioned = partitions.between(sender.participant.region, receiver.participant.region)
         if (source in selected) != (target in selected) and not partitioned:
-            control = Flow(source, target, "tcp", CONTROL_PORT, must_pass=True)
+            control = FlowSpec(source, target, "tcp", CONTROL_PORT, must_pass=True)
             for kind, port in product(("tcp", "udp"), ports):
-                yield Flow(source, target, kind, port, must_pass=True, controls=(control,))
+                yield FlowSpec(source, target, kind, port, must_pass=True, controls=(control,))
 
 
-def _once_converged(
-    mesh: Mesh, endpoints: Sequence[Side], flows: Sequence[Flow], watched: Sequence[Flow], *, must_pass: bool
-) -> Tried:
+def _probe_after_convergence(
+    mesh: Mesh,
+    endpoints: Sequence[FlowEndpoint],
+    flows: Sequence[FlowSpec],
+    watched: Sequence[FlowSpec],
+    *,
+    must_pass: bool,
+) -> TrialBatch:
     """Probe the flows when the watched ones show the change, or when the convergence budget has run out."""
     poll(
-        lambda: knock(mesh, endpoints, watched).trials,
+        lambda: quick_probe(mesh, endpoints, watched).trials,
         until=lambda trials: all((trial.outcome is ProbeOutcome.OPEN) is must_pass for trial in trials),
         within=mesh.fleet.plan.budgets.convergence,
     )
-    return try_flows(mesh, endpoints, [replace(flow, must_pass=must_pass) for flow in flows])
+    return probe_flows(mesh, endpoints, [replace(flow, must_pass=must_pass) for flow in flows])

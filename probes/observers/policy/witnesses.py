@@ -9,47 +9,58 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from analysis.core.plan import DATABASE
-from analysis.facts import Party, Policies, WitnessProbe
-from analysis.policy.judges.closed_world import probe_addresses, remainder_of
-from analysis.policy.judges.observed import Fate, tried_flows
+from analysis.facts import PeerKind, Policies, WitnessProbe
+from analysis.policy.judges.closed_world import evaluate_remainder, probe_addresses
+from analysis.policy.judges.observed import FlowResult, resolve_trials
 from analysis.policy.judges.predicted import endpoint_of
 from analysis.policy.model import Endpoint, World
-from analysis.policy.remainder.probing import labels_to_probe, probe_flow
-from analysis.policy.remainder.search import Excess
+from analysis.policy.remainder.probing import choose_probe_flow, labels_to_probe
+from analysis.policy.remainder.search import ExcessFlows
 from kube.errors import ProbeError
-from probes.observers.policy.flows import Flow, Side, try_flows
-from probes.observers.policy.matrix import Scene, side_of
-from probes.observers.policy.pods import ARBITRARY, DOORS_WITHIN, LIFE, Actor, enter, new_actor, nodes_of, remove
-from probes.runtime.listeners import open_doors
+from probes.observers.policy.flows import FlowEndpoint, FlowSpec, probe_flows
+from probes.observers.policy.matrix import FlowMatrix, to_flow_endpoint
+from probes.observers.policy.pods import (
+    LISTEN_TIMEOUT,
+    POD_TTL,
+    UNDECLARED_PORT,
+    PolicyPod,
+    define_test_pod,
+    delete_test_pods,
+    pick_nodes,
+    start_test_pods,
+)
+from probes.runtime.listeners import start_port_listeners
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
 
 MAX_PODS = 6
 """Pods that one run creates for witnesses."""
 
-_VANTAGE_POINTS = (Party.STRANGER, Party.ROLE, Party.NODE, Party.OUTSIDE)
+_VANTAGE_POINTS = (PeerKind.NO_ROLE, PeerKind.ROLE, PeerKind.NODE, PeerKind.OUTSIDE)
 _NO_VANTAGE_POINT = "no pair of probe endpoints matches the flow"
 
 
-def probe_witnesses(mesh: Mesh, probe_set: ProbeSet, matrix: Scene, policies: Policies) -> tuple[WitnessProbe, ...]:
+def probe_witnesses(
+    mesh: Mesh, probe_set: ProbeSet, matrix: FlowMatrix, policies: Policies
+) -> tuple[WitnessProbe, ...]:
     """Return one result per excess in each cluster that was read completely."""
-    world, remainder = remainder_of(policies, mesh.fleet.plan, probe_addresses(matrix.participants()))
+    world, remainder = evaluate_remainder(policies, mesh.fleet.plan, probe_addresses(matrix.participants()))
     unread = {gap.region for gap in policies.gaps}
     excesses = [each for each in remainder.excess if each.pod.cluster not in unread]
     points = _VantagePoints(mesh, world)
-    for endpoint in matrix.sides:
-        if endpoint.participant.party in _VANTAGE_POINTS:
+    for endpoint in matrix.endpoints:
+        if endpoint.participant.kind in _VANTAGE_POINTS:
             points.add(endpoint)
     flows = [points.flow(each) for each in excesses]
     planned = _new_pods(mesh, probe_set, world, [each for each, flow in zip(excesses, flows, strict=True) if not flow])
     try:
-        running, gaps = enter(mesh, probe_set, planned, [ARBITRARY]) if planned else ((), ())
+        running, gaps = start_test_pods(mesh, probe_set, planned, [UNDECLARED_PORT]) if planned else ((), ())
         for test_pod in running:
-            points.add(side_of(test_pod), dict(test_pod.labels))
+            points.add(to_flow_endpoint(test_pod), dict(test_pod.labels))
         flows = [flow or points.flow(each) for each, flow in zip(excesses, flows, strict=True)]
-        results = _send(mesh, points.sides, list(dict.fromkeys(filter(None, flows))))
+        results = _send(mesh, points.endpoints, list(dict.fromkeys(filter(None, flows))))
     finally:
-        remove(mesh, [test_pod.pod for test_pod in planned])
+        delete_test_pods(mesh, [test_pod.pod for test_pod in planned])
     unsent = None, "; ".join([_NO_VANTAGE_POINT, *(gap.error for gap in gaps[:1])])
     return tuple(
         WitnessProbe(
@@ -64,31 +75,31 @@ class _VantagePoints:
 
     def __init__(self, mesh: Mesh, world: World) -> None:
         self._plan, self._world = mesh.fleet.plan, world
-        self.sides: list[Side] = []
+        self.endpoints: list[FlowEndpoint] = []
         self._models: list[Endpoint] = []
 
-    def add(self, endpoint: Side, labels: Mapping[str, str] | None = None) -> None:
+    def add(self, endpoint: FlowEndpoint, labels: Mapping[str, str] | None = None) -> None:
         model = endpoint_of(self._plan, endpoint.participant)
-        self.sides.append(endpoint)
+        self.endpoints.append(endpoint)
         self._models.append(replace(model, labels=labels or model.labels))
 
-    def flow(self, excess: Excess) -> Flow | None:
-        roles = [(endpoint.participant.region, endpoint.participant.role) for endpoint in self.sides]
+    def flow(self, excess: ExcessFlows) -> FlowSpec | None:
+        roles = [(endpoint.participant.region, endpoint.participant.role) for endpoint in self.endpoints]
         if (excess.pod.cluster, DATABASE) not in roles:
             return None
         test_pod = self._models[roles.index((excess.pod.cluster, DATABASE))]
         world = replace(self._world, endpoints=(*self._world.endpoints, *self._models))
         nearest = sorted(self._models, key=lambda each: each.cluster != excess.pod.cluster)
-        flow = probe_flow(self._plan, world, excess, test_pod, nearest)
+        flow = choose_probe_flow(self._plan, world, excess, test_pod, nearest)
         if flow is None:
             return None
         source, target = map(self._models.index, (flow.source, flow.target))
         kind = flow.protocol.value.lower()
         # A closed TCP port responds with a reset. `must_pass` adds a retry, in case a new pod has not propagated yet.
-        return Flow(source, target, "connect" if kind == "tcp" else kind, flow.port, must_pass=True)
+        return FlowSpec(source, target, "connect" if kind == "tcp" else kind, flow.port, must_pass=True)
 
 
-def _new_pods(mesh: Mesh, probe_set: ProbeSet, world: World, excesses: Sequence[Excess]) -> list[Actor]:
+def _new_pods(mesh: Mesh, probe_set: ProbeSet, world: World, excesses: Sequence[ExcessFlows]) -> list[PolicyPod]:
     """Define test pods with the peer labels that the excesses require."""
     plan = mesh.fleet.plan
     assert plan.policy is not None
@@ -96,31 +107,33 @@ def _new_pods(mesh: Mesh, probe_set: ProbeSet, world: World, excesses: Sequence[
     needed = filter(None, (labels_to_probe(plan, world, each, namespace) for each in excesses if not each.internal))
     distinct = dict.fromkeys((region, tuple(labels.items())) for region, labels in needed)
     return [
-        replace(new_actor(mesh.fleet, region, node, "", party=Party.STRANGER), labels=labels)
+        replace(define_test_pod(mesh.fleet, region, node, "", kind=PeerKind.NO_ROLE), labels=labels)
         for region, labels in list(distinct)[:MAX_PODS]
-        for node in nodes_of(probe_set, region)[:1]
+        for node in pick_nodes(probe_set, region)[:1]
     ]
 
 
-def _send(mesh: Mesh, endpoints: Sequence[Side], flows: Sequence[Flow]) -> dict[Flow, tuple[bool | None, str]]:
+def _send(
+    mesh: Mesh, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec]
+) -> dict[FlowSpec, tuple[bool | None, str]]:
     """Return (arrived, description) for each flow, or (None, error) if it could not be sent."""
-    results: dict[Flow, tuple[bool | None, str]] = {}
+    results: dict[FlowSpec, tuple[bool | None, str]] = {}
     listening = {(index, *each) for index, endpoint in enumerate(endpoints) for each in endpoint.participant.listening}
     for flow in flows:
         pod, listener = endpoints[flow.target].pod, (flow.target, flow.kind.upper(), flow.port)
         if pod and flow.kind in ("udp", "sctp") and listener not in listening:
             try:
                 name, ports = f"{flow.kind}-{flow.port}", {flow.kind: [flow.port]}
-                open_doors(mesh.cluster(pod.region), pod, name, ports, life=LIFE, within=DOORS_WITHIN)
+                start_port_listeners(mesh.cluster(pod.region), pod, name, ports, ttl=POD_TTL, within=LISTEN_TIMEOUT)
                 listening.add(listener)
             except ProbeError as error:
                 results[flow] = None, str(error)
     ready = [flow for flow in flows if flow not in results]
-    trials = try_flows(mesh, endpoints, ready).trials if ready else ()
+    trials = probe_flows(mesh, endpoints, ready).trials if ready else ()
     for flow, observed in zip(
-        ready, tried_flows(tuple(endpoint.participant for endpoint in endpoints), trials), strict=True
+        ready, resolve_trials(tuple(endpoint.participant for endpoint in endpoints), trials), strict=True
     ):
-        target = observed.target.address if observed.target.party is Party.OUTSIDE else observed.target.name
-        sent = observed.fate is Fate.PASSED, f"{observed.source.name} -> {target}, {observed.flow}"
-        results[flow] = (None, observed.doubt) if observed.fate is Fate.UNDECIDED else sent
+        target = observed.target.address if observed.target.kind is PeerKind.OUTSIDE else observed.target.name
+        sent = observed.result is FlowResult.PASSED, f"{observed.source.name} -> {target}, {observed.port_label}"
+        results[flow] = (None, observed.uncertainty) if observed.result is FlowResult.UNDECIDED else sent
     return results

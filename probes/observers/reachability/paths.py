@@ -8,7 +8,7 @@ from datetime import timedelta
 from ipaddress import AddressValueError, IPv4Address
 from typing import Any
 
-from analysis.core.cidr import read_address
+from analysis.core.cidr import parse_ipv4
 from analysis.core.plan import Plan
 from analysis.facts import EgressProbe, Gap, Paths, ProbeOutcome, ProbeProtocol, ServiceProbe
 from kube.cluster import Cluster
@@ -21,7 +21,7 @@ from probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 TIMEOUT_S = 3.0
 TRIES = 3
-WITHIN = timedelta(seconds=15)
+AGENT_TIMEOUT = timedelta(seconds=15)
 DNS_PODS = "k8s-app=kube-dns"
 DNS_NAMESPACE = "kube-system"
 ENDPOINT_NAME = "{}.kube-dns.kube-system.svc.cluster.local"
@@ -52,7 +52,7 @@ def observe_paths(mesh: Mesh, probe_set: ProbeSet) -> Paths:
     for pod, run in mesh.each(
         clients,
         lambda pod: pod.region,
-        lambda cluster, pod: _run(cluster, pod, operations(plan, endpoints if is_dns_client(pod) else None)),
+        lambda cluster, pod: _run(cluster, pod, build_operations(plan, endpoints if is_dns_client(pod) else None)),
     ):
         if isinstance(run, ProbeError):
             gaps.append(Gap(pod.region, f"ClusterIPs and egress from {pod.name}", str(run)))
@@ -75,7 +75,7 @@ def dns_endpoint(cluster: Cluster) -> IPv4Address | None:
     return next(filter(None, map(ipv4_of, ready)), None)
 
 
-def operations(plan: Plan, endpoints: Mapping[str, IPv4Address] | None) -> list[Operation]:
+def build_operations(plan: Plan, endpoints: Mapping[str, IPv4Address] | None) -> list[Operation]:
     """Build the agent operations for one pod. `endpoints` maps regions to a DNS pod IP; None omits DNS queries."""
     batches: list[dict[str, Any]] = []
     if endpoints is not None:
@@ -95,7 +95,7 @@ def identifying_name(endpoint: IPv4Address | None) -> str:
 
 
 def _run(cluster: Cluster, pod: ProbePod, plan: list[Operation]) -> AgentRun:
-    run = run_agent(cluster, pod.namespace, pod.name, plan, within=WITHIN, control=pod.control)
+    run = run_agent(cluster, pod.namespace, pod.name, plan, within=AGENT_TIMEOUT, control=pod.control)
     if "error" in run.operations[0]:
         raise ProbeError(f"{pod.identity}: {run.operations[0]['error']}")
     return run
@@ -113,18 +113,18 @@ def read_services(
             address=region.dns_address,
             protocol=KINDS[batch["kind"]],
             outcome=ProbeOutcome(outcome),
-            answered_by=region_of_answer(plan, endpoints, response or ""),
+            answered_by=responding_region(plan, endpoints, response or ""),
             detail=detail or response or "",
         )
         for region, outcome, response, detail in rows
     ]
 
 
-def region_of_answer(plan: Plan, endpoints: Mapping[str, IPv4Address], answer: str) -> str:
+def responding_region(plan: Plan, endpoints: Mapping[str, IPv4Address], response: str) -> str:
     """Identify the responding region by a DNS pod IP or a unique service CIDR; return "" if that is not possible."""
     regions = {address: region for region, address in endpoints.items()}
-    for word in answer.split()[1:]:
-        address = read_address(word)
+    for word in response.split()[1:]:
+        address = parse_ipv4(word)
         if address is None:
             continue
         if address in regions:

@@ -8,14 +8,14 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
 from analysis.core.plan import Plan
-from analysis.facts import FibRoute, Forwarding, Gap, Link
+from analysis.facts import FibRoute, Forwarding, Gap, NetworkDevice
 from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.runtime.agent_client import run_agent
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 
-WITHIN = timedelta(seconds=20)
+TIMEOUT = timedelta(seconds=20)
 MAIN_TABLE, LOCAL_TABLE = 254, 255
 FORWARDING_KINDS = ("unicast", "blackhole", "unreachable", "prohibit", "throw")
 PROTOCOLS = {2: "kernel", 3: "boot", 4: "static", 11: "zebra", 12: "bird", 16: "dhcp", 186: "bgp"}
@@ -25,7 +25,7 @@ TUNNEL_KINDS = ("vxlan", "ipip")
 def observe_kernels(mesh: Mesh, probe_set: ProbeSet, table: int | None = None) -> Forwarding:
     """Read all nodes' routes and devices. `table` selects one routing table; by default all but `local` are read."""
     routes: list[FibRoute] = []
-    links: list[Link] = []
+    links: list[NetworkDevice] = []
     gaps: list[Gap] = list(probe_set.gaps)
     hosts = probe_set.on_hosts()
     if not hosts:
@@ -46,7 +46,7 @@ def routed_prefixes(cluster: Cluster, observer: ProbePod, _plan: Plan) -> set[IP
 
 
 def _kernel_tables(cluster: Cluster, pod: ProbePod) -> dict[str, Any]:
-    run = run_agent(cluster, pod.namespace, pod.name, [{"op": "kernel"}], within=WITHIN)
+    run = run_agent(cluster, pod.namespace, pod.name, [{"op": "kernel"}], within=TIMEOUT)
     tables = run.operations[0]
     if "error" in tables:
         raise ProbeError(f"{pod.identity}: {tables['error']}")
@@ -106,13 +106,13 @@ class TunnelResolver:
         return _address(self._destinations.get((index, mac)))
 
 
-def read_links(region: str, node: str, tables: dict[str, Any]) -> Iterable[Link]:
+def read_links(region: str, node: str, tables: dict[str, Any]) -> Iterable[NetworkDevice]:
     """Yield the network devices in a result of the agent's `kernel` operation."""
     for link in tables["links"]:
         addresses = [
             item["address"] for item in tables["addresses"] if item["index"] == link["index"] and item["address"]
         ]
-        yield Link(
+        yield NetworkDevice(
             region=region,
             node=node,
             name=link["name"],

@@ -26,7 +26,9 @@ _KEY = re.compile(r"-----BEGIN ([A-Z ]*)PRIVATE KEY-----.*?-----END \1PRIVATE KE
 T = TypeVar("T", bound=x509.ExtensionType)
 
 
-def describe(certificates: Sequence[x509.Certificate], issuers: Sequence[x509.Certificate] = ()) -> list[Certificate]:
+def describe_certificates(
+    certificates: Sequence[x509.Certificate], issuers: Sequence[x509.Certificate] = ()
+) -> list[Certificate]:
     """Convert certificates to facts. Their signers are searched among themselves and `issuers`."""
     known = (*certificates, *issuers)
     return [_describe(certificate, known) for certificate in certificates]
@@ -98,7 +100,7 @@ def _describe(certificate: x509.Certificate, known: Sequence[x509.Certificate]) 
         not_after=certificate.not_valid_after_utc,
         names=tuple(names.get_values_for_type(x509.DNSName)) if names else (),
         addresses=tuple(address for address in addresses if isinstance(address, IPv4Address)),
-        authority=bool(constraints and constraints.ca),
+        is_ca=bool(constraints and constraints.ca),
         server=usages is None or ExtendedKeyUsageOID.SERVER_AUTH in usages,
         client=usages is None or ExtendedKeyUsageOID.CLIENT_AUTH in usages,
     )

@@ -18,7 +18,7 @@ from cryptography.x509.oid import NameOID
 from probes.runtime.agent_client import Operation
 
 TIMEOUT_S = 10.0
-PATIENCE_S = 0.7
+ALERT_TIMEOUT_S = 0.7
 """Seconds, in addition to the RTT, to wait for a rejection after the handshake."""
 
 HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes([0, 0, 0, 4, 0, 0, 0, 0, 0])
@@ -35,7 +35,7 @@ class ClientCredential:
     key: str
 
 
-def throwaway_credential(common_name: str) -> ClientCredential:
+def self_signed_credential(common_name: str) -> ClientCredential:
     """Create a self-signed certificate, valid for one hour, that no server should trust."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
@@ -60,7 +60,7 @@ def throwaway_credential(common_name: str) -> ClientCredential:
 
 
 @dataclass(frozen=True)
-class Door:
+class TlsTarget:
     """A TLS server to probe.
 
     Attributes:
@@ -80,12 +80,12 @@ class Door:
     protocols: tuple[str, ...] = ("h2", "http/1.1")
 
 
-def tls_operation(targets: list[Door]) -> Operation:
+def tls_operation(targets: list[TlsTarget]) -> Operation:
     """Build the agent operation that probes all targets concurrently."""
     return {
         "op": "tls",
         "timeout": TIMEOUT_S,
-        "alert_timeout": PATIENCE_S,
+        "alert_timeout": ALERT_TIMEOUT_S,
         "targets": [
             {
                 "address": str(target.address),
@@ -102,16 +102,16 @@ def tls_operation(targets: list[Door]) -> Operation:
     }
 
 
-def let_in(answer: dict[str, Any]) -> tuple[bool | None, str]:
+def classify_handshake(result: dict[str, Any]) -> tuple[bool | None, str]:
     """Return (accepted, detail) for a handshake result; `accepted` is None if undetermined.
 
     An HTTP response other than 400, 401 or 403 counts as accepted; a TLS alert or a closed connection as rejected.
     """
-    if answer["outcome"] != "open":
-        return None, f"TCP {answer['outcome']}: {answer.get('detail', '')}"
-    if "alert" in answer:
-        return False, str(answer["alert"])
-    received = base64.b64decode(answer.get("response", ""))
+    if result["outcome"] != "open":
+        return None, f"TCP {result['outcome']}: {result.get('detail', '')}"
+    if "alert" in result:
+        return False, str(result["alert"])
+    received = base64.b64decode(result.get("response", ""))
     if received[3:4] == bytes([HTTP2_SETTINGS]):
         return True, "HTTP/2 response"
     if received.startswith(b"HTTP/1."):
@@ -119,13 +119,13 @@ def let_in(answer: dict[str, Any]) -> tuple[bool | None, str]:
         return line.split()[1:2] not in (["400"], ["401"], ["403"]), line
     if received[:1] == b"\x15":
         return False, "TLS alert"
-    if answer.get("closed"):
-        return False, answer.get("detail") or "connection closed"
-    return None, answer.get("detail") or "connected, but no response"
+    if result.get("closed"):
+        return False, result.get("detail") or "connection closed"
+    return None, result.get("detail") or "connected, but no response"
 
 
 @dataclass(frozen=True)
-class SeenCertificate:
+class CertificateCheck:
     """A server certificate's SANs, issuer (RFC 4514), expiry (ISO 8601) and verification result."""
 
     names: tuple[str, ...]
@@ -135,14 +135,14 @@ class SeenCertificate:
     verified: bool | None
 
 
-def presented_chain(answer: Mapping[str, Any]) -> list[bytes] | None:
+def presented_chain(result: Mapping[str, Any]) -> list[bytes] | None:
     """Return the certificates of a handshake result (DER, leaf first); None if the result does not list them."""
-    return [base64.b64decode(encoded) for encoded in answer["chain"]] if "chain" in answer else None
+    return [base64.b64decode(encoded) for encoded in result["chain"]] if "chain" in result else None
 
 
-def read_certificate(
+def verify_certificate(
     der: bytes, name: str, trusted: list[x509.Certificate], chain: Sequence[bytes] | None = ()
-) -> SeenCertificate:
+) -> CertificateCheck:
     """Verify a server certificate's chain, hostname and validity period.
 
     Args:
@@ -155,11 +155,13 @@ def read_certificate(
         ValueError: a certificate is malformed.
     """
     certificate = x509.load_der_x509_certificate(der)
-    names = _names(certificate)
-    chain_error = _distrust(certificate, trusted, [x509.load_der_x509_certificate(encoded) for encoded in chain or ()])
-    problem = "; ".join(filter(None, (chain_error, _misnamed(names, name), _expired(certificate))))
+    names = _sans(certificate)
+    chain_error = _chain_error(
+        certificate, trusted, [x509.load_der_x509_certificate(encoded) for encoded in chain or ()]
+    )
+    problem = "; ".join(filter(None, (chain_error, _hostname_error(names, name), _validity_error(certificate))))
     undecided = chain is None and problem == chain_error and all(ca.subject != certificate.issuer for ca in trusted)
-    return SeenCertificate(
+    return CertificateCheck(
         names,
         certificate.issuer.rfc4514_string(),
         certificate.not_valid_after_utc.isoformat(),
@@ -168,7 +170,7 @@ def read_certificate(
     )
 
 
-def _names(certificate: x509.Certificate) -> tuple[str, ...]:
+def _sans(certificate: x509.Certificate) -> tuple[str, ...]:
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
@@ -177,7 +179,7 @@ def _names(certificate: x509.Certificate) -> tuple[str, ...]:
     return (*names.get_values_for_type(x509.DNSName), *addresses)
 
 
-def _distrust(
+def _chain_error(
     certificate: x509.Certificate, trusted: list[x509.Certificate], presented: list[x509.Certificate], depth: int = 0
 ) -> str:
     """Return why no path leads to a trust anchor (RFC 5280, 6.1, without name constraints); "" if one does.
@@ -185,11 +187,11 @@ def _distrust(
     The verifier of `cryptography` enforces the Web PKI profile, which private CAs need not follow.
     """
     problems = [
-        _expired(ca) for ca in trusted if is_signed_by(certificate, ca) and (not depth or _may_issue(ca, depth))
+        _validity_error(ca) for ca in trusted if is_signed_by(certificate, ca) and (not depth or _may_issue(ca, depth))
     ]
     issuers = [ca for ca in presented if _may_issue(ca, depth) and is_signed_by(certificate, ca)]
     rest = [ca for ca in presented if ca not in issuers]
-    problems += [_expired(ca) or _distrust(ca, trusted, rest, depth + 1) for ca in issuers]
+    problems += [_validity_error(ca) or _chain_error(ca, trusted, rest, depth + 1) for ca in issuers]
     issuer = certificate.issuer.rfc4514_string()
     return min(problems, default=f"not signed by any of {len(trusted)} trusted CAs (issuer: {issuer})")
 
@@ -211,7 +213,7 @@ def is_signed_by(certificate: x509.Certificate, issuer: x509.Certificate) -> boo
     return True
 
 
-def _misnamed(names: tuple[str, ...], name: str) -> str:
+def _hostname_error(names: tuple[str, ...], name: str) -> str:
     _, _, parent = name.partition(".")
     if name in names or (parent and not _is_address(name) and f"*.{parent}" in names):
         return ""
@@ -226,7 +228,7 @@ def _is_address(name: str) -> bool:
     return True
 
 
-def _expired(certificate: x509.Certificate) -> str:
+def _validity_error(certificate: x509.Certificate) -> str:
     now, subject = datetime.now(UTC), certificate.subject.rfc4514_string()
     if now > certificate.not_valid_after_utc:
         return f"{subject} expired at {certificate.not_valid_after_utc.isoformat()}"

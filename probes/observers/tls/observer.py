@@ -12,9 +12,9 @@ from pathlib import Path
 from analysis.facts import Certificate, Gap, MountedFile, SecretEntry, Tls
 from analysis.formation.members import database_of
 from kube.errors import ProbeError
-from probes.observers.formation.members import Member, list_members
-from probes.observers.tls.authentication import observe_entrances
-from probes.observers.tls.certificates import describe
+from probes.observers.formation.members import MemberPod, list_members
+from probes.observers.tls.authentication import observe_authentication
+from probes.observers.tls.certificates import describe_certificates
 from probes.observers.tls.handshakes import load_certificates
 from probes.observers.tls.secrets import observe_files, observe_secrets
 from probes.runtime.mesh import Mesh
@@ -26,11 +26,11 @@ def observe_tls(mesh: Mesh, probe_set: ProbeSet) -> Tls:
     plan, access = database_of(mesh.fleet.plan), mesh.fleet.database
     at = datetime.now(UTC)
     try:
-        trusted = load_certificates(Path(access.authority).read_text(encoding="ascii") if access else _ca_bundle(mesh))
+        trusted = load_certificates(Path(access.ca_file).read_text(encoding="ascii") if access else _ca_bundle(mesh))
     except (OSError, ValueError, ProbeError) as exc:
-        source = access.authority if access else f"Secret {plan.node_secret}"
+        source = access.ca_file if access else f"Secret {plan.node_secret}"
         return Tls(at, gaps=(Gap("", "the database's CA", f"{source}: {exc}"),))
-    members: list[Member] = []
+    members: list[MemberPod] = []
     gaps: list[Gap] = []
     for region, pods in mesh.each_region(lambda cluster: list_members(cluster, plan)):
         if isinstance(pods, ProbeError):
@@ -43,14 +43,14 @@ def observe_tls(mesh: Mesh, probe_set: ProbeSet) -> Tls:
     with ThreadPoolExecutor(max_workers=2, thread_name_prefix="tls") as pool:
         secrets_future = pool.submit(observe_secrets, mesh, plan, trusted)
         files_future = pool.submit(observe_files, mesh, members)
-        presented, logins, login_gaps = observe_entrances(mesh, probe_set, members, trusted)
+        presented, logins, login_gaps = observe_authentication(mesh, probe_set, members, trusted)
         (secrets, secret_gaps), (files, file_gaps) = secrets_future.result(), files_future.result()
-    cas = tuple(describe(trusted))
+    cas = tuple(describe_certificates(trusted))
     return Tls(
         at,
         cas,
         secrets,
-        mark_authority_keys(files, cas, secrets),
+        mark_ca_keys(files, cas, secrets),
         presented,
         logins,
         (*gaps, *secret_gaps, *file_gaps, *login_gaps),
@@ -66,10 +66,10 @@ def _ca_bundle(mesh: Mesh) -> str:
     raise ValueError(f"no ca.crt in {region}; check database.node_secret in the environment file")
 
 
-def mark_authority_keys(
+def mark_ca_keys(
     files: Iterable[MountedFile], cas: Iterable[Certificate], secrets: Iterable[SecretEntry]
 ) -> tuple[MountedFile, ...]:
     """Return the files with `is_ca_key` set for the private key of any planned or observed CA."""
     certificates = (*cas, *(certificate for entry in secrets for certificate in entry.certificates))
-    keys = {certificate.key for certificate in certificates if certificate.authority}
-    return tuple(replace(file, authority_key=file.key in keys) for file in files)
+    keys = {certificate.key for certificate in certificates if certificate.is_ca}
+    return tuple(replace(file, is_ca_key=file.key in keys) for file in files)

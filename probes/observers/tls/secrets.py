@@ -16,12 +16,12 @@ from analysis.core.plan import DatabasePlan
 from analysis.facts import Gap, MountedFile, SecretEntry
 from kube.cluster import Cluster
 from kube.errors import ProbeError
-from probes.observers.formation.members import Member
-from probes.observers.tls.certificates import PRIVATE_KEY, describe, key_fingerprint
+from probes.observers.formation.members import MemberPod
+from probes.observers.tls.certificates import PRIVATE_KEY, describe_certificates, key_fingerprint
 from probes.observers.tls.handshakes import load_certificates
 from probes.runtime.mesh import Mesh
 
-FILES_WITHIN = timedelta(seconds=15)
+FILES_TIMEOUT = timedelta(seconds=15)
 
 FILES_SCRIPT = r"""
 command -v stat > /dev/null || { echo "stat not found in the image" >&2; exit 3; }
@@ -65,11 +65,11 @@ def read_secrets(
     gaps: list[Gap] = []
     for secret in cluster.items(f"/api/v1/namespaces/{namespace}/secrets"):
         name = secret["metadata"]["name"]
-        texts = {entry: _text(data) for entry, data in (secret.get("data") or {}).items()}
-        issuers = [*trusted, *_authorities(texts.values())]
+        texts = {entry: _decode_entry(data) for entry, data in (secret.get("data") or {}).items()}
+        issuers = [*trusted, *_candidate_issuers(texts.values())]
         for entry, text in sorted(texts.items()):
             try:
-                certificates = describe(load_certificates(text), issuers)
+                certificates = describe_certificates(load_certificates(text), issuers)
                 key = key_fingerprint(text)
             except ValueError as error:
                 gaps.append(Gap(cluster.region, f"Secret {namespace}/{name}, {entry}", str(error), ("secrets",)))
@@ -78,12 +78,12 @@ def read_secrets(
     return entries, gaps
 
 
-def observe_files(mesh: Mesh, members: Sequence[Member]) -> tuple[tuple[MountedFile, ...], tuple[Gap, ...]]:
+def observe_files(mesh: Mesh, members: Sequence[MemberPod]) -> tuple[tuple[MountedFile, ...], tuple[Gap, ...]]:
     """Read the files mounted in database pods. The caller sets `is_ca_key`."""
 
-    def dump_files(cluster: Cluster, member: Member) -> str:
-        command = ["/bin/sh", "-c", FILES_SCRIPT, "sh", *member.folders]
-        result = cluster.exec(member.namespace, member.name, command, within=FILES_WITHIN)
+    def dump_files(cluster: Cluster, member: MemberPod) -> str:
+        command = ["/bin/sh", "-c", FILES_SCRIPT, "sh", *member.mount_paths]
+        result = cluster.exec(member.namespace, member.name, command, within=FILES_TIMEOUT)
         if result.exit_code:
             raise ProbeError(f"{member.region}/{member.name}: {result.stderr.decode('utf-8', 'replace').strip()}")
         return result.stdout.decode("utf-8", "replace")
@@ -94,13 +94,13 @@ def observe_files(mesh: Mesh, members: Sequence[Member]) -> tuple[tuple[MountedF
         if isinstance(output, ProbeError):
             gaps.append(Gap(member.region, f"files in {member.namespace}/{member.name}", str(output), ("files",)))
         else:
-            pod_files, pod_gaps = read_files(member, output)
+            pod_files, pod_gaps = parse_files(member, output)
             files += pod_files
             gaps += pod_gaps
     return tuple(files), tuple(gaps)
 
 
-def read_files(member: Member, output: str) -> tuple[list[MountedFile], list[Gap]]:
+def parse_files(member: MemberPod, output: str) -> tuple[list[MountedFile], list[Gap]]:
     """Parse the output of FILES_SCRIPT. Unreadable keys become gaps."""
     files: list[MountedFile] = []
     gaps: list[Gap] = []
@@ -119,7 +119,7 @@ def read_files(member: Member, output: str) -> tuple[list[MountedFile], list[Gap
     return files, gaps
 
 
-def _text(data: str) -> str:
+def _decode_entry(data: str) -> str:
     """Decode an entry, dropping non-ASCII bytes: PEM blocks may be embedded in other text."""
     try:
         return base64.b64decode(data).decode("ascii", "ignore")
@@ -127,7 +127,7 @@ def _text(data: str) -> str:
         return ""
 
 
-def _authorities(texts: Iterable[str]) -> list[x509.Certificate]:
+def _candidate_issuers(texts: Iterable[str]) -> list[x509.Certificate]:
     certificates: list[x509.Certificate] = []
     for text in texts:
         try:

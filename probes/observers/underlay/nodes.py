@@ -15,53 +15,53 @@ from ipaddress import IPv4Address
 from typing import Any
 from urllib.parse import urlsplit
 
-from analysis.core.fleet import Outpost, Stand
+from analysis.core.fleet import VantageKind, VantagePoint
 from analysis.facts import (
     ClockOffset,
-    Door,
-    Endpoint,
+    CloudNetworks,
+    ExternalPortProbe,
     Gap,
     Instance,
     Inventory,
     KernelSetting,
-    Knock,
-    Networks,
     Node,
-    OutsideKnock,
+    PortRole,
+    ProbeEndpoint,
     ProbeOutcome,
     ProbeProtocol,
-    Trace,
+    Traceroute,
     Underlay,
+    UnderlayPortProbe,
 )
-from analysis.underlay.ports import Doors, Knocker, plan_doors
+from analysis.underlay.ports import PortPlan, PortProbeSpec, plan_port_probes
 from kube.cluster import Cluster
 from kube.errors import ExecFailed, ProbeError
 from probes.observers.inventory import observe_inventory
 from probes.observers.underlay.sysctl import MODULE, SCRIPT, parse_persistence
 from probes.runtime.agent_client import AgentRun, Operation, column, run_probe
-from probes.runtime.clocks import read_rounds
+from probes.runtime.clocks import estimate_clock_offset
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet
-from probes.runtime.vantage_point import connect_from_runner, outposts, run, run_agent_at, uses_ssh
+from probes.runtime.vantage_point import connect_from_runner, list_vantage_points, run, run_agent_at, uses_ssh
 
-HOPS = 8
+MAX_HOPS = 8
 """Exceeds the visible hop count between any two regions of a cloud."""
 
-MOST_TRACED = 20
+MAX_TRACE_TARGETS = 20
 """Per source node and remote region."""
 
 TRACE_TIMEOUT_S = 1.0
 TRACE_TRIES = 2
-KNOCK_TIMEOUT_S = 3.0
+CONNECT_TIMEOUT_S = 3.0
 """Allows for one SYN retransmission (after 1 s) on a busy machine."""
 
-CLOSED_TIMEOUT_S = 2.0
+INTERNET_TIMEOUT_S = 2.0
 """Shorter, because every probe from the internet is expected to time out."""
 
-WITHIN = timedelta(seconds=20)
-SETTINGS_WITHIN = timedelta(seconds=20)
+AGENT_TIMEOUT = timedelta(seconds=20)
+SETTINGS_TIMEOUT = timedelta(seconds=20)
 CLOCK_ROUNDS = 8
-CLOCK_ENOUGH_S = 0.01
+CLOCK_TARGET_RTT_S = 0.01
 CLOCK_TIMEOUT_S = 3.0
 
 IP_FORWARD = "net.ipv4.ip_forward"
@@ -70,11 +70,11 @@ SETTINGS = (IP_FORWARD, BRIDGE_FILTER)
 
 
 @dataclass(frozen=True)
-class _Looked:
+class _NodeResult:
     """The facts from one node's agent run."""
 
-    traces: tuple[Trace, ...] = ()
-    port_probes: tuple[Knock, ...] = ()
+    traces: tuple[Traceroute, ...] = ()
+    port_probes: tuple[UnderlayPortProbe, ...] = ()
     settings: tuple[KernelSetting, ...] = ()
     clock: ClockOffset | None = None
     gaps: tuple[Gap, ...] = ()
@@ -83,10 +83,10 @@ class _Looked:
 def observe_underlay(mesh: Mesh, probe_set: ProbeSet) -> Underlay:
     """Probe from all nodes and external vantage points concurrently. Probe errors become gaps."""
     inventory = observe_inventory(mesh, probe_set)
-    port_plan = plan_doors(mesh.fleet.plan, inventory)
+    port_plan = plan_port_probes(mesh.fleet.plan, inventory)
     with ThreadPoolExecutor(max_workers=3, thread_name_prefix="underlay") as pool:
-        inside = pool.submit(_look_from_nodes, mesh, probe_set, port_plan)
-        outside = pool.submit(_look_from_outside, mesh, inventory, port_plan)
+        inside = pool.submit(_probe_from_nodes, mesh, probe_set, port_plan)
+        outside = pool.submit(_probe_public_addresses, mesh, inventory, port_plan)
         files = pool.submit(_read_files, mesh)
         results = inside.result()
         external, vantages, outside_gaps = outside.result()
@@ -95,7 +95,7 @@ def observe_underlay(mesh: Mesh, probe_set: ProbeSet) -> Underlay:
     return Underlay(
         traces=tuple(trace for result in results for trace in result.traces),
         port_probes=tuple(probe for result in results for probe in result.port_probes),
-        outside=(*external, *ssh_probes, *own_connections(mesh, inventory)),
+        outside=(*external, *ssh_probes, *runner_api_probes(mesh, inventory)),
         vantages=vantages,
         settings=tuple(
             with_persistence(setting, persistent.get((setting.region, setting.node)))
@@ -111,48 +111,48 @@ def observe_underlay(mesh: Mesh, probe_set: ProbeSet) -> Underlay:
     )
 
 
-def _look_from_nodes(mesh: Mesh, probe_set: ProbeSet, port_plan: Doors) -> list[_Looked]:
+def _probe_from_nodes(mesh: Mesh, probe_set: ProbeSet, port_plan: PortPlan) -> list[_NodeResult]:
     """Run the agent on every node. Without a host-network pod, only the clock is measured."""
     hosts = probe_set.on_hosts()
     covered = {(pod.region, pod.node) for pod in hosts}
     fallbacks = {(pod.region, pod.node): pod for pod in probe_set.on_pods() if (pod.region, pod.node) not in covered}
     pods = [*hosts, *fallbacks.values()]
-    specs_by_node: defaultdict[tuple[str, str], list[Knocker]] = defaultdict(list)
-    for spec in port_plan.knockers:
+    specs_by_node: defaultdict[tuple[str, str], list[PortProbeSpec]] = defaultdict(list)
+    for spec in port_plan.probe_specs:
         specs_by_node[spec.source.region, spec.source.node].append(spec)
 
-    def probe_node(cluster: Cluster, pod: ProbePod) -> _Looked:
+    def probe_node(cluster: Cluster, pod: ProbePod) -> _NodeResult:
         specs = specs_by_node.get((pod.region, pod.node), []) if pod.on_host else []
-        targets = choose_traced(port_plan.endpoints, pod) if pod.on_host else []
-        agent_run = run_probe(cluster, pod, _operations(specs, targets), within=WITHIN)
+        targets = select_trace_targets(port_plan.endpoints, pod) if pod.on_host else []
+        agent_run = run_probe(cluster, pod, _operations(specs, targets), within=AGENT_TIMEOUT)
         return read_run(pod, agent_run, specs, targets)
 
     return [
-        _Looked(gaps=(Gap(pod.region, f"node {pod.node}: the underlay", str(result)),))
+        _NodeResult(gaps=(Gap(pod.region, f"node {pod.node}: the underlay", str(result)),))
         if isinstance(result, ProbeError)
         else result
         for pod, result in mesh.each(pods, lambda pod: pod.region, probe_node)
     ]
 
 
-def choose_traced(endpoints: Sequence[Endpoint], pod: ProbePod) -> list[Endpoint]:
+def select_trace_targets(endpoints: Sequence[ProbeEndpoint], pod: ProbePod) -> list[ProbeEndpoint]:
     """Select the traceroute targets of a node: all remote nodes, or every nth node of a large region.
 
     Each source starts at a different offset, which increases the combined coverage.
     """
-    by_region: defaultdict[str, list[Endpoint]] = defaultdict(list)
+    by_region: defaultdict[str, list[ProbeEndpoint]] = defaultdict(list)
     for endpoint in endpoints:
         by_region[endpoint.region].append(endpoint)
     local = [endpoint.node for endpoint in by_region.pop(pod.region, [])]
     start = local.index(pod.node) if pod.node in local else 0
-    chosen: list[Endpoint] = []
+    chosen: list[ProbeEndpoint] = []
     for nodes in by_region.values():
-        step = -(-len(nodes) // MOST_TRACED)
+        step = -(-len(nodes) // MAX_TRACE_TARGETS)
         chosen += nodes[start % step :: step]
     return chosen
 
 
-def _operations(specs: Sequence[Knocker], targets: Sequence[Endpoint]) -> list[Operation]:
+def _operations(specs: Sequence[PortProbeSpec], targets: Sequence[ProbeEndpoint]) -> list[Operation]:
     traces = [
         {
             "kind": "icmp",
@@ -161,21 +161,23 @@ def _operations(specs: Sequence[Knocker], targets: Sequence[Endpoint]) -> list[O
             "tries": TRACE_TRIES,
             "ttl": ttl,
         }
-        for ttl in range(1, HOPS + 1)
+        for ttl in range(1, MAX_HOPS + 1)
     ]
     connects = {
         "kind": "connect",
         "targets": [[str(spec.target.address), spec.port, ""] for spec in specs],
-        "timeout": KNOCK_TIMEOUT_S,
+        "timeout": CONNECT_TIMEOUT_S,
     }
     return [
-        {"op": "clock", "rounds": CLOCK_ROUNDS, "target_rtt": CLOCK_ENOUGH_S, "timeout": CLOCK_TIMEOUT_S},
+        {"op": "clock", "rounds": CLOCK_ROUNDS, "target_rtt": CLOCK_TARGET_RTT_S, "timeout": CLOCK_TIMEOUT_S},
         {"op": "read", "files": [f"/proc/sys/{name.replace('.', '/')}" for name in SETTINGS]},
         {"op": "probe", "batches": [*traces, connects]},
     ]
 
 
-def read_run(pod: ProbePod, run: AgentRun, specs: Sequence[Knocker], targets: Sequence[Endpoint]) -> _Looked:
+def read_run(
+    pod: ProbePod, run: AgentRun, specs: Sequence[PortProbeSpec], targets: Sequence[ProbeEndpoint]
+) -> _NodeResult:
     """Parse a node's agent run. Each failed operation becomes a gap."""
     clock, files, probes = run.operations
     gaps = [
@@ -184,44 +186,46 @@ def read_run(pod: ProbePod, run: AgentRun, specs: Sequence[Knocker], targets: Se
         if "error" in response
     ]
     settings: tuple[KernelSetting, ...] = ()
-    traces: tuple[Trace, ...] = ()
-    port_probes: tuple[Knock, ...] = ()
+    traces: tuple[Traceroute, ...] = ()
+    port_probes: tuple[UnderlayPortProbe, ...] = ()
     if "error" not in files and pod.on_host:
         settings = tuple(read_settings(pod, files["contents"]))
     if "error" not in probes and pod.on_host:
         *by_ttl, connects = probes["batches"]
         traces = tuple(
-            read_trace(pod.endpoint, target, [_answer(batch, index) for batch in by_ttl])
+            read_trace(pod.endpoint, target, [_hop_result(batch, index) for batch in by_ttl])
             for index, target in enumerate(targets)
         )
         port_probes = tuple(
-            Knock(spec.source, spec.target, spec.role, spec.port, ProbeOutcome(outcome), detail or "")
+            UnderlayPortProbe(spec.source, spec.target, spec.role, spec.port, ProbeOutcome(outcome), detail or "")
             for spec, outcome, detail in zip(
                 specs, column(connects, "outcome"), column(connects, "detail"), strict=True
             )
         )
     offset = None if "error" in clock else read_clock(pod, clock["rounds"])
-    return _Looked(traces, port_probes, settings, offset, tuple(gaps))
+    return _NodeResult(traces, port_probes, settings, offset, tuple(gaps))
 
 
-def _answer(batch: dict[str, Any], index: int) -> tuple[ProbeOutcome, str | None, str]:
+def _hop_result(batch: dict[str, Any], index: int) -> tuple[ProbeOutcome, str | None, str]:
     """Return one target's outcome, ICMP error source and error detail."""
     outcome, offender, detail = (column(batch, name)[index] for name in ("outcome", "offender", "detail"))
     return ProbeOutcome(outcome), offender, detail or ""
 
 
-def read_trace(source: Endpoint, target: Endpoint, responses: Sequence[tuple[ProbeOutcome, str | None, str]]) -> Trace:
+def read_trace(
+    source: ProbeEndpoint, target: ProbeEndpoint, responses: Sequence[tuple[ProbeOutcome, str | None, str]]
+) -> Traceroute:
     """Assemble a traceroute from (outcome, ICMP error source, detail) for TTL 1, 2 and so on."""
     hops: list[IPv4Address | None] = []
     detail = ""
     for outcome, offender, message in responses:
         if outcome is ProbeOutcome.OPEN:
-            return Trace(source, target, (*hops, target.address), reached=True)
+            return Traceroute(source, target, (*hops, target.address), reached=True)
         hops.append(IPv4Address(offender) if offender else None)
         detail = message
     while hops and hops[-1] is None:
         hops.pop()
-    return Trace(source, target, tuple(hops), reached=False, detail=detail)
+    return Traceroute(source, target, tuple(hops), reached=False, detail=detail)
 
 
 def read_settings(pod: ProbePod, contents: Sequence[str | None]) -> Iterable[KernelSetting]:
@@ -240,32 +244,32 @@ def with_persistence(setting: KernelSetting, files: dict[str, str] | None) -> Ke
 
 def read_clock(pod: ProbePod, rounds: Sequence[Sequence[float]]) -> ClockOffset:
     """Return the node's offset from the runner. The rounds measure the reverse, so the sign is inverted."""
-    offset, uncertainty = read_rounds(rounds)
+    offset, uncertainty = estimate_clock_offset(rounds)
     return ClockOffset(pod.region, pod.node, -offset, uncertainty)
 
 
 NodeFiles = dict[tuple[str, str], dict[str, str]]
 
 
-def _read_files(mesh: Mesh) -> tuple[NodeFiles, tuple[OutsideKnock, ...]]:
+def _read_files(mesh: Mesh) -> tuple[NodeFiles, tuple[ExternalPortProbe, ...]]:
     """Read each node's boot-time settings. Every SSH login also counts as an administrator's port probe."""
-    nodes = [vantage for vantage in outposts(mesh.fleet, Stand.NODE) if vantage.region in mesh.regions]
+    nodes = [vantage for vantage in list_vantage_points(mesh.fleet, VantageKind.NODE) if vantage.region in mesh.regions]
     settings: NodeFiles = {}
-    ssh_probes: list[OutsideKnock] = []
+    ssh_probes: list[ExternalPortProbe] = []
 
-    def read(_cluster: Cluster, vantage: Outpost) -> dict[str, str]:
-        completed = run(vantage, ["sh", "-c", SCRIPT], within=SETTINGS_WITHIN)
+    def read(_cluster: Cluster, vantage: VantagePoint) -> dict[str, str]:
+        completed = run(vantage, ["sh", "-c", SCRIPT], within=SETTINGS_TIMEOUT)
         return parse_persistence(completed.stdout.decode("utf-8", "replace"))
 
     for vantage, files in mesh.each(nodes, lambda vantage: vantage.region, read):
         if not isinstance(files, ProbeError):
             settings[vantage.region, vantage.name] = files
         if uses_ssh(vantage):
-            ssh_probes.append(ssh_knock(vantage, files if isinstance(files, ProbeError) else None))
+            ssh_probes.append(ssh_login_as_probe(vantage, files if isinstance(files, ProbeError) else None))
     return settings, tuple(ssh_probes)
 
 
-def ssh_knock(vantage: Outpost, error: ProbeError | None) -> OutsideKnock:
+def ssh_login_as_probe(vantage: VantagePoint, error: ProbeError | None) -> ExternalPortProbe:
     """Convert an SSH login into a port probe. Errors other than a refusal or connect timeout are inconclusive."""
     message = str(error or "")
     outcome = ProbeOutcome.INCONCLUSIVE
@@ -276,27 +280,27 @@ def ssh_knock(vantage: Outpost, error: ProbeError | None) -> OutsideKnock:
     elif isinstance(error, ExecFailed) and "timed out" in message:
         outcome = ProbeOutcome.DROPPED
     address = str(vantage.address or vantage.name)
-    return OutsideKnock(
-        Stand.OPERATOR, vantage.region, vantage.name, address, Door.SSH, ProbeProtocol.TCP, 22, outcome, message
+    return ExternalPortProbe(
+        VantageKind.ADMIN, vantage.region, vantage.name, address, PortRole.SSH, ProbeProtocol.TCP, 22, outcome, message
     )
 
 
-OutsideLook = tuple[tuple[OutsideKnock, ...], tuple[Stand, ...], tuple[Gap, ...]]
+ExternalResult = tuple[tuple[ExternalPortProbe, ...], tuple[VantageKind, ...], tuple[Gap, ...]]
 
 
-def own_connections(mesh: Mesh, inventory: Inventory) -> Iterable[OutsideKnock]:
+def runner_api_probes(mesh: Mesh, inventory: Inventory) -> Iterable[ExternalPortProbe]:
     """Count successful API requests as port probes if the runner is the administrator's host."""
-    if not any(not vantage.command for vantage in outposts(mesh.fleet, Stand.OPERATOR)):
+    if not any(not vantage.command for vantage in list_vantage_points(mesh.fleet, VantageKind.ADMIN)):
         return
     for region in mesh.regions:
         url = urlsplit(mesh.cluster(region).server)
         if url.hostname and not any(gap.region == region for gap in inventory.gaps):
-            role, port = Door.API_SERVER, url.port or 443
-            kind, protocol, opened = Stand.OPERATOR, ProbeProtocol.TCP, ProbeOutcome.OPEN
-            yield OutsideKnock(kind, region, "", url.hostname, role, protocol, port, opened)
+            role, port = PortRole.API_SERVER, url.port or 443
+            kind, protocol, opened = VantageKind.ADMIN, ProbeProtocol.TCP, ProbeOutcome.OPEN
+            yield ExternalPortProbe(kind, region, "", url.hostname, role, protocol, port, opened)
 
 
-def public_nodes(networks: Networks, nodes: Iterable[Node]) -> list[Instance]:
+def public_nodes(networks: CloudNetworks, nodes: Iterable[Node]) -> list[Instance]:
     """Return the nodes with a public address, preferring cloud facts to the Node's ExternalIP."""
     by_cloud = {(instance.region, instance.address): instance.public_address for instance in networks.instances}
     instances = []
@@ -307,52 +311,57 @@ def public_nodes(networks: Networks, nodes: Iterable[Node]) -> list[Instance]:
     return [instance for instance in instances if instance.public_address is not None]
 
 
-def _look_from_outside(mesh: Mesh, inventory: Inventory, port_plan: Doors) -> OutsideLook:
-    sources = [*outposts(mesh.fleet, Stand.OPERATOR)[:1], *outposts(mesh.fleet, Stand.INTERNET)[:1]]
+def _probe_public_addresses(mesh: Mesh, inventory: Inventory, port_plan: PortPlan) -> ExternalResult:
+    sources = [
+        *list_vantage_points(mesh.fleet, VantageKind.ADMIN)[:1],
+        *list_vantage_points(mesh.fleet, VantageKind.INTERNET)[:1],
+    ]
     if not sources:
         return (), (), ()
     networks = mesh.networks()
     public = public_nodes(networks, inventory.nodes)
     gaps = [replace(gap, parts=("vantages",)) for gap in networks.gaps]
-    port_probes: list[OutsideKnock] = []
-    vantages: list[Stand] = []
+    port_probes: list[ExternalPortProbe] = []
+    vantages: list[VantageKind] = []
 
-    def probe_from(vantage: Outpost) -> list[OutsideKnock]:
+    def probe_from(vantage: VantagePoint) -> list[ExternalPortProbe]:
         targets = [
             (instance, role, port)
             for instance in public
-            for role, port in port_plan.outside(vantage.stand, instance.address)
+            for role, port in port_plan.external_ports(vantage.kind, instance.address)
         ]
-        return _knock_from(vantage, targets)
+        return _probe_from_vantage(vantage, targets)
 
     with ThreadPoolExecutor(max_workers=len(sources), thread_name_prefix="outside") as pool:
         for vantage, future in [(vantage, pool.submit(probe_from, vantage)) for vantage in sources]:
             try:
                 port_probes += future.result()
-                vantages.append(vantage.stand)
+                vantages.append(vantage.kind)
             except ProbeError as error:
                 gaps.append(Gap("", f"connections from {vantage.name}", str(error), ("outside",)))
     return tuple(port_probes), tuple(vantages), tuple(gaps)
 
 
-def _knock_from(vantage: Outpost, targets: Sequence[tuple[Instance, Door, int]]) -> list[OutsideKnock]:
+def _probe_from_vantage(
+    vantage: VantagePoint, targets: Sequence[tuple[Instance, PortRole, int]]
+) -> list[ExternalPortProbe]:
     results = _connect(vantage, [(str(node.public_address), port) for node, _, port in targets])
     return [
-        OutsideKnock(
-            vantage.stand, node.region, node.node, str(node.public_address), role, ProbeProtocol.TCP, port, *result
+        ExternalPortProbe(
+            vantage.kind, node.region, node.node, str(node.public_address), role, ProbeProtocol.TCP, port, *result
         )
         for (node, role, port), result in zip(targets, results, strict=True)
     ]
 
 
-def _connect(vantage: Outpost, targets: Sequence[tuple[str, int]]) -> list[tuple[ProbeOutcome, str]]:
-    timeout = CLOSED_TIMEOUT_S if vantage.stand is Stand.INTERNET else KNOCK_TIMEOUT_S
+def _connect(vantage: VantagePoint, targets: Sequence[tuple[str, int]]) -> list[tuple[ProbeOutcome, str]]:
+    timeout = INTERNET_TIMEOUT_S if vantage.kind is VantageKind.INTERNET else CONNECT_TIMEOUT_S
     if not vantage.command:
         return connect_from_runner(targets, timeout)
     batch: dict[str, Any] = {"kind": "connect", "targets": [[*target, ""] for target in targets], "timeout": timeout}
     if vantage.address is not None:
         batch["source"] = str(vantage.address)
-    response = run_agent_at(vantage, [{"op": "probe", "batches": [batch]}], within=WITHIN).operations[0]
+    response = run_agent_at(vantage, [{"op": "probe", "batches": [batch]}], within=AGENT_TIMEOUT).operations[0]
     if "error" in response:
         raise ProbeError(f"{vantage.name}: {response['error']}")
     (result,) = response["batches"]

@@ -18,7 +18,7 @@ done
 """Prints a record separator, the path and the content of each file. /run is skipped because it is volatile."""
 
 _ASSIGNMENT = re.compile(r"^-?\s*([A-Za-z0-9_./*-]+)\s*=\s*(.*?)\s*$")
-_SAME = {"net.ipv4.conf.all.forwarding": "net.ipv4.ip_forward"}
+_ALIASES = {"net.ipv4.conf.all.forwarding": "net.ipv4.ip_forward"}
 _SET_BY_K3S = {"net.ipv4.ip_forward": "1", "net.bridge.bridge-nf-call-iptables": "1", MODULE: "loaded"}
 """k3s applies these settings at startup."""
 
@@ -47,5 +47,5 @@ def parse_persistence(text: str) -> dict[str, str]:
             if match := _ASSIGNMENT.match(line.strip()):
                 # Slashes replace dots only if the first separator is a slash.
                 key = match[1].replace("/", ".") if "/" in match[1].partition(".")[0] else match[1]
-                settings[_SAME.get(key, key)] = match[2]
+                settings[_ALIASES.get(key, key)] = match[2]
     return settings

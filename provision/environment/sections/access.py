@@ -13,12 +13,12 @@ from provision.environment.values import (
     Command,
     DnsLabel,
     DnsName,
+    ExternalName,
     FilePath,
+    IntRange,
     JumpHost,
-    OutsideName,
     Port,
     UserName,
-    Whole,
     Word,
 )
 
@@ -52,7 +52,7 @@ class Ssh(Section):
 class DnsSettings(Section):
     """External names that the cluster DNS must resolve."""
 
-    external_name: OutsideName | None = Field(
+    external_name: ExternalName | None = Field(
         default=None, description="a name outside all clusters that must resolve", examples=["www.example.net"]
     )
 
@@ -78,8 +78,10 @@ class Probes(Section):
         description="whether hostNetwork probes and policy test pods get NET_RAW, to capture and craft packets",
     )
     pull_secret: DnsName | None = Field(default=None, description="name of the image pull Secret in that namespace")
-    per_node: Annotated[int, Whole(1, 50)] = Field(default=1, description="probe pods in the pod network on each node")
-    full_mesh_limit: Annotated[int, Whole(1, 10_000_000)] = Field(
+    per_node: Annotated[int, IntRange(1, 50)] = Field(
+        default=1, description="probe pods in the pod network on each node"
+    )
+    full_mesh_limit: Annotated[int, IntRange(1, 10_000_000)] = Field(
         default=DEFAULT_FULL_MESH_LIMIT,
         description="most ordered pod pairs to probe exhaustively; above it, a sample of about this size covers "
         "every ordered node pair",

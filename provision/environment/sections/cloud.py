@@ -12,64 +12,62 @@ from pydantic import AliasChoices, BeforeValidator, Field, StrictBool
 from analysis.facts import RouteTarget
 from analysis.underlay.security_groups.flow_sets import ICMP, TCP, UDP
 from provision.environment.sections.section import Section
-from provision.environment.values import Address, Network, PortRange, Whole, Word, wrong
+from provision.environment.values import Address, Cidr, IntRange, PortRange, Word, invalid_value
 
 PROTOCOLS = {"icmp": ICMP, "tcp": TCP, "udp": UDP, "all": None}
 
 
-def _protocol(value: Any) -> int | None:
+def _parse_protocol(value: Any) -> int | None:
     if isinstance(value, str) and value.lower() in PROTOCOLS:
         return PROTOCOLS[value.lower()]
     if value is None or (isinstance(value, int) and not isinstance(value, bool) and 0 <= value <= 255):
         return value
-    raise wrong("is not a protocol", "tcp, udp, icmp, all, or a number from 0 to 255, like 4 for IP-in-IP")
+    raise invalid_value("is not a protocol", "tcp, udp, icmp, all, or a number from 0 to 255, like 4 for IP-in-IP")
 
 
-Protocol = Annotated[int | None, BeforeValidator(_protocol)]
-IcmpNumber = Annotated[int, Whole(0, 255)]
+IpProtocol = Annotated[int | None, BeforeValidator(_parse_protocol)]
+IcmpNumber = Annotated[int, IntRange(0, 255)]
 
 
-class CloudNetwork(Section):
+class VpcEntry(Section):
     """A VPC or VNet."""
 
     region: Word = Field(description="its region", examples=["us-east-1"])
-    cidr: Network = Field(description="its CIDR", examples=["10.0.0.0/16"])
-    subnets: tuple[Network, ...] = Field(default=(), description="its subnets", examples=[["10.0.1.0/24"]])
+    cidr: Cidr = Field(description="its CIDR", examples=["10.0.0.0/16"])
+    subnets: tuple[Cidr, ...] = Field(default=(), description="its subnets", examples=[["10.0.1.0/24"]])
 
 
-class Route(Section):
+class RouteEntry(Section):
     """A route of a route table."""
 
-    destination: Network = Field(description="the destination CIDR", examples=["10.1.0.0/16"])
+    destination: Cidr = Field(description="the destination CIDR", examples=["10.1.0.0/16"])
     target: RouteTarget = Field(description="the next-hop type", examples=["peering"])
     via: str = Field(default="", description="name of the peering, gateway or instance", examples=["pcx-0a1b2c3d"])
 
 
-class RouteTable(Section):
+class RouteTableEntry(Section):
     """A route table."""
 
     region: Word = Field(description="its region", examples=["us-east-1"])
     name: str = Field(description="its name or id", examples=["rtb-0a1b2c3d"])
-    subnets: tuple[Network, ...] = Field(
-        description="the subnets that it is associated with", examples=[["10.0.1.0/24"]]
-    )
-    routes: tuple[Route, ...] = Field(description="its routes")
+    subnets: tuple[Cidr, ...] = Field(description="the subnets that it is associated with", examples=[["10.0.1.0/24"]])
+    routes: tuple[RouteEntry, ...] = Field(description="its routes")
 
 
-class PeeringEnd(Section):
+class PeeringEntry(Section):
     """One side of a VPC or VNet peering."""
 
     region: Word = Field(description="the region of this side", examples=["us-east-1"])
     name: str = Field(description="its name in the region's routes", examples=["pcx-0a1b2c3d"])
     peer_region: str = Field(description="the remote region; empty if not in the plan", examples=["us-east-2"])
-    peer_network: Network | None = Field(default=None, description="CIDR of the remote VPC", examples=["10.1.0.0/16"])
+    peer_network: Cidr | None = Field(default=None, description="CIDR of the remote VPC", examples=["10.1.0.0/16"])
     active: StrictBool = Field(description="whether traffic can pass", examples=["true"])
     state: str = Field(description="the state that the cloud API reports", examples=["active"])
     allows_traffic: StrictBool | None = Field(default=None, description="allowVirtualNetworkAccess (Azure)")
     allows_forwarded: StrictBool | None = Field(default=None, description="allowForwardedTraffic (Azure)")
 
 
-class InternetGateway(Section):
+class GatewayEntry(Section):
     """An internet gateway."""
 
     region: Word = Field(description="its region", examples=["us-east-1"])
@@ -77,13 +75,13 @@ class InternetGateway(Section):
     network_attached: StrictBool = Field(description="whether it is attached to the region's VPC", examples=["true"])
 
 
-class SecurityRule(Section):
+class SecurityRuleEntry(Section):
     """An inbound rule."""
 
     name: str = Field(description="its name or id, or its description", examples=["bgp"])
     allow: StrictBool = Field(description="false for a deny rule (Azure)", examples=["true"])
-    protocol: Protocol = Field(description="tcp, udp, icmp, all, or a number", examples=["tcp"])
-    sources: tuple[Network, ...] = Field(description="the source CIDRs", examples=[["10.1.1.0/24"]])
+    protocol: IpProtocol = Field(description="tcp, udp, icmp, all, or a number", examples=["tcp"])
+    sources: tuple[Cidr, ...] = Field(description="the source CIDRs", examples=[["10.1.1.0/24"]])
     ports: PortRange | None = Field(default=None, description="the port or ports; by default all", examples=[179])
     icmp: tuple[IcmpNumber, IcmpNumber | None] | None = Field(
         default=None, description="ICMP type and code; by default all", examples=[[3, 4]]
@@ -92,15 +90,15 @@ class SecurityRule(Section):
     builtin: StrictBool = Field(default=False, description="whether it is a default rule of the cloud")
 
 
-class SecurityGroup(Section):
+class SecurityGroupEntry(Section):
     """A security group, or network security group."""
 
     region: Word = Field(description="its region", examples=["us-east-1"])
     name: str = Field(description="its name in instances[].groups", examples=["sg-0a1b2c3d"])
-    rules: tuple[SecurityRule, ...] = Field(description="its inbound rules")
+    rules: tuple[SecurityRuleEntry, ...] = Field(description="its inbound rules")
 
 
-class Instance(Section):
+class InstanceEntry(Section):
     """A node's virtual machine."""
 
     region: Word = Field(description="its region", examples=["us-east-1"])
@@ -115,7 +113,7 @@ class Instance(Section):
     groups: tuple[str, ...] = Field(default=(), description="names of its security groups", examples=[["sg-0a1b2c3d"]])
 
 
-class Unread(Section):
+class GapEntry(Section):
     """A resource that could not be read; the requirements that depend on it are inconclusive."""
 
     region: str = Field(description="its region", examples=["us-east-1"])
@@ -124,13 +122,13 @@ class Unread(Section):
     parts: tuple[str, ...] = Field(default=(), description="the lists of this file that are incomplete; by default any")
 
 
-class CloudFacts(Section):
+class CloudFactsFile(Section):
     """The top level of the file."""
 
-    networks: tuple[CloudNetwork, ...] = Field(description="VPCs or VNets")
-    route_tables: tuple[RouteTable, ...] = Field(default=(), description="route tables")
-    peerings: tuple[PeeringEnd, ...] = Field(default=(), description="both ends of every peering")
-    gateways: tuple[InternetGateway, ...] = Field(default=(), description="internet gateways (AWS)")
-    security_groups: tuple[SecurityGroup, ...] = Field(default=(), description="security groups of the nodes")
-    instances: tuple[Instance, ...] = Field(default=(), description="the nodes' virtual machines")
-    gaps: tuple[Unread, ...] = Field(default=(), description="what could not be read")
+    networks: tuple[VpcEntry, ...] = Field(description="VPCs or VNets")
+    route_tables: tuple[RouteTableEntry, ...] = Field(default=(), description="route tables")
+    peerings: tuple[PeeringEntry, ...] = Field(default=(), description="both ends of every peering")
+    gateways: tuple[GatewayEntry, ...] = Field(default=(), description="internet gateways (AWS)")
+    security_groups: tuple[SecurityGroupEntry, ...] = Field(default=(), description="security groups of the nodes")
+    instances: tuple[InstanceEntry, ...] = Field(default=(), description="the nodes' virtual machines")
+    gaps: tuple[GapEntry, ...] = Field(default=(), description="what could not be read")

@@ -10,16 +10,16 @@ from pydantic import AliasChoices, Field
 from analysis.core.plan import DatabasePlan
 from provision.environment.sections.section import Section
 from provision.environment.values import (
+    ContainerPath,
     Cpu,
     DnsLabel,
     DnsName,
     FilePath,
-    Folder,
     HostPort,
+    IntRange,
     Memory,
     Ports,
     UserName,
-    Whole,
     Word,
 )
 
@@ -64,7 +64,7 @@ class Database(Section):
     public_service: DnsLabel = Field(
         default=DatabasePlan().public_service, description="the name of the Service that clients use"
     )
-    replicas: Annotated[int, Whole(1, 1000)] = Field(
+    replicas: Annotated[int, IntRange(1, 1000)] = Field(
         default=DatabasePlan().replicas, description="database pods per region"
     )
     cpu: Cpu | None = Field(default=None, description="CPU request per pod", examples=[4])
@@ -82,7 +82,7 @@ class Database(Section):
     client_secret: DnsName = Field(
         default=DatabasePlan().client_secret, description="the Secret with root's client certificate"
     )
-    certificate_folder: Folder = Field(
+    certificate_folder: ContainerPath = Field(
         default=DatabasePlan().certificate_folder, description="the certificate directory in its pods"
     )
     access: AccessSettings | None = Field(

@@ -17,9 +17,9 @@ from provision.environment.values import (
     DnsName,
     Duration,
     HostName,
+    IntRange,
     KubernetesVersion,
     Memory,
-    Whole,
     Word,
 )
 from provision.lab_options import PolicyPeers, Timers
@@ -38,7 +38,9 @@ class LabSettings(Section):
     name: DnsLabel | None = Field(
         default=None, description="the running lab to use; by default the run starts its own", examples=["demo"]
     )
-    pods: Annotated[int, Whole(0, 50)] = Field(default=1, description="sample workload pods on each node of a new lab")
+    pods: Annotated[int, IntRange(0, 50)] = Field(
+        default=1, description="sample workload pods on each node of a new lab"
+    )
     timers: Timers = Field(default=Timers.FAST, description="BGP timers of a new lab")
     database: StrictBool = Field(
         default=False,

@@ -10,16 +10,16 @@ from analysis.core.plan import REFLECTOR_LABEL, Cni, Encapsulation, UnderlayPlan
 from provision.environment.sections.section import Section
 from provision.environment.values import (
     Address,
+    Cidr,
     ClusterId,
     ClusterName,
     DnsLabel,
     DnsName,
     FilePath,
-    Network,
+    IntRange,
     PortRange,
     Selector,
-    Source,
-    Whole,
+    SourceCidr,
     Word,
 )
 
@@ -43,26 +43,26 @@ class Region(Section):
         default=None, description="the context in the kubeconfig; by default the region's name"
     )
     kubeconfig: FilePath | None = Field(default=None, description="overrides the top-level kubeconfig")
-    network: Network | None = Field(
+    network: Cidr | None = Field(
         default=None, description="the VPC or VNet CIDR, which contains node_cidr", examples=["10.0.0.0/16"]
     )
-    node_cidr: Network = Field(description="the subnet of the nodes", examples=["10.0.1.0/24"])
-    pod_cidr: Network = Field(description="the pod CIDR", examples=["192.168.0.0/18"])
-    service_cidr: Network = Field(description="the service (ClusterIP) CIDR", examples=["172.20.0.0/16"])
+    node_cidr: Cidr = Field(description="the subnet of the nodes", examples=["10.0.1.0/24"])
+    pod_cidr: Cidr = Field(description="the pod CIDR", examples=["192.168.0.0/18"])
+    service_cidr: Cidr = Field(description="the service (ClusterIP) CIDR", examples=["172.20.0.0/16"])
     dns_address: Address | None = Field(
         default=None,
         description="the ClusterIP of kube-dns; by default the tenth address of service_cidr",
         examples=["172.20.0.10"],
     )
-    node_count: Annotated[int, Whole(1, 5000)] = Field(
+    node_count: Annotated[int, IntRange(1, 5000)] = Field(
         description="the expected number of nodes, control plane included", examples=[4]
     )
-    block_size: Annotated[int, Whole(8, 32)] | None = Field(
+    block_size: Annotated[int, IntRange(8, 32)] | None = Field(
         default=None,
         description="prefix length of the block of pod addresses that a node owns; "
         "by default 26 with Calico and 24 otherwise; 32 where each pod gets an address from the VPC (native)",
     )
-    as_number: Annotated[int, Whole(1, 4294967294)] | None = Field(
+    as_number: Annotated[int, IntRange(1, 4294967294)] | None = Field(
         default=None, description="the cluster's ASN (calico-bgp)", examples=[64512]
     )
     cluster_id: ClusterId | None = Field(
@@ -112,11 +112,11 @@ class Underlay(Section):
     cloud: Literal["aws", "azure", "other"] | None = Field(
         default=None, description="the cloud; by default that of the profile or provider, else other"
     )
-    path_mtu: Annotated[int, Whole(576, 65535)] = Field(
+    path_mtu: Annotated[int, IntRange(576, 65535)] = Field(
         default=UnderlayPlan().path_mtu,
         description="the path MTU between nodes of different regions, in bytes",
     )
-    administrators: tuple[Source, ...] = Field(
+    administrators: tuple[SourceCidr, ...] = Field(
         validation_alias=AliasChoices("administrators", "operators"),
         default=(),
         description="source CIDRs that may use SSH and the Kubernetes API",

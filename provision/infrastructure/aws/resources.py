@@ -10,19 +10,19 @@ from typing import Any
 from provision.cloud.ec2 import NO_RESPONSE, NOT_FOUND, AwsError, Ec2, Json, tags_of
 from provision.cloud.tags import RUN_TAG
 from provision.errors import ProvisionError
-from provision.infrastructure import Resource, is_managed
-from provision.infrastructure.state import Run
+from provision.infrastructure import ManagedResource, is_managed
+from provision.infrastructure.state import ProvisioningRun
 
-VISIBLE_WITHIN = 30.0
+VISIBILITY_TIMEOUT = 30.0
 """Seconds to look for a resource after the response to its creation was lost."""
 
-_GONE = ("terminated", "deleting", "deleted", "failed", "rejected", "expired")
+_TERMINAL_STATES = ("terminated", "deleting", "deleted", "failed", "rejected", "expired")
 _IN_USE = "DependencyViolation|.*InUse|InvalidStateTransition|AuthFailure"
 """ReleaseAddress returns AuthFailure while the address is still being disassociated."""
 
 
 @dataclass(frozen=True)
-class Kind:
+class ResourceKind:
     """A resource type: its name in TagSpecifications, the field that identifies it, and boto3's methods."""
 
     name: str
@@ -32,14 +32,14 @@ class Kind:
     delete: str
 
 
-def _regular(name: str, id_field: str) -> Kind:
+def _regular(name: str, id_field: str) -> ResourceKind:
     noun = name.replace("-", "_")
-    return Kind(name, id_field, f"{noun}s", f"create_{noun}", f"delete_{noun}")
+    return ResourceKind(name, id_field, f"{noun}s", f"create_{noun}", f"delete_{noun}")
 
 
-INSTANCE = Kind("instance", "InstanceId", "instances", "run_instances", "terminate_instances")
-ADDRESS = Kind("elastic-ip", "AllocationId", "addresses", "allocate_address", "release_address")
-KEY_PAIR = Kind("key-pair", "KeyName", "key_pairs", "import_key_pair", "delete_key_pair")
+INSTANCE = ResourceKind("instance", "InstanceId", "instances", "run_instances", "terminate_instances")
+ADDRESS = ResourceKind("elastic-ip", "AllocationId", "addresses", "allocate_address", "release_address")
+KEY_PAIR = ResourceKind("key-pair", "KeyName", "key_pairs", "import_key_pair", "delete_key_pair")
 VOLUME = _regular("volume", "VolumeId")
 INTERFACE = _regular("network-interface", "NetworkInterfaceId")
 PEERING = _regular("vpc-peering-connection", "VpcPeeringConnectionId")
@@ -60,7 +60,7 @@ def state_of(item: Json) -> str:
     return state if isinstance(state, str) else str(state.get("Name") or state["Code"])
 
 
-def find(ec2: Ec2, kind: Kind, run_id: str = "") -> list[Json]:
+def find(ec2: Ec2, kind: ResourceKind, run_id: str = "") -> list[Json]:
     """Return the live resources of one run, or of all. A peering counts in its requester's region.
 
     The tags are checked here as well as by the filter, because the result decides what is deleted.
@@ -70,21 +70,21 @@ def find(ec2: Ec2, kind: Kind, run_id: str = "") -> list[Json]:
         for item in ec2.describe(kind.plural, {f"tag:{RUN_TAG}": run_id} if run_id else {"tag-key": RUN_TAG})
         if is_managed(tags := tags_of(item))
         and run_id in ("", tags[RUN_TAG])
-        and state_of(item) not in _GONE
+        and state_of(item) not in _TERMINAL_STATES
         and (kind is not PEERING or item["RequesterVpcInfo"]["Region"] == ec2.region)
     ]
 
 
-def scan(ec2: Ec2, run_id: str = "") -> list[Resource]:
+def scan(ec2: Ec2, run_id: str = "") -> list[ManagedResource]:
     """List the region's tagged resources of all kinds."""
     return [
-        Resource(ec2.region, kind.name, item[kind.id_field], tags_of(item), state_of(item))
+        ManagedResource(ec2.region, kind.name, item[kind.id_field], tags_of(item), state_of(item))
         for kind in (*WITH_INSTANCE, *DELETION_ORDER)
         for item in find(ec2, kind, run_id)
     ]
 
 
-def ensure(ec2: Ec2, run: Run, kind: Kind, name: str, **parameters: Any) -> Json:
+def ensure(ec2: Ec2, run: ProvisioningRun, kind: ResourceKind, name: str, **parameters: Any) -> Json:
     """Describe the run's resource with this Name tag, creating it from `parameters` if there is none."""
 
     def existing() -> Json | None:
@@ -106,7 +106,7 @@ def ensure(ec2: Ec2, run: Run, kind: Kind, name: str, **parameters: Any) -> Json
     except AwsError as error:
         if error.matches(NO_RESPONSE):
             with suppress(ProvisionError):
-                short_step = replace(ec2.step, started=monotonic(), timeout=VISIBLE_WITHIN)
+                short_step = replace(ec2.step, started=monotonic(), timeout=VISIBILITY_TIMEOUT)
                 return short_step.wait_for(f"{kind.name} {name}, which may have been created", existing)
         raise
     return ec2.step.wait_for(f"{kind.name} {name}", existing)
@@ -129,7 +129,7 @@ def delete_all(ec2: Ec2, run_id: str) -> None:
     ec2.step.wait_for("deleted resources to disappear", all_deleted, interval=10)
 
 
-def _delete(ec2: Ec2, kind: Kind, item: Json) -> None:
+def _delete(ec2: Ec2, kind: ResourceKind, item: Json) -> None:
     request = {
         kind.id_field: item[kind.id_field],
         "ignore": f"{NOT_FOUND}|Gateway.NotAttached",

@@ -35,7 +35,7 @@ def ingress_rules(plan: Plan, region: RegionPlan) -> Iterator[IngressRule]:
     """Yield a region's rules. Sources are CIDRs: a group cannot be referenced across an inter-region peering."""
     local, nodes = [region.node_cidr], [each.node_cidr for each in plan.regions]
     for ports in plan.underlay.open_ports:
-        yield from _allow("administrators", plan.underlay.operators, "tcp", *ports)
+        yield from _allow("administrators", plan.underlay.administrators, "tcp", *ports)
     yield from _allow("Kubernetes API", nodes, "tcp", 6443)
     yield from _allow("kubelet", local, "tcp", 10250)
     yield from _allow("etcd", local, "tcp", 2379, 2380)

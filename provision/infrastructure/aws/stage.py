@@ -16,10 +16,10 @@ from provision.cloud.ec2 import Ec2, Json, tags_of
 from provision.cluster_spec import Host
 from provision.environment.sections.provider import AwsSettings
 from provision.errors import ProvisionError
-from provision.infrastructure import GIB, SSH_USER, Resource, planned_nodes, public_keys
+from provision.infrastructure import GIB, SSH_USER, ManagedResource, planned_nodes, public_keys
 from provision.infrastructure.aws import preflight, resources, security_group
 from provision.infrastructure.aws.resources import ensure, state_of
-from provision.infrastructure.state import Run, StateDirectory
+from provision.infrastructure.state import ProvisioningRun, StateDirectory
 from provision.steps import Step, StepContext, StepRunner
 
 T = TypeVar("T")
@@ -54,7 +54,7 @@ class AwsInfrastructure:
         counts |= dict.fromkeys((resources.ADDRESS, *resources.WITH_INSTANCE), nodes)
         return {kind.name: count for kind, count in counts.items()}
 
-    def resources(self) -> list[Resource]:
+    def resources(self) -> list[ManagedResource]:
         """List the tagged resources in the planned regions."""
         region, account = self.plan.regions[0].name, self.settings.account
         self.runner.run([Step("verify account", "", lambda step: Ec2(region, step).require_account(account))])
@@ -64,11 +64,13 @@ class AwsInfrastructure:
         """Check instance type, image and quotas in every region."""
         self._each_region("check quotas", lambda ec2: preflight.check_region(ec2, self.plan, self.settings))
 
-    def up(self, run: Run) -> dict[str, tuple[Host, ...]]:
+    def up(self, run: ProvisioningRun) -> dict[str, tuple[Host, ...]]:
         """Create the missing resources, billable ones last."""
-        vpcs = self._each_region("create VPC", partial(self._network, run))
-        self._each_region("peer VPCs", partial(self._peerings, run, vpcs))
-        instances = self._each_region("launch instances", lambda ec2: self._instances(run, vpcs[ec2.region], ec2))
+        vpcs = self._each_region("create VPC", partial(self._ensure_vpc, run))
+        self._each_region("peer VPCs", partial(self._ensure_peerings, run, vpcs))
+        instances = self._each_region(
+            "launch instances", lambda ec2: self._ensure_instances(run, vpcs[ec2.region], ec2)
+        )
         return self._each_region(
             "read host keys",
             lambda ec2: tuple(self._host(ec2, instance) for instance in instances[ec2.region]),
@@ -87,7 +89,7 @@ class AwsInfrastructure:
         results = self.runner.run(Step(name, region, partial(in_region, region), timeout) for region in regions)
         return dict(zip(regions, results, strict=True))
 
-    def _network(self, run: Run, ec2: Ec2) -> VpcIds:
+    def _ensure_vpc(self, run: ProvisioningRun, ec2: Ec2) -> VpcIds:
         region, create = self.plan.region(ec2.region), partial(ensure, ec2, run, name=run.name)
         vpc = create(resources.VPC, CidrBlock=str(region.network or region.node_cidr))["VpcId"]
         ec2.step.wait_for(vpc, lambda: state_of(ec2.describe("vpcs", VpcIds=[vpc])[0]) == "available")
@@ -101,11 +103,11 @@ class AwsInfrastructure:
             link("attach_internet_gateway", InternetGatewayId=gateway["InternetGatewayId"], VpcId=vpc)
         if not table.get("Associations"):
             link("associate_route_table", RouteTableId=ids.route_table, SubnetId=ids.subnet)
-        _route(ec2, ids, ANYWHERE, "GatewayId", gateway["InternetGatewayId"])
+        _ensure_route(ec2, ids, ANYWHERE, "GatewayId", gateway["InternetGatewayId"])
         security_group.reconcile(ec2, group, security_group.ingress_rules(self.plan, region))
         return ids
 
-    def _peerings(self, run: Run, vpcs: Mapping[str, VpcIds], ec2: Ec2) -> None:
+    def _ensure_peerings(self, run: ProvisioningRun, vpcs: Mapping[str, VpcIds], ec2: Ec2) -> None:
         """Peer with each region that sorts after this one, and route both directions."""
         for peer in (Ec2(name, ec2.step) for name in vpcs if name > ec2.region):
             request = {"VpcId": vpcs[ec2.region].vpc, "PeerVpcId": vpcs[peer.region].vpc, "PeerRegion": peer.region}
@@ -114,7 +116,7 @@ class AwsInfrastructure:
             ec2.step.wait_for(f"{peering} to be active", partial(_accept, ec2, peer, peering))
             for source, destination in ((ec2, peer), (peer, ec2)):
                 for cidr in self._routed_to(destination.region):
-                    _route(source, vpcs[source.region], cidr, "VpcPeeringConnectionId", peering)
+                    _ensure_route(source, vpcs[source.region], cidr, "VpcPeeringConnectionId", peering)
 
     def _routed_to(self, name: str) -> list[IPv4Network]:
         region = self.plan.region(name)
@@ -122,7 +124,7 @@ class AwsInfrastructure:
             return [region.node_cidr]
         return [region.node_cidr, region.pod_cidr, *([region.service_cidr] if self.plan.services_routed else [])]
 
-    def _instances(self, run: Run, ids: VpcIds, ec2: Ec2) -> list[Json]:
+    def _ensure_instances(self, run: ProvisioningRun, ids: VpcIds, ec2: Ec2) -> list[Json]:
         ensure(ec2, run, resources.KEY_PAIR, run.name, KeyName=run.name, PublicKeyMaterial=run.public_key.encode())
         region, image = self.plan.region(ec2.region), preflight.choose_image(ec2, self.settings)
         instances = [
@@ -135,12 +137,12 @@ class AwsInfrastructure:
             for instance, cidr in zip(
                 instance_ids, region.pod_cidr.subnets(new_prefix=region.block_size), strict=False
             ):
-                _route(ec2, ids, cidr, "InstanceId", instance)
+                _ensure_route(ec2, ids, cidr, "InstanceId", instance)
             if self.plan.services_routed:
-                _route(ec2, ids, region.service_cidr, "InstanceId", instance_ids[0])
+                _ensure_route(ec2, ids, region.service_cidr, "InstanceId", instance_ids[0])
         return [instance | {"PublicIpAddress": _configure(ec2, run, instance)} for instance in instances]
 
-    def _launch_request(self, run: Run, ids: VpcIds, image: Json, address: IPv4Address) -> Json:
+    def _launch_request(self, run: ProvisioningRun, ids: VpcIds, image: Json, address: IPv4Address) -> Json:
         interface = {"DeviceIndex": 0, "SubnetId": ids.subnet, "Groups": [ids.group], "PrivateIpAddress": str(address)}
         volume = {"VolumeSize": ceil(self.settings.disk / GIB), "VolumeType": "gp3", "Encrypted": True}
         with_instance = {"DeleteOnTermination": True}
@@ -180,7 +182,7 @@ class AwsInfrastructure:
         )
 
 
-def _configure(ec2: Ec2, run: Run, instance: Json) -> str:
+def _configure(ec2: Ec2, run: ProvisioningRun, instance: Json) -> str:
     """Disable the source/destination check and return the instance's Elastic IP address.
 
     An auto-assigned address would change when a region is stopped, invalidating its kubeconfig.
@@ -206,7 +208,7 @@ def _accept(requester: Ec2, accepter: Ec2, peering: str) -> bool:
     return state == state_of(requested) == "active"
 
 
-def _route(ec2: Ec2, ids: VpcIds, destination: IPv4Network, target_field: str, target: str) -> None:
+def _ensure_route(ec2: Ec2, ids: VpcIds, destination: IPv4Network, target_field: str, target: str) -> None:
     """Create the route, or repoint it if its target has been replaced."""
     [table] = ec2.describe("route_tables", RouteTableIds=[ids.route_table])
     route: Json = next((each for each in table["Routes"] if each.get("DestinationCidrBlock") == str(destination)), {})

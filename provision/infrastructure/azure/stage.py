@@ -17,15 +17,15 @@ from provision.errors import ProvisionError
 from provision.infrastructure import (
     GIB,
     SSH_USER,
-    Resource,
+    ManagedResource,
     is_managed,
     planned_nodes,
     public_keys,
     require_capacity,
     require_quota,
 )
-from provision.infrastructure.azure.template import NIC, NSG, PEERING, PUBLIC_IP, VM, VNET, Json, Template
-from provision.infrastructure.state import Run, StateDirectory
+from provision.infrastructure.azure.template import NIC, NSG, PEERING, PUBLIC_IP, VM, VNET, ArmTemplate, Json
+from provision.infrastructure.state import ProvisioningRun, StateDirectory
 from provision.steps import Step, StepRunner
 
 T = TypeVar("T")
@@ -49,7 +49,7 @@ class AzureInfrastructure:
         networks = {GROUP: 1, NSG: regions, VNET: regions, PEERING: regions * (regions - 1)}
         return networks | dict.fromkeys((PUBLIC_IP, NIC, VM, "Microsoft.Compute/disks"), nodes)
 
-    def resources(self) -> list[Resource]:
+    def resources(self) -> list[ManagedResource]:
         """Return the resource groups that carry our tags."""
         return self.runner.run([self._step("list resource groups", _groups)])[0]
 
@@ -57,9 +57,9 @@ class AzureInfrastructure:
         """Check the VM size and the vCPU quotas in every region."""
         self.runner.run(self._step("check quotas", partial(self._check, each), each.name) for each in self.plan.regions)
 
-    def up(self, run: Run) -> dict[str, tuple[Host, ...]]:
+    def up(self, run: ProvisioningRun) -> dict[str, tuple[Host, ...]]:
         """Deploy the template, then read each VM's host key through Run Command."""
-        template, timeout = Template(self.plan, self.settings, run), self.settings.boot_timeout.total_seconds()
+        template, timeout = ArmTemplate(self.plan, self.settings, run), self.settings.boot_timeout.total_seconds()
         [addresses] = self.runner.run([self._step("deploy networks and VMs", partial(self._deploy, template))])
         vms = {name: template.id_of(VM, name) for region in self.plan.regions for name in planned_nodes(region)}
         steps = (self._step("read host keys", partial(_host_keys, vm), name, timeout) for name, vm in vms.items())
@@ -103,7 +103,7 @@ class AzureInfrastructure:
             remedy=f"choose provider.machine_type from `az vm list-skus --location {region.name}`",
         )
 
-    def _deploy(self, template: Template, az: Az) -> dict[str, str]:
+    def _deploy(self, template: ArmTemplate, az: Az) -> dict[str, str]:
         """Deploy and return the public IP addresses by node name."""
         group, tags = template.run.name, (f"{key}={value}" for key, value in template.run.tags.items())
         az("group", "create", "--name", group, "--location", self.plan.regions[0].name, "--tags", *tags)
@@ -129,9 +129,11 @@ def _host_keys(vm: str, az: Az) -> tuple[str, ...]:
     return az.step.wait_for("the SSH host key", read_keys, interval=10)
 
 
-def _groups(az: Az) -> list[Resource]:
+def _groups(az: Az) -> list[ManagedResource]:
     return [
-        Resource(group["location"], GROUP, group["name"], group["tags"], group["properties"]["provisioningState"])
+        ManagedResource(
+            group["location"], GROUP, group["name"], group["tags"], group["properties"]["provisioningState"]
+        )
         for group in az("group", "list", "--tag", RUN_TAG)
         if is_managed(group.get("tags") or {})
     ]
@@ -143,7 +145,7 @@ def _delete(run_id: str, az: Az) -> None:
 
     for group in remaining():
         contents = az("resource", "list", "--resource-group", group, ignore="ResourceGroupNotFound") or []
-        if unmanaged := _foreign(contents, run_id):
+        if unmanaged := _unmanaged_ids(contents, run_id):
             raise ProvisionError(
                 f"resource group {group} holds resources without this run's tags; nothing was deleted",
                 observed=", ".join(unmanaged),
@@ -153,7 +155,7 @@ def _delete(run_id: str, az: Az) -> None:
     az.step.wait_for("the resource group to disappear", lambda: not remaining(), interval=20)
 
 
-def _foreign(contents: list[Json], run_id: str) -> list[str]:
+def _unmanaged_ids(contents: list[Json], run_id: str) -> list[str]:
     """Return the ids of untagged resources, except children of tagged ones such as a VM's disk and extensions."""
     tagged = tuple(f"{each['id']}/".lower() for each in contents if (each.get("tags") or {}).get(RUN_TAG) == run_id)
     return [

@@ -10,9 +10,9 @@ from typing import Any
 
 from analysis.core.plan import Plan, RegionPlan
 from provision.environment.sections.provider import AzureSettings
-from provision.environment.values import write_port_range
+from provision.environment.values import serialize_port_range
 from provision.infrastructure import GIB, SSH_USER, planned_nodes
-from provision.infrastructure.state import Run
+from provision.infrastructure.state import ProvisioningRun
 
 Json = dict[str, Any]
 
@@ -27,12 +27,12 @@ UBUNTU = {"publisher": "Canonical", "offer": "ubuntu-24_04-lts", "sku": "server"
 
 
 @dataclass(frozen=True)
-class Template:
+class ArmTemplate:
     """Renders the template. Networks are named after their region; VMs, NICs and public IPs after their node."""
 
     plan: Plan
     settings: AzureSettings
-    run: Run
+    run: ProvisioningRun
 
     def render(self) -> Json:
         """Return the template, without parameters or secrets."""
@@ -71,10 +71,10 @@ class Template:
             "direction": "Inbound",
             "access": "Allow",
             "protocol": "Tcp",
-            "sourceAddressPrefixes": [str(source) for source in self.plan.underlay.operators],
+            "sourceAddressPrefixes": [str(source) for source in self.plan.underlay.administrators],
             "sourcePortRange": "*",
             "destinationAddressPrefix": "*",
-            "destinationPortRanges": [str(write_port_range(ports)) for ports in self.plan.underlay.open_ports],
+            "destinationPortRanges": [str(serialize_port_range(ports)) for ports in self.plan.underlay.open_ports],
         }
         return self._resource(NSG, region.name, region, securityRules=[{"name": "administrators", "properties": rule}])
 

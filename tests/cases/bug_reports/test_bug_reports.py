@@ -19,8 +19,8 @@ from kube.errors import ProbeError
 from probes.database.cockroachdb import statements
 from probes.database.cockroachdb.release import parse_release
 from probes.observers.cilium import addressing, federation, forwarding, kvstore, settings
-from probes.observers.cilium.api import AgentPod, Answer
-from provision.cloud.aws_facts import networks_of
+from probes.observers.cilium.api import AgentPod, CliOutput
+from provision.cloud.aws_facts import parse_networks
 from storage.facts import facts_file, read_facts
 from tests.cases.harness import ROOT, as_param, judge, plan_of, read_case
 from tests.unit.analysis.formation import database_world
@@ -49,8 +49,10 @@ class Recording:
         return judge(requirement, self.plan, self, without=["bgp" if "cilium" in self.folder.name else "tunnel-map"])
 
 
-def answer(output):
-    return Answer(0, output, "") if isinstance(output, str) else Answer(output["exit"], "", output.get("stderr", ""))
+def command_result(output):
+    return (
+        CliOutput(0, output, "") if isinstance(output, str) else CliOutput(output["exit"], "", output.get("stderr", ""))
+    )
 
 
 def of_other_nodes(items):
@@ -71,16 +73,20 @@ def agent(case):
         )
     if "identities" in output:
         parsed = cilium.parse_identities(output["identities"])
-        new = federation.known_identities(mesh.plan, *location, parsed, CLUSTER_ID_SHIFT)
+        new = federation.count_identities(mesh.plan, *location, parsed, CLUSTER_ID_SHIFT)
         observed = replace(observed, identities=(*of_other_nodes(observed.identities), *new))
     if "store" in output:  # further keys in the etcd of westus
-        parts = {"state": answer("{}"), "cache": answer("{}"), "config": answer(output["store"])}
-        new = kvstore.counted_content(mesh.plan, "westus", parts, CLUSTER_ID_SHIFT)
+        parts = {
+            "state": command_result("{}"),
+            "cache": command_result("{}"),
+            "config": command_result(output["store"]),
+        }
+        new = kvstore.count_contents(mesh.plan, "westus", parts, CLUSTER_ID_SHIFT)
         observed = replace(observed, contents=(*observed.contents, *new))
     if "chain" in output:  # what the etcd of westus presents, leaf first
         chain = ["".join(body.split()) for body in output["chain"].split("-----")[2::4]]
-        setting = settings.StoreSetting(observed.settings[0], "", output["trusted"])
-        presented = kvstore.shown_certificate("westus", setting, {"certificate": chain[0], "chain": chain})
+        setting = settings.KvstoreConfig(observed.settings[0], "", output["trusted"])
+        presented = kvstore.verify_kvstore_certificate("westus", setting, {"certificate": chain[0], "chain": chain})
         observed = replace(
             observed, certificates=(presented, *(entry for entry in observed.certificates if entry.region != "westus"))
         )
@@ -94,8 +100,10 @@ def maps(case):
     observed = mesh.forwarding
     kernel = [route for route in observed.routes if route.node == AGENT.node and route.protocol != "cilium"]
     try:
-        tunnels = forwarding.read_tunnels(mesh.plan, {name: answer(entry) for name, entry in case["answers"].items()})
-        routes, gaps = forwarding.forwarded(mesh.plan, AGENT, kernel, tunnels), ()
+        tunnels = forwarding.read_tunnels(
+            mesh.plan, {name: command_result(entry) for name, entry in case["answers"].items()}
+        )
+        routes, gaps = forwarding.effective_routes(mesh.plan, AGENT, kernel, tunnels), ()
     except ProbeError as error:
         routes, gaps = (), (facts.Gap(AGENT.region, f"node {AGENT.node}: tunnel map", str(error)),)
     mesh.forwarding = replace(observed, routes=(*of_other_nodes(observed.routes), *routes), gaps=gaps)
@@ -123,7 +131,7 @@ def aws(case):
     """EC2 responses for the first region. Security groups and instances stay as recorded."""
     mesh = Recording("aws-calico")
     region = mesh.plan.regions[0]
-    new = networks_of([region], {region.name: json.loads(case["answers"])})
+    new = parse_networks([region], {region.name: json.loads(case["answers"])})
     for part in ("networks", "route_tables"):
         others = (entry for entry in getattr(mesh.networks, part) if entry.region != region.name)
         mesh.networks = replace(mesh.networks, **{part: (*getattr(new, part), *others)})
@@ -139,10 +147,12 @@ def database(case):
         return next((result for fragment, result in rows.items() if fragment in statement), [])
 
     if "SHOW CLUSTER RANGES" in rows:
-        placement = statements.placement(query, parse_release("CockroachDB CCL v26.2.0"))
-        observed = replace(observed, placement=placement, goals=statements.goals(query), zones=statements.zones(query))
+        placement = statements.read_placement(query, parse_release("CockroachDB CCL v26.2.0"))
+        observed = replace(
+            observed, placement=placement, goals=statements.read_goals(query), zones=statements.read_zones(query)
+        )
     if "gossip_nodes" in rows:  # only the nodes that the case lists are replaced
-        nodes = {node.name: node for node in (*observed.nodes, *statements.nodes(query, datetime.now(UTC)))}
+        nodes = {node.name: node for node in (*observed.nodes, *statements.read_nodes(query, datetime.now(UTC)))}
         observed = replace(observed, nodes=tuple(nodes.values()))
     if "command" in case:
         workloads = database_world.change(workloads, "stateful_sets", partial(replace, command=tuple(case["command"])))
@@ -155,7 +165,7 @@ def environment(case):
 
 
 def troubleshoot(case):
-    return {"clusters": (",".join(entry.remote for entry in kvstoremesh.parse_report(case["answer"])), "")}.get
+    return {"clusters": (",".join(entry.remote for entry in kvstoremesh.parse_troubleshoot(case["answer"])), "")}.get
 
 
 def mesh_settings(case):

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from lab.topology import aws_calico
-from provision.cloud.aws_facts import networks_of
+from provision.cloud.aws_facts import parse_networks
 from tests.cases.harness import read_case
 
 HERE = Path(__file__).parent
@@ -17,7 +17,7 @@ HEALTHY = json.loads(read_case(HERE.parent / "bug_reports/controls/aws-one-subne
 
 def facts_with(added):
     region = aws_calico("demo").plan.regions[0]
-    networks = networks_of(
+    networks = parse_networks(
         [region], {region.name: {kind: items + added.get(kind, []) for kind, items in HEALTHY.items()}}
     )
     return replace(networks, route_tables=tuple(table for table in networks.route_tables if table.subnets))

@@ -18,15 +18,15 @@ import yaml
 from cryptography import x509
 
 from analysis.dns import coredns
-from analysis.facts import Database, DatabaseDoor, DatabaseNode, Dns, Endpoint, Gap, Presented, Tls
+from analysis.facts import Database, DatabaseNode, DatabasePort, Dns, Gap, PresentedChain, ProbeEndpoint, Tls
 from analysis.policy import model
 from analysis.policy.decide import Evaluator
 from analysis.policy.read import ApiObject, world_from
 from meshproof.cli import main
-from probes.observers.dns.resolution import list_dns, questions_of, read_answer
+from probes.observers.dns.resolution import build_queries, list_dns, read_dns_response
 from probes.observers.formation.members import list_members
 from probes.observers.formation.workloads import observe_database_workloads
-from probes.observers.tls.certificates import describe
+from probes.observers.tls.certificates import describe_certificates
 from probes.observers.tls.secrets import observe_files, observe_secrets
 from probes.runtime.mesh import Mesh
 from tests.cases.field_files.fake_cluster import FakeCluster, merged
@@ -67,7 +67,7 @@ def decide(case, flow):
 
 
 def corefile(case, _):
-    parsed = coredns.load(list(case["pieces"].items()))
+    parsed = coredns.load_corefile(list(case["pieces"].items()))
     return "refused" if parsed.errors else "remark" if parsed.problems else "clean", "; ".join(
         map(str, parsed.problems)
     )
@@ -87,7 +87,12 @@ def database(case, requirement):
     files, file_gaps = observe_files(mesh, [pod for each in clusters for pod in list_members(each, plan.database)])
     presented = tuple(handshake(plan, each) for each in clusters if each.database_pods)
     tls = Tls(
-        datetime.now(UTC), tuple(describe([CA.certificate])), secrets, files, presented=presented, gaps=gaps + file_gaps
+        datetime.now(UTC),
+        tuple(describe_certificates([CA.certificate])),
+        secrets,
+        files,
+        presented=presented,
+        gaps=gaps + file_gaps,
     )
     facts = SimpleNamespace(database=self_report(clusters), workloads=observe_database_workloads(mesh, None), tls=tls)
     return judge(requirement, plan, facts)
@@ -112,8 +117,12 @@ def self_report(clusters):
 def handshake(plan, cluster):
     """The first pod presents the node certificate at the SQL port."""
     region, pod = cluster.region, cluster.database_pods[0]
-    chain = describe(x509.load_pem_x509_certificates(cluster.pems["node certificate"].encode()), [CA.certificate])
-    return Presented(region, region, pod, DatabaseDoor.SQL, plan.database.pod_name(region, pod), tuple(chain), True)
+    chain = describe_certificates(
+        x509.load_pem_x509_certificates(cluster.pems["node certificate"].encode()), [CA.certificate]
+    )
+    return PresentedChain(
+        region, region, pod, DatabasePort.SQL, plan.database.pod_fqdn(region, pod), tuple(chain), True
+    )
 
 
 def dns(case, requirement):
@@ -144,11 +153,11 @@ def dns_answers(plan, clusters, by_region):
         for port in service["spec"]["ports"]
     }
     for region in by_region:
-        pod = SimpleNamespace(endpoint=Endpoint(region, "node-0", "probe", IPv4Address("192.168.0.200")))
-        for query in questions_of(plan, region, by_region, databases=False):
+        pod = SimpleNamespace(endpoint=ProbeEndpoint(region, "node-0", "probe", IPv4Address("192.168.0.200")))
+        for query in build_queries(plan, region, by_region, databases=False):
             served = not query.direct or (str(query.server), query.port, query.protocol.value) in listeners
             answer = {"outcome": "open", "code": "NXDOMAIN"} if served else {"outcome": "dropped"}
-            yield read_answer(pod, query, {**answer, "seconds": 0.01, "detail": ""})
+            yield read_dns_response(pod, query, {**answer, "seconds": 0.01, "detail": ""})
 
 
 KINDS = {kind.__name__: kind for kind in (policy, corefile, database, dns)}

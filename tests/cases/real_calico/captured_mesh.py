@@ -13,26 +13,26 @@ from pathlib import Path
 from analysis.core.plan import Encapsulation
 from analysis.facts import (
     Addressing,
-    Block,
+    BgpSession,
     FilterSet,
     Forwarding,
     Inventory,
+    IpamBlock,
     MeshConfiguration,
     Node,
     NodeOverride,
     RibRoute,
     Routing,
-    Session,
 )
 from analysis.parsers.bird import parse_protocols, parse_routes
 from probes.observers.calico.addressing import read_blocks, read_pool
 from probes.observers.calico.configuration import read_identity, read_peering
 from probes.observers.calico.forwarding import read_sets
 from probes.observers.routing.kernel import read_links, read_routes
-from tests.unit.analysis.world import perfect
+from tests.unit.analysis.world import healthy_world
 
-DESIGNED = perfect(nodes=2)
-PLAN = replace(DESIGNED.plan, encapsulation=Encapsulation.IPIP)
+SYNTHETIC = healthy_world(nodes=2)
+PLAN = replace(SYNTHETIC.plan, encapsulation=Encapsulation.IPIP)
 EAST, OHIO, WEST = REGIONS = [region.name for region in PLAN.regions]
 NODES = {
     f"r{x}n{y}": Node(
@@ -63,7 +63,7 @@ def mesh(ip_route="ip-route.txt", bird_route="bird-route.txt", **plan):
     """Return the facts with r0n1's FIB and RIB read from these files. Keyword arguments override plan fields."""
     addressing = _addressing()
     kernels = {
-        node: _kernel_tables(capture(ip_route) if name == "r0n1" else _designed_routes(node, addressing))
+        node: _kernel_tables(capture(ip_route) if name == "r0n1" else _synthetic_routes(node, addressing))
         for name, node in NODES.items()
     }
     rib = [_with_attributes(route.rib_route(EAST, "r0n1"), addressing) for route in parse_routes(capture(bird_route))]
@@ -73,7 +73,7 @@ def mesh(ip_route="ip-route.txt", bird_route="bird-route.txt", **plan):
         if block.node != "r0n1"
     ]
     return replace(
-        DESIGNED,
+        SYNTHETIC,
         plan=replace(PLAN, **plan),
         inventory=Inventory(tuple(NODES.values()), (), ()),
         addressing=addressing,
@@ -89,20 +89,20 @@ def mesh(ip_route="ip-route.txt", bird_route="bird-route.txt", **plan):
 
 def _addressing():
     pools = [read_pool(EAST, item) for item in objects("IPPool")]
-    pools += [replace(pool, encapsulation="ipip") for pool in DESIGNED.addressing.pools if pool.region != EAST]
+    pools += [replace(pool, encapsulation="ipip") for pool in SYNTHETIC.addressing.pools if pool.region != EAST]
     blocks = read_blocks(EAST, [json.loads(capture("empty-block.json"))], objects("BlockAffinity"))
-    remote = (Block(NODES[name].region, IPv4Network(cidr), name) for name, cidr in REMOTE_BLOCKS.items())
+    remote = (IpamBlock(NODES[name].region, IPv4Network(cidr), name) for name, cidr in REMOTE_BLOCKS.items())
     return Addressing(tuple(pools), (*blocks, *remote))
 
 
 def _configuration():
     (bgp,), (felix,) = objects("BGPConfiguration"), objects("FelixConfiguration")
     return MeshConfiguration(
-        (read_identity(EAST, bgp["spec"], felix["spec"], {}), *DESIGNED.configuration.identities[1:]),
+        (read_identity(EAST, bgp["spec"], felix["spec"], {}), *SYNTHETIC.configuration.identities[1:]),
         tuple(NodeOverride(region.name, f"r{x}n0", None, region.cluster_id) for x, region in enumerate(PLAN.regions)),
         (
             *(read_peering(EAST, item) for item in objects("BGPPeer")),
-            *(peering for peering in DESIGNED.configuration.peerings if peering.region != EAST),
+            *(peering for peering in SYNTHETIC.configuration.peerings if peering.region != EAST),
         ),
     )
 
@@ -113,7 +113,7 @@ def _sessions():
         for peer in NODES.values():
             peered = node.region == peer.region or node.name[2:] == peer.name[2:] == "n0"
             if peered and node.name not in ("r0n0", peer.name):
-                yield Session(
+                yield BgpSession(
                     node.region,
                     node.name,
                     peer.name,
@@ -146,7 +146,7 @@ def _with_attributes(route, addressing):
     return replace(route, next_hop=owner.internal_ip, as_path=path)
 
 
-def _designed_routes(node, addressing):
+def _synthetic_routes(node, addressing):
     return "\n".join(
         f"{cidr} via {owner.internal_ip} dev tunl0 proto bird onlink"
         for cidr, owner in _destinations(addressing).items()

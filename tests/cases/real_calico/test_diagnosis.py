@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from analysis.core.catalogue import load_catalogue
-from analysis.diagnosis.root_cause import follows_from, locate
-from tests.cases.real_calico.captured_mesh import DESIGNED, REGIONS
+from analysis.diagnosis.root_cause import find_causes, locate_violation
+from tests.cases.real_calico.captured_mesh import REGIONS, SYNTHETIC
 from tests.unit.analysis.diagnosis.test_root_cause import violation
 from tests.unit.analysis.judges import verdicts
 from tests.unit.analysis.world import network
@@ -27,18 +27,18 @@ from tests.unit.analysis.world import network
 )
 def test_unrelated_lower_layer_is_not_a_cause(effect, unrelated, related):
     causes = [violation(unrelated), violation(related)]
-    assert follows_from(violation(effect), [*causes, violation(effect)]) == (related,)
-    assert follows_from(violation(effect), causes) == (related,), "the same applies to an inconclusive verdict"
+    assert find_causes(violation(effect), [*causes, violation(effect)]) == (related,)
+    assert find_causes(violation(effect), causes) == (related,), "the same applies to an inconclusive verdict"
 
 
 @pytest.mark.parametrize("effect", ["NET-DNS-014", "NET-POL-007", "SEC-TLS-001", "NET-MTU-008"])
 @pytest.mark.parametrize("other", ["NET-POD-012", "NET-ROUTE-008", "NET-UNDR-006"])
 def test_network_faults_do_not_explain_configuration_faults(effect, other):
-    assert follows_from(violation(effect), [violation(other), violation(effect)]) == ()
+    assert find_causes(violation(effect), [violation(other), violation(effect)]) == ()
 
 
 def test_packet_loss_explains_missing_measurements():
-    assert follows_from(violation("NET-POD-007"), [violation("NET-POD-001")]) == ("NET-POD-001",)
+    assert find_causes(violation("NET-POD-007"), [violation("NET-POD-001")]) == ("NET-POD-001",)
 
 
 @pytest.mark.parametrize(
@@ -54,9 +54,9 @@ def test_packet_loss_explains_missing_measurements():
     ],
 )
 def test_route_fault_explains_only_matching_paths(route, pods, linked):
-    cause = locate(load_catalogue().get("NET-ROUTE-008"), None, [route], REGIONS, set("abcd"))
-    effect = locate(load_catalogue().get("NET-POD-001"), None, [pods], REGIONS, set("abcd"))
-    assert bool(follows_from(effect, [cause, effect])) is linked
+    cause = locate_violation(load_catalogue().get("NET-ROUTE-008"), None, [route], REGIONS, set("abcd"))
+    effect = locate_violation(load_catalogue().get("NET-POD-001"), None, [pods], REGIONS, set("abcd"))
+    assert bool(find_causes(effect, [cause, effect])) is linked
 
 
 @pytest.mark.parametrize(
@@ -71,8 +71,8 @@ def test_route_fault_explains_only_matching_paths(route, pods, linked):
     ],
 )
 def test_remedy_names_environment_file_key_first(key, value):
-    first, *others = DESIGNED.plan.regions
-    world = replace(DESIGNED, plan=replace(DESIGNED.plan, regions=(replace(first, **{key: value}), *others)))
+    first, *others = SYNTHETIC.plan.regions
+    world = replace(SYNTHETIC, plan=replace(SYNTHETIC.plan, regions=(replace(first, **{key: value}), *others)))
     remedies = [
         verdict.remedy for name, verdict in verdicts(world).items() if verdict.remedy and name != "NET-ROUTE-004"
     ]

@@ -6,7 +6,7 @@ from ipaddress import IPv4Address
 import pytest
 
 from analysis.dns.resolution import judge_short_names
-from analysis.facts import DatabaseMember, Dns
+from analysis.facts import DatabasePodDns, Dns
 from lab.topology import aws_calico
 from probes.observers.dns.resolution import MEMBER_SCRIPT, read_member
 
@@ -26,7 +26,7 @@ def test_unusable_getent_is_inconclusive(tmp_path, getent, outcome, reason):
         (tmp_path / "getent").chmod(0o755)
     command = ["/bin/sh", "-c", MEMBER_SCRIPT, "sh", "cockroachdb-0.cockroachdb.us-east-1"]
     output = subprocess.run(command, env={"PATH": str(tmp_path)}, capture_output=True, text=True, check=True).stdout
-    pod = DatabaseMember("us-east-1", "cockroachdb-0", "us-east-1", IPv4Address("192.168.0.9"), ready=True)
+    pod = DatabasePodDns("us-east-1", "cockroachdb-0", "us-east-1", IPv4Address("192.168.0.9"), ready=True)
     verdict = judge_short_names(aws_calico("demo").plan, Dns(members=(read_member(pod, output.splitlines()),)))
     assert verdict.outcome.value == outcome
     assert reason in verdict.observed

@@ -15,15 +15,15 @@ from analysis.core.plan import DATABASE, Waiver
 from analysis.core.verdict import Outcome
 from analysis.core.waivers import apply_waivers
 from analysis.diagnosis.policy_disagreements import find_disagreements
-from analysis.facts import Gap, Party, PolicyEndpoint, PolicyObject, ProbeOutcome, WitnessProbe
+from analysis.facts import Gap, PeerKind, PolicyEndpoint, PolicyObject, ProbeOutcome, WitnessProbe
 from analysis.policy.judges.allowed import judge_clients, judge_console_port, judge_database_ports
-from analysis.policy.judges.denied import judge_destinations, judge_other_ports, judge_strangers
+from analysis.policy.judges.denied import judge_undeclared_egress, judge_undeclared_ingress, judge_undeclared_ports
 from analysis.policy.judges.propagation import judge_new_connections
 from tests.unit.analysis.policy.judges import policy_world as world
 from tests.unit.analysis.policy.judges.policy_world import EAST, MIDDLE, PARTICIPANTS, PLAN, REGIONS, WEST
 
-CLOSED = (judge_other_ports, judge_strangers, judge_destinations)
-OPEN = (judge_database_ports, judge_console_port, judge_clients, judge_new_connections)
+DENY_JUDGES = (judge_undeclared_ports, judge_undeclared_ingress, judge_undeclared_egress)
+ALLOW_JUDGES = (judge_database_ports, judge_console_port, judge_clients, judge_new_connections)
 
 
 def captured(file, kind):
@@ -63,7 +63,7 @@ def objects(region, document, extra_cidrs):
         yield mirrored
 
 
-def facts(document=None, also_listed=(), more=()):
+def facts(document=None, extra_cidrs=(), extra_objects=()):
     base = world.policies()
     others = [pod for pod in base.endpoints if not pod.name.startswith("cockroachdb")]
     members = [
@@ -74,21 +74,25 @@ def facts(document=None, also_listed=(), more=()):
     ]
     in_default = PolicyEndpoint(EAST, "default", "shell", "n1", world.address(EAST, 99), False, (), "default")
     stored_objects = [
-        stored(region, item) for region in REGIONS for item in objects(region, document or policy(), also_listed)
+        stored(region, item) for region in REGIONS for item in objects(region, document or policy(), extra_cidrs)
     ]
-    return replace(base, objects=(*stored_objects, *more), endpoints=(*members, *others, in_default), remotes=())
+    return replace(
+        base, objects=(*stored_objects, *extra_objects), endpoints=(*members, *others, in_default), remotes=()
+    )
 
 
-def crosses(trial):
+def is_cross_region(trial):
     return PARTICIPANTS[trial.source].region != PARTICIPANTS[trial.target].region
 
 
 def probed():
     """Return results in which all declared flows pass. The captured policy allows neither etcd nor remote DNS."""
     results = world.without(
-        world.enforcement(), "trials", lambda trial: trial.port == world.ETCD or (trial.port == 53 and crosses(trial))
+        world.enforcement(),
+        "trials",
+        lambda trial: trial.port == world.ETCD or (trial.port == 53 and is_cross_region(trial)),
     )
-    recreated = world.passed(world.role(WEST), world.role(EAST), world.SQL, mode=world.Way.AFTER_RESTART)
+    recreated = world.passed(world.role(WEST), world.role(EAST), world.SQL, mode=world.ProbeMode.AFTER_RESTART)
     return replace(results, trials=(*results.trials, recreated))
 
 
@@ -97,7 +101,7 @@ def unlisted():
     return world.change(
         probed(),
         "trials",
-        lambda trial: crosses(trial) and PARTICIPANTS[trial.source].party is Party.ROLE,
+        lambda trial: is_cross_region(trial) and PARTICIPANTS[trial.source].kind is PeerKind.ROLE,
         outcome=ProbeOutcome.DROPPED,
         received=False,
     )
@@ -107,13 +111,15 @@ def unlisted():
 def test_correct_policy_is_met(file):
     policies, results = facts(policy(file)), probed()
     assert [
-        judge(PLAN, policies, results).observed for judge in CLOSED + OPEN if judge(PLAN, policies, results).findings
+        judge(PLAN, policies, results).observed
+        for judge in DENY_JUDGES + ALLOW_JUDGES
+        if judge(PLAN, policies, results).findings
     ] == []
 
 
 def test_undeclared_flows_name_rule_and_witness():
     policies = facts(policy("policy-with-holes.json"))
-    port, namespace, address = verdicts = [judge(PLAN, policies, probed()) for judge in CLOSED]
+    port, namespace, address = verdicts = [judge(PLAN, policies, probed()) for judge in DENY_JUDGES]
     assert [(item.outcome, len(item.findings), item.warnings) for item in verdicts] == [
         (Outcome.VIOLATED, findings, ()) for findings in (6, 3, 3)
     ]
@@ -128,13 +134,13 @@ def test_undeclared_flows_name_rule_and_witness():
 def test_undeclared_ingress_port_is_violated_despite_egress_deny():
     document = policy()
     document["spec"]["ingress"][0]["destination"]["ports"].append(26258)
-    ports, *others = (judge(PLAN, facts(document), probed()) for judge in CLOSED)
+    ports, *others = (judge(PLAN, facts(document), probed()) for judge in DENY_JUDGES)
     assert ports.outcome is Outcome.VIOLATED
     assert "ingress/0 allows undeclared TCP 26258:" in ports.observed
     assert {item.outcome for item in others} == {Outcome.MET}
 
 
-@pytest.mark.parametrize("judge", OPEN)
+@pytest.mark.parametrize("judge", ALLOW_JUDGES)
 def test_static_network_sets_are_inconclusive(judge):
     verdict = judge(PLAN, facts(), unlisted())
     assert verdict.outcome is Outcome.INCONCLUSIVE
@@ -149,16 +155,16 @@ def test_missing_database_network_set_is_violated():
 @pytest.mark.parametrize("while_probing", [False, True])
 def test_controller_managed_network_sets_match_probes(while_probing):
     probe_cidrs = [f"{PARTICIPANTS[world.role(MIDDLE, DATABASE, index)].address}/32" for index in (0, 1)]
-    policies = facts(also_listed=probe_cidrs if while_probing else ())
+    policies = facts(extra_cidrs=probe_cidrs if while_probing else ())
     assert find_disagreements(PLAN, policies, probed()) == ()
-    assert {judge(PLAN, policies, probed()).outcome for judge in CLOSED + OPEN} == {Outcome.MET}
+    assert {judge(PLAN, policies, probed()).outcome for judge in DENY_JUDGES + ALLOW_JUDGES} == {Outcome.MET}
 
 
 def test_stale_set_member_is_violated_unless_terminating():
     stale = world.address(MIDDLE, 200)
-    policies = facts(also_listed=[f"{stale}/32"])
-    assert f"address {stale}) ->" in judge_strangers(PLAN, policies, probed()).observed
-    assert judge_strangers(PLAN, replace(policies, transient=(stale,)), probed()).outcome is Outcome.MET
+    policies = facts(extra_cidrs=[f"{stale}/32"])
+    assert f"address {stale}) ->" in judge_undeclared_ingress(PLAN, policies, probed()).observed
+    assert judge_undeclared_ingress(PLAN, replace(policies, transient=(stale,)), probed()).outcome is Outcome.MET
 
 
 @pytest.mark.parametrize("part", ["objects", "endpoints", "namespaces", "accounts", "services", "settings"])
@@ -166,7 +172,7 @@ def test_failed_list_is_inconclusive(part):
     policies = facts()
     rest = tuple(item for item in getattr(policies, part) if item.region != MIDDLE)
     policies = replace(policies, **{part: rest}, gaps=(Gap(MIDDLE, part, "403 Forbidden", (part,)),))
-    assert {judge(PLAN, policies, probed()).outcome for judge in CLOSED} == {Outcome.INCONCLUSIVE}
+    assert {judge(PLAN, policies, probed()).outcome for judge in DENY_JUDGES} == {Outcome.INCONCLUSIVE}
 
 
 def test_admin_network_policy_requires_confirmed_witness():
@@ -177,11 +183,14 @@ def test_admin_network_policy_requires_confirmed_witness():
         "spec": {"subject": {"namespaces": {}}, "ingress": [{"action": "Deny", "from": [{"namespaces": {}}]}]},
     }
     extra_objects = [stored(region, admin) for region in REGIONS]
-    assert "AdminNetworkPolicy guard" in judge_strangers(PLAN, facts(more=extra_objects), probed()).observed
-    policies = facts(policy("policy-with-holes.json"), more=extra_objects)
-    assert judge_strangers(PLAN, policies, probed()).outcome is Outcome.INCONCLUSIVE
+    assert (
+        "AdminNetworkPolicy guard"
+        in judge_undeclared_ingress(PLAN, facts(extra_objects=extra_objects), probed()).observed
+    )
+    policies = facts(policy("policy-with-holes.json"), extra_objects=extra_objects)
+    assert judge_undeclared_ingress(PLAN, policies, probed()).outcome is Outcome.INCONCLUSIVE
     probe = WitnessProbe(EAST, "ingress", "gnp/default.crdb-geography-isolation/ingress/2", False, True, "a -> b")
-    assert judge_strangers(PLAN, policies, replace(probed(), witnesses=(probe,))).outcome is Outcome.VIOLATED
+    assert judge_undeclared_ingress(PLAN, policies, replace(probed(), witnesses=(probe,))).outcome is Outcome.VIOLATED
 
 
 def after_waiving(accepted, later):
@@ -198,7 +207,7 @@ def with_egress(*destinations):
 def test_waiver_excludes_other_rules_and_ports():
     backups = {"nets": ["198.51.100.20/32"], "ports": [443]}
     accepted, *later = (
-        judge_destinations(PLAN, with_egress(*rules), probed())
+        judge_undeclared_egress(PLAN, with_egress(*rules), probed())
         for rules in ([backups], [backups, {"nets": ["203.0.113.0/24"]}], [backups | {"ports": [22, 443]}])
     )
     assert after_waiving(accepted, accepted) is Outcome.WAIVED
@@ -206,6 +215,6 @@ def test_waiver_excludes_other_rules_and_ports():
 
 
 def test_flow_waiver_excludes_enforcement_failure():
-    results = world.opened(probed(), world.role(EAST), world.find("", Party.OUTSIDE))
-    accepted = judge_destinations(PLAN, with_egress({}), results)
-    assert after_waiving(accepted, judge_destinations(PLAN, facts(), results)) is Outcome.VIOLATED
+    results = world.with_passed(probed(), world.role(EAST), world.find("", PeerKind.OUTSIDE))
+    accepted = judge_undeclared_egress(PLAN, with_egress({}), results)
+    assert after_waiving(accepted, judge_undeclared_egress(PLAN, facts(), results)) is Outcome.VIOLATED

@@ -7,20 +7,20 @@ from unittest.mock import Mock
 
 import pytest
 
-from analysis.addressing.allocation import borrowable_address
+from analysis.addressing.allocation import find_borrowable_address
 from analysis.core.plan import Encapsulation
 from analysis.core.verdict import Outcome
 from analysis.facts import Gap, Pod, ProbeProtocol, RibRoute
-from analysis.mtu.encapsulation import judge_no_bare_pods
+from analysis.mtu.encapsulation import judge_no_pod_address_leak
 from analysis.parsers.bird import BirdParseError, parse_protocols, parse_routes
-from analysis.routing.convergence import judge_followed
+from analysis.routing.convergence import judge_convergence
 from probes.observers.calico.components import read_datapath
-from scenarios.pod_churn import Churn
+from scenarios.pod_churn import PodChurn
 from suites.routing.test_convergence import claim_and_release
-from tests.cases.real_calico.captured_mesh import DESIGNED, EAST, NODES, OHIO, PLAN, capture, mesh
+from tests.cases.real_calico.captured_mesh import EAST, NODES, OHIO, PLAN, SYNTHETIC, capture, mesh
 from tests.unit.analysis.judges import JUDGES
 from tests.unit.analysis.mtu import test_encapsulation as on_wire
-from tests.unit.analysis.world import address, gone, lose, network, where
+from tests.unit.analysis.world import address, fail_probes, network, remove_item, where
 
 MET, VIOLATED, INCONCLUSIVE = Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE
 BORROWED, CLUSTER_IP = "192.168.69.60", "172.22.251.34"
@@ -74,8 +74,8 @@ def test_rejects_protocols_without_details():
 def test_established_requires_both_ends(unobserved, other):
     world = (
         mesh()
-        .edit("routing", "sessions", gone, where(node=unobserved))
-        .edit("routing", "routes", gone, where(node=unobserved))
+        .edit("routing", "sessions", remove_item, where(node=unobserved))
+        .edit("routing", "routes", remove_item, where(node=unobserved))
     )
     assert outcome("NET-ROUTE-005", world) is INCONCLUSIVE
     expired = world.edit("routing", "sessions", setting(state="Active"), where(node=other))
@@ -95,23 +95,23 @@ def test_redundancy_requires_two_ready_reflectors():
 def test_retained_block_makes_withdrawal_inconclusive():
     empty = mesh().addressing.blocks[0]
     assert (empty.node, empty.addresses) == ("r0n1", ())
-    churn = Churn(Mock(), SimpleNamespace(run="run"))
-    churn.start = churn.stop = churn.follow = churn.holds_routes = Mock()
-    churn.block_is = lambda _, owned, within: owned
+    churn = PodChurn(Mock(), SimpleNamespace(run="run"))
+    churn.start = churn.stop = churn.await_convergence = churn.has_routes = Mock()
+    churn.wait_for_block = lambda _, owned, within: owned
     claim_and_release(churn, empty, empty.cidr, (), timedelta(seconds=30))
-    verdict = judge_followed("", churn.history)
+    verdict = judge_convergence("", churn.history)
     assert verdict.outcome is INCONCLUSIVE
     assert "leakGracePeriod" in verdict.observed
 
 
 def test_borrows_free_address_from_non_reflector():
     world = mesh().edit("addressing", "blocks", setting(addresses=(address("192.168.69.62"),)), where(node="r1n1"))
-    assert borrowable_address(PLAN.region(OHIO), world.inventory, world.addressing) == (
+    assert find_borrowable_address(PLAN.region(OHIO), world.inventory, world.addressing) == (
         NODES["r1n0"],
         address("192.168.69.61"),
     )
-    single_node = world.edit("inventory", "nodes", gone, where(name="r1n1"))
-    assert borrowable_address(PLAN.region(OHIO), single_node.inventory, single_node.addressing) is None
+    single_node = world.edit("inventory", "nodes", remove_item, where(name="r1n1"))
+    assert find_borrowable_address(PLAN.region(OHIO), single_node.inventory, single_node.addressing) is None
 
 
 @pytest.mark.parametrize(
@@ -119,7 +119,7 @@ def test_borrows_free_address_from_non_reflector():
     [("NET-POD-004", ProbeProtocol.TCP), ("NET-POD-004", ProbeProtocol.UDP), ("NET-POD-007", ProbeProtocol.ICMP)],
 )
 def test_lost_probes_leave_source_and_ttl_unknown(requirement, protocol):
-    world = lose(DESIGNED, lambda _, target, probe: target.region == OHIO and probe.protocol is protocol)
+    world = fail_probes(SYNTHETIC, lambda _, target, probe: target.region == OHIO and probe.protocol is protocol)
     assert outcome(requirement, world) is INCONCLUSIVE
     faulty = world.edit("reachability", "probes", setting(ttl=9, seen_source=address("10.0.1.10")), where(source=0))
     assert outcome(requirement, faulty) is VIOLATED
@@ -153,9 +153,9 @@ def test_borrowed_address_routes_to_hosting_node(requirement):
 
     block = where(prefix=network("192.168.69.0/26"))
     released = world.edit("addressing", "blocks", setting(node=None), where(node="r1n1")).edit(
-        "forwarding", "routes", gone, block
+        "forwarding", "routes", remove_item, block
     )
-    released = released.edit("routing", "routes", gone, lambda route: block(route) and route.from_bgp)
+    released = released.edit("routing", "routes", remove_item, lambda route: block(route) and route.from_bgp)
     assert outcome(requirement, with_pod(released, "r1n0")) is MET
     assert outcome(requirement, released) is VIOLATED
 
@@ -168,7 +168,7 @@ def test_unencapsulated_route_uses_bgp_next_hop(requirement, prefix):
     route = where(node="r0n1", prefix=network(prefix))
     other_gateway = setting(gateways=((address("10.0.1.99"), "eth0"),))
     assert outcome(requirement, world) is MET
-    assert outcome(requirement, world.edit("routing", "routes", gone, route)) is INCONCLUSIVE
+    assert outcome(requirement, world.edit("routing", "routes", remove_item, route)) is INCONCLUSIVE
     assert (
         outcome(requirement, world.edit("routing", "routes", setting(next_hop=address("10.2.1.10")), route)) is VIOLATED
     )
@@ -182,7 +182,7 @@ def test_tunnel_requirements_need_encapsulation(requirement):
 
 
 def test_unplanned_encapsulation_is_violated():
-    verdict = JUDGES["NET-MTU-006"](replace(DESIGNED, plan=replace(PLAN, encapsulation=Encapsulation.NONE)))
+    verdict = JUDGES["NET-MTU-006"](replace(SYNTHETIC, plan=replace(PLAN, encapsulation=Encapsulation.NONE)))
     assert verdict.outcome is VIOLATED
     assert "cni.encapsulation" in verdict.cause
 
@@ -206,10 +206,10 @@ def test_ignores_unused_tunnel_device(used):
 )
 def test_cross_subnet_verdict_ignores_local_traffic(declared, traffic, expected):
     targets = {"none": [], "local": [on_wire.LAB.nodes[0]], "remote": [on_wire.B]}[traffic]
-    packets = [on_wire.bare(on_wire.A, target, marked=False) for target in targets]
-    wire = on_wire.wire(captures=(on_wire.captured(on_wire.A, extra=packets),))
+    packets = [on_wire.plain_packet(on_wire.A, target, marked=False) for target in targets]
+    wire = on_wire.build_facts(captures=(on_wire.captured(on_wire.A, extra=packets),))
     addressing = mesh().edit("addressing", "pools", setting(encapsulation_mode="cross-subnet")).addressing
-    assert judge_no_bare_pods(replace(on_wire.PLAN, cross_subnet=declared), addressing, wire).outcome is expected
+    assert judge_no_pod_address_leak(replace(on_wire.PLAN, cross_subnet=declared), addressing, wire).outcome is expected
 
 
 def test_routes_of_vxlan_pools_are_learned_and_not_installed():
@@ -226,12 +226,12 @@ def test_routes_of_vxlan_pools_are_learned_and_not_installed():
     assert outcome("NET-ROUTE-016", world) is MET
     assert (
         "advertises no routes"
-        in JUDGES["NET-ROUTE-008"](world.edit("routing", "routes", gone, where(from_bgp=True))).cause
+        in JUDGES["NET-ROUTE-008"](world.edit("routing", "routes", remove_item, where(from_bgp=True))).cause
     )
 
 
 def test_messages_name_the_cluster_and_the_unit():
-    world = mesh().edit("configuration", "peerings", gone, where(name="remote-rr-clusterb"))
+    world = mesh().edit("configuration", "peerings", remove_item, where(name="remote-rr-clusterb"))
     assert JUDGES["NET-ROUTE-007"](world).observed == "cluster us-east-1: no BGPPeer names a reflector of us-east-2"
     world = world.edit("components", "components", setting(ready=1), where(name="calico-node", region=OHIO))
     assert JUDGES["MESH-CP-001"](world).observed == "calico-node in us-east-2: 1 of 2 replicas ready"
@@ -247,7 +247,7 @@ def test_a_shared_cluster_id_drops_routes_only_within_one_as():
 
 @pytest.mark.parametrize("unread", [where(), where(node="r2n1", name="cali40all-hosts-net")], ids=["eBPF", "one node"])
 def test_tunnel_sources_require_ip_sets(unread):
-    world = mesh().edit("forwarding", "filter_sets", gone, unread)
+    world = mesh().edit("forwarding", "filter_sets", remove_item, unread)
     assert outcome("NET-ROUTE-015", world) is INCONCLUSIVE
     assert (
         outcome("NET-ROUTE-015", world.edit("configuration", "identities", setting(accepted_tunnel_sources=())))

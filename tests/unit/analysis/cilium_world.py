@@ -7,59 +7,59 @@ from ipaddress import IPv4Address, IPv4Network
 
 from analysis.core.plan import Budgets, Cni, DatabasePlan, EgressTarget, Encapsulation, Plan, RegionPlan
 from analysis.facts import (
-    Access,
+    AccessKind,
     AccessTrial,
     Addressing,
+    AddressPool,
     AgentHealth,
-    BalanceTrial,
-    Block,
+    CloudNetworks,
+    CloudVpc,
     ClusterIdentity,
     Component,
     Components,
-    Credential,
+    CredentialKind,
     Datapath,
+    DatastoreCertificate,
+    DatastoreContent,
+    DatastoreProbe,
     DnsForward,
     EgressProbe,
-    Endpoint,
     Federation,
     FibRoute,
     Forwarding,
     GlobalService,
+    IdentityCount,
     Inventory,
-    KnownIdentity,
+    IpamBlock,
     KnownNode,
-    Link,
+    LoadBalancingTrial,
     MeshConfiguration,
-    Network,
-    Networks,
+    NetworkDevice,
     Node,
     NodeHealth,
-    PathQuality,
+    PathPerformance,
     Paths,
     Pod,
-    Pool,
     Probe,
+    ProbeEndpoint,
     ProbeOutcome,
     ProbeProtocol,
     ReachabilityMatrix,
-    RegionPairQuality,
+    RegionPairPerformance,
     RemoteCluster,
-    RemoteSetting,
+    RemoteClusterConfig,
     Routing,
     Service,
     ServiceProbe,
-    StoreCertificate,
-    StoreContent,
-    StoreKnock,
 )
 from analysis.facts.forwarding import FROM_CILIUM_MAPS
-from tests.unit.analysis.world import TCP_PORT, World, packet_sizes
+from tests.unit.analysis.world import TCP_PORT, World, mtu_facts
 
 NAMES = ("eastus", "westus", "northeurope")
 SERVICES = IPv4Network("10.43.0.0/16")
 CLUSTER_DNS = SERVICES[10]
 TUNNEL = "cilium_vxlan"
-AUTHORITY = "ca" * 32
+CA_FINGERPRINT = "ca" * 32
 DNS_NODE_PORT = 31000
 OPEN = ProbeOutcome.OPEN
 
@@ -121,10 +121,10 @@ class _Mesh:
         self.blocks = {
             node.name: list(region.pod_cidr.subnets(new_prefix=24))[number]
             for region in self.plan.regions
-            for number, node in enumerate(self.of(region.name))
+            for number, node in enumerate(self.nodes_in(region.name))
         }
 
-    def of(self, region: str) -> list[Node]:
+    def nodes_in(self, region: str) -> list[Node]:
         return [node for node in self.nodes if node.region == region]
 
     def others(self, region: str) -> list[Node]:
@@ -138,24 +138,30 @@ def perfect_cilium(*, nodes: int = 3, pods_per_node: int = 1) -> World:
     return World(
         plan=mesh.plan,
         inventory=_inventory(mesh, matrix),
-        networks=Networks(tuple(Network(r.name, r.network, (r.node_cidr,)) for r in mesh.plan.regions if r.network)),
+        networks=CloudNetworks(
+            tuple(CloudVpc(r.name, r.network, (r.node_cidr,)) for r in mesh.plan.regions if r.network)
+        ),
         addressing=Addressing(
             tuple(
-                Pool(r.name, "cluster-pool", r.pod_cidr, False, True, "vxlan", "always", 24) for r in mesh.plan.regions
+                AddressPool(r.name, "cluster-pool", r.pod_cidr, False, True, "vxlan", "always", 24)
+                for r in mesh.plan.regions
             ),
-            tuple(Block(node.region, mesh.blocks[node.name], node.name) for node in mesh.nodes),
+            tuple(IpamBlock(node.region, mesh.blocks[node.name], node.name) for node in mesh.nodes),
         ),
         configuration=_configuration(mesh),
         routing=Routing((), ()),
         forwarding=_forwarding(mesh),
         reachability=matrix,
         paths=_paths(mesh, matrix),
-        performance=PathQuality(
-            tuple(RegionPairQuality(a.name, b.name, 50, 0.0006, 0.0004, 9e8, 1e9) for a, b in mesh.plan.ordered_pairs())
+        performance=PathPerformance(
+            tuple(
+                RegionPairPerformance(a.name, b.name, 50, 0.0006, 0.0004, 9e8, 1e9)
+                for a, b in mesh.plan.ordered_pairs()
+            )
         ),
         components=_components(mesh),
         federation=_federation(mesh),
-        mtu=packet_sizes(mesh.plan, matrix),
+        mtu=mtu_facts(mesh.plan, matrix),
     )
 
 
@@ -211,7 +217,7 @@ def _configuration(mesh: _Mesh) -> MeshConfiguration:
             DnsForward(
                 region.name,
                 f"{other.name}.svc.cluster.local",
-                tuple((node.internal_ip, DNS_NODE_PORT) for node in mesh.of(other.name) if node.internal_ip),
+                tuple((node.internal_ip, DNS_NODE_PORT) for node in mesh.nodes_in(other.name) if node.internal_ip),
             )
             for region, other in mesh.plan.ordered_pairs()
         ),
@@ -224,8 +230,8 @@ def _forwarding(mesh: _Mesh) -> Forwarding:
         location = {"region": node.region, "node": node.name}
         gateway = mesh.plan.region(node.region).node_cidr[1]
         links += [
-            Link(**location, name="eth0", kind="veth", mtu=1500, up=True),
-            Link(**location, name=TUNNEL, kind="vxlan", mtu=1500, up=True, port=8472),
+            NetworkDevice(**location, name="eth0", kind="veth", mtu=1500, up=True),
+            NetworkDevice(**location, name=TUNNEL, kind="vxlan", mtu=1500, up=True, port=8472),
         ]
         default = IPv4Network("0.0.0.0/0")
         routes.append(
@@ -248,11 +254,11 @@ def _forwarding(mesh: _Mesh) -> Forwarding:
 
 def _matrix(mesh: _Mesh, pods_per_node: int) -> ReachabilityMatrix:
     endpoints = [
-        Endpoint(node.region, node.name, f"probe-{node.name}-{number}", mesh.blocks[node.name][20 + number])
+        ProbeEndpoint(node.region, node.name, f"probe-{node.name}-{number}", mesh.blocks[node.name][20 + number])
         for node in mesh.nodes
         for number in range(pods_per_node)
     ]
-    endpoints += [Endpoint(n.region, n.name, n.name, n.internal_ip, True) for n in mesh.nodes if n.internal_ip]
+    endpoints += [ProbeEndpoint(n.region, n.name, n.name, n.internal_ip, True) for n in mesh.nodes if n.internal_ip]
     probes = []
     for a, source in enumerate(endpoints):
         for b, target in enumerate(endpoints):
@@ -287,7 +293,7 @@ def _components(mesh: _Mesh) -> Components:
             *(
                 Component(region.name, name, True, wanted, wanted, "1.16.5")
                 for region in mesh.plan.regions
-                for name, wanted in (("cilium", len(mesh.of(region.name))), ("cilium-operator", 1))
+                for name, wanted in (("cilium", len(mesh.nodes_in(region.name))), ("cilium-operator", 1))
             ),
             *(Component(region.name, "clustermesh-apiserver", True, 2, 2, "1.16.5") for region in mesh.plan.regions),
             *(
@@ -323,26 +329,26 @@ def _federation(mesh: _Mesh) -> Federation:
                 True,
                 True,
                 True,
-                nodes=len(mesh.of(other.name)),
+                nodes=len(mesh.nodes_in(other.name)),
                 cluster_id=int(other.cluster_id or 0),
                 message="etcd: 1/1 connected",
             )
             for node, other in links
         ),
         settings=tuple(
-            RemoteSetting(
+            RemoteClusterConfig(
                 region.name,
                 cluster(other.name),
                 f"{cluster(other.name)}.mesh.cilium.io",
                 ports[other.name],
-                tuple(node.internal_ip for node in mesh.of(other.name) if node.internal_ip),
+                tuple(node.internal_ip for node in mesh.nodes_in(other.name) if node.internal_ip),
                 ("ca", "certificate", "key"),
-                (AUTHORITY,),
+                (CA_FINGERPRINT,),
             )
             for region, other in pairs
         ),
         certificates=tuple(
-            StoreCertificate(
+            DatastoreCertificate(
                 target.name,
                 source.name,
                 f"{cluster(target.name)}.mesh.cilium.io",
@@ -357,21 +363,21 @@ def _federation(mesh: _Mesh) -> Federation:
             AccessTrial(target.name, source.name, credential, access, allowed)
             for source, target in pairs
             for credential, access, allowed in (
-                (Credential.REMOTE, Access.READ, True),
-                (Credential.REMOTE, Access.WRITE, False),
-                (Credential.NONE, Access.CONNECT, False),
-                (Credential.FOREIGN, Access.CONNECT, False),
-                (Credential.PLAIN, Access.CONNECT, False),
+                (CredentialKind.REMOTE, AccessKind.READ, True),
+                (CredentialKind.REMOTE, AccessKind.WRITE, False),
+                (CredentialKind.NONE, AccessKind.CONNECT, False),
+                (CredentialKind.UNTRUSTED, AccessKind.CONNECT, False),
+                (CredentialKind.PLAINTEXT, AccessKind.CONNECT, False),
             )
         ),
         connects=tuple(
-            StoreKnock(node.region, node.name, cluster(other.name), remote.internal_ip, ports[other.name], OPEN)
+            DatastoreProbe(node.region, node.name, cluster(other.name), remote.internal_ip, ports[other.name], OPEN)
             for node, other in links
-            for remote in mesh.of(other.name)
+            for remote in mesh.nodes_in(other.name)
             if remote.internal_ip
         ),
         contents=tuple(
-            StoreContent(region.name, cluster(region.name), kind, 3)
+            DatastoreContent(region.name, cluster(region.name), kind, 3)
             for region in mesh.plan.regions
             for kind in ("nodes", "endpoints", "identities")
         ),
@@ -388,7 +394,7 @@ def _federation(mesh: _Mesh) -> Federation:
             for node in mesh.nodes
         ),
         identities=tuple(
-            KnownIdentity(agent.region, agent.name, cluster(region.name), 6)
+            IdentityCount(agent.region, agent.name, cluster(region.name), 6)
             for agent in mesh.nodes
             for region in mesh.plan.regions
         ),
@@ -402,12 +408,12 @@ def _federation(mesh: _Mesh) -> Federation:
             for region in mesh.plan.regions
         ),
         balance=tuple(
-            BalanceTrial(
+            LoadBalancingTrial(
                 region.name,
-                mesh.of(region.name)[0].name,
+                mesh.nodes_in(region.name)[0].name,
                 known=tuple(map(cluster, NAMES)),
                 direct=NAMES,
-                answers=tuple((name, 17) for name in NAMES),
+                served_by=tuple((name, 17) for name in NAMES),
             )
             for region in mesh.plan.regions
         ),

@@ -8,23 +8,23 @@ import pytest
 
 from analysis.core.verdict import Outcome
 from analysis.facts import (
-    Access,
+    AccessKind,
     ClusterIdentity,
-    Credential,
+    CredentialKind,
+    DatastoreContent,
     DnsForward,
     FibRoute,
     GlobalService,
-    KnownIdentity,
+    IdentityCount,
     KnownNode,
     Pod,
     ProbeOutcome,
     ProbeProtocol,
-    RemoteSetting,
-    StoreContent,
+    RemoteClusterConfig,
 )
 from tests.unit.analysis.cilium_world import CLUSTER_DNS, TUNNEL, cluster, perfect_cilium
-from tests.unit.analysis.judges import Fault, having, verdicts
-from tests.unit.analysis.world import World, address, gone, lose, network, where
+from tests.unit.analysis.judges import FaultCase, ids_with_outcome, verdicts
+from tests.unit.analysis.world import World, address, fail_probes, network, remove_item, where
 
 PERFECT = perfect_cilium()
 EAST, WEST, NORTH = "eastus", "westus", "northeurope"
@@ -64,7 +64,7 @@ def kvstore_down(world: World, region: str) -> World:
 
 
 ROUTES = [
-    Fault(
+    FaultCase(
         "forward to a remote ClusterIP",
         lambda w: w.add(
             "configuration", "dns_forwards", DnsForward(WEST, "northeurope.svc.cluster.local", ((CLUSTER_DNS, 53),))
@@ -72,7 +72,7 @@ ROUTES = [
         ("NET-ADDR-004",),
         ("westus: DNS zone northeurope.svc.cluster.local", "10.43.0.10:53", "such as a NodePort"),
     ),
-    Fault(
+    FaultCase(
         "pod started before the CNI",
         lambda w: w.add(
             "inventory", "pods", Pod(EAST, "kube-system", "coredns", NODE, address("10.42.0.3"), False, "Running", True)
@@ -80,13 +80,13 @@ ROUTES = [
         ("NET-ADDR-006",),
         ("kube-system/coredns", "10.42.0.3", "predates the CNI"),
     ),
-    Fault(
+    FaultCase(
         "cluster id used twice",
         lambda w: w.edit("configuration", "identities", lambda i: replace(i, cluster_id=1), where(region=WEST)),
         ("NET-ROUTE-001",),
         ("westus", "cluster id 2", "eastus and westus", "share cluster id 1"),
     ),
-    Fault(
+    FaultCase(
         "cluster name misspelled",
         lambda w: w.edit(
             "configuration", "identities", lambda i: replace(i, cluster_name="crdb-cilium-wetsus"), where(region=WEST)
@@ -94,13 +94,13 @@ ROUTES = [
         ("NET-ROUTE-001",),
         ("cluster name crdb-cilium-westus", "crdb-cilium-wetsus"),
     ),
-    Fault(
+    FaultCase(
         "kvstore scaled to zero",
-        components(lambda c: replace(c, wanted=0, ready=0), region=WEST, name="clustermesh-apiserver"),
+        components(lambda c: replace(c, desired=0, ready=0), region=WEST, name="clustermesh-apiserver"),
         ("NET-ROUTE-004", "MESH-CP-001"),
         ("westus", "0 replicas desired"),
     ),
-    Fault(
+    FaultCase(
         "agent without its API server",
         components(
             lambda c: replace(c, healthy=False, message="Kubernetes: Failure: connection refused"),
@@ -109,7 +109,7 @@ ROUTES = [
         ("NET-ROUTE-005", "MESH-CP-001"),
         (NODE, "Kubernetes: Failure", "receives no updates"),
     ),
-    Fault(
+    FaultCase(
         "agent connected to one remote only",
         remotes(
             lambda r: replace(r, connected=False, ready=False, message="Waiting for initial connection"),
@@ -119,19 +119,19 @@ ROUTES = [
         ("NET-ROUTE-006", "MESH-CP-002"),
         (f"{NODE} -> crdb-cilium-westus", "not connected: Waiting for initial connection", "never connected"),
     ),
-    Fault(
+    FaultCase(
         "agent ready but not synchronized",
         remotes(lambda r: replace(r, synced=False), node=NODE, remote=cluster(WEST)),
         ("NET-ROUTE-006",),
         ("not synchronized",),
     ),
-    Fault(
+    FaultCase(
         "agent lacks a remote cluster",
-        remotes(gone, node=NODE, remote=cluster(WEST)),
+        remotes(remove_item, node=NODE, remote=cluster(WEST)),
         ("NET-ROUTE-006",),
         (NODE, "not in the agent's list of remote clusters", "cilium-clustermesh"),
     ),
-    Fault(
+    FaultCase(
         "endpoint of a deleted node",
         lambda w: w.edit(
             "federation",
@@ -142,7 +142,7 @@ ROUTES = [
         ("NET-ROUTE-007",),
         ("eastus: configuration for crdb-cilium-westus", "10.2.1.99, which belongs to no node", "replaced"),
     ),
-    Fault(
+    FaultCase(
         "endpoint in the wrong cluster",
         lambda w: w.edit(
             "federation",
@@ -153,7 +153,7 @@ ROUTES = [
         ("NET-ROUTE-007",),
         ("10.3.1.4, node northeurope/crdb-northeurope-node1", "wrong cluster"),
     ),
-    Fault(
+    FaultCase(
         "stale endpoint port",
         lambda w: w.edit(
             "inventory", "services", lambda s: replace(s, node_ports=(32555,)), where(region=WEST, node_ports=(32380,))
@@ -161,13 +161,13 @@ ROUTES = [
         ("NET-ROUTE-007",),
         ("port 32555", "port 32380", "another NodePort"),
     ),
-    Fault(
+    FaultCase(
         "tunnel entry missing on one node",
-        lambda w: w.edit("forwarding", "routes", gone, where(node=NODE, prefix=OTHER_BLOCK)),
+        lambda w: w.edit("forwarding", "routes", remove_item, where(node=NODE, prefix=OTHER_BLOCK)),
         ("NET-ROUTE-008",),
         (NODE, "10.11.2.0/24", "no route"),
     ),
-    Fault(
+    FaultCase(
         "tunnel endpoint wrong for one node",
         lambda w: w.edit(
             "forwarding",
@@ -178,7 +178,7 @@ ROUTES = [
         ("NET-ROUTE-009",),
         (NODE, "10.11.2.0/24", "next hop westus/crdb-westus-node1 (10.2.1.4)"),
     ),
-    Fault(
+    FaultCase(
         "stale tunnel endpoint",
         lambda w: w.edit(
             "forwarding",
@@ -189,7 +189,7 @@ ROUTES = [
         ("NET-ROUTE-009",),
         ("10.2.1.77 (not a node)",),
     ),
-    Fault(
+    FaultCase(
         "route bypasses the tunnel",
         lambda w: w.edit(
             "forwarding",
@@ -200,7 +200,7 @@ ROUTES = [
         ("NET-ROUTE-010",),
         (NODE, "output device eth0"),
     ),
-    Fault(
+    FaultCase(
         "route into another cluster's services",
         lambda w: w.add(
             "forwarding",
@@ -218,7 +218,7 @@ ROUTES = [
         ("NET-ROUTE-011",),
         (NODE, "10.43.0.0/24", "no route: each node translates ClusterIPs locally", "10.2.1.4"),
     ),
-    Fault(
+    FaultCase(
         "service CIDR advertised",
         lambda w: w.edit(
             "configuration",
@@ -229,7 +229,7 @@ ROUTES = [
         ("NET-ROUTE-011",),
         ("northeurope", "to advertise no service CIDR"),
     ),
-    Fault(
+    FaultCase(
         "SNAT of pod-to-pod traffic",
         lambda w: w.edit(
             "reachability",
@@ -245,7 +245,7 @@ ROUTES = [
         ("NET-ROUTE-014", "NET-POD-004"),
         (f"{NODE} -> pods of westus", "SNAT to 10.1.1.5", "the node masquerades"),
     ),
-    Fault(
+    FaultCase(
         "tunnel peer outside the mesh",
         lambda w: w.add(
             "federation", "nodes", KnownNode(EAST, NODE, cluster(WEST), "intruder", address("203.0.113.9"))
@@ -253,31 +253,31 @@ ROUTES = [
         ("NET-ROUTE-015", "NET-ROUTE-019"),
         (NODE, "203.0.113.9", "outside the mesh"),
     ),
-    Fault(
+    FaultCase(
         "node missing from one agent's list",
-        known(gone, node=NODE, name=OTHER),
+        known(remove_item, node=NODE, name=OTHER),
         ("NET-ROUTE-019",),
         (f"agents on eastus/{NODE}: node westus/{OTHER}", "not in the agent's list"),
     ),
-    Fault(
+    FaultCase(
         "stale address of a replaced node",
         known(lambda n: replace(n, address=address("10.2.1.77")), name=OTHER),
         ("NET-ROUTE-019",),
         ("at 10.2.1.6", "at 10.2.1.77", "replaced or renumbered"),
     ),
-    Fault(
+    FaultCase(
         "node listed under another cluster's name",
         known(lambda n: replace(n, cluster="crdb-cilium-wetsus"), name=OTHER),
         ("NET-ROUTE-019",),
         ("crdb-cilium-wetsus/crdb-westus-node3", "did you mean 'crdb-cilium-westus'?"),
     ),
-    Fault(
+    FaultCase(
         "node listed with wrong pod CIDR",
         known(lambda n: replace(n, pod_cidrs=(network("10.42.2.0/24"),)), name=OTHER),
         ("NET-ROUTE-019",),
         ("pod CIDR 10.11.2.0/24", "listed with 10.42.2.0/24"),
     ),
-    Fault(
+    FaultCase(
         "deleted node still listed",
         lambda w: w.add(
             "federation", "nodes", KnownNode(EAST, NODE, cluster(WEST), "crdb-westus-node4", address("10.2.1.7"))
@@ -285,27 +285,27 @@ ROUTES = [
         ("NET-ROUTE-019",),
         ("crdb-westus-node4", "has no such node"),
     ),
-    Fault(
+    FaultCase(
         "identities of a cluster unknown",
-        lambda w: w.edit("federation", "identities", gone, where(node=NODE, cluster=cluster(WEST))),
+        lambda w: w.edit("federation", "identities", remove_item, where(node=NODE, cluster=cluster(WEST))),
         ("NET-ROUTE-020",),
         (NODE, "crdb-cilium-westus", "no identities"),
     ),
-    Fault(
+    FaultCase(
         "identities outside their cluster's range",
         lambda w: w.edit(
-            "federation", "identities", lambda i: replace(i, foreign_numbers=4), where(cluster=cluster(WEST))
+            "federation", "identities", lambda i: replace(i, out_of_range=4), where(cluster=cluster(WEST))
         ),
         ("NET-ROUTE-020",),
         ("4 of 6 out of range",),
     ),
-    Fault(
+    FaultCase(
         "identities under a misspelled name",
-        lambda w: w.add("federation", "identities", KnownIdentity(EAST, NODE, "crdb-cilium-wetsus", 5)),
+        lambda w: w.add("federation", "identities", IdentityCount(EAST, NODE, "crdb-cilium-wetsus", 5)),
         ("NET-ROUTE-020",),
         ("crdb-cilium-wetsus", "5 identities, did you mean 'crdb-cilium-westus'?"),
     ),
-    Fault(
+    FaultCase(
         "ClusterIP answered by another cluster",
         lambda w: w.edit(
             "paths", "services", lambda p: replace(p, answered_by=WEST), lambda p: p.source.region == EAST
@@ -313,7 +313,7 @@ ROUTES = [
         ("NET-POD-008",),
         ("10.43.0.10:53", "answered by the DNS of westus"),
     ),
-    Fault(
+    FaultCase(
         "local DNS times out",
         lambda w: w.edit(
             "paths",
@@ -327,64 +327,64 @@ ROUTES = [
 ]
 
 CONTROL_PLANE = [
-    Fault(
+    FaultCase(
         "kvstore down",
         lambda w: kvstore_down(w, WEST),
         ("MESH-CP-001", "MESH-CP-002", "NET-ROUTE-006", "MESH-CP-012", "NET-ROUTE-004"),
         ("clustermesh-apiserver in westus", "2 replicas ready"),
     ),
-    Fault(
+    FaultCase(
         "component missing in one cluster",
-        components(gone, region=NORTH, name="cilium-operator"),
+        components(remove_item, region=NORTH, name="cilium-operator"),
         ("MESH-CP-001",),
         ("cilium-operator in northeurope", "not found", "eastus and westus have it"),
     ),
-    Fault(
+    FaultCase(
         "kvstore holds another cluster's state",
-        lambda w: w.add("federation", "contents", StoreContent(EAST, cluster(WEST), "nodes", 3)),
+        lambda w: w.add("federation", "contents", DatastoreContent(EAST, cluster(WEST), "nodes", 3)),
         ("MESH-CP-003",),
         ("datastore of eastus", "3 of crdb-cilium-westus (nodes)"),
     ),
-    Fault(
+    FaultCase(
         "kvstore has no local entries",
         lambda w: w.edit("federation", "contents", lambda c: replace(c, entries=0), where(region=EAST)),
         ("MESH-CP-003",),
         ("datastore of eastus", "no entries of its own cluster"),
     ),
-    Fault(
+    FaultCase(
         "remote role with write permissions",
         lambda w: w.edit(
             "federation",
             "trials",
             lambda t: replace(t, allowed=True, detail="the key was put"),
-            where(region=WEST, access=Access.WRITE),
+            where(region=WEST, access=AccessKind.WRITE),
         ),
         ("MESH-CP-004",),
         ("eastus -> datastore of westus", "write allowed (the key was put)"),
     ),
-    Fault(
+    FaultCase(
         "remote role that cannot read",
         lambda w: w.edit(
             "federation",
             "trials",
             lambda t: replace(t, allowed=False, detail="permission denied"),
-            where(region=WEST, tried_from=EAST, credential=Credential.REMOTE),
+            where(region=WEST, tried_from=EAST, credential=CredentialKind.REMOTE),
         ),
         ("MESH-CP-004",),
         ("eastus -> datastore of westus", "read denied (permission denied)"),
     ),
-    Fault(
+    FaultCase(
         "kvstore without client certificates",
         lambda w: w.edit(
             "federation",
             "trials",
             lambda t: replace(t, allowed=True),
-            where(region=WEST, tried_from=EAST, credential=Credential.NONE),
+            where(region=WEST, tried_from=EAST, credential=CredentialKind.NONE),
         ),
         ("MESH-CP-005",),
         ("datastore of westus, without a client certificate", "accepted from eastus"),
     ),
-    Fault(
+    FaultCase(
         "kvstore certificate from another CA",
         lambda w: w.edit(
             "federation",
@@ -397,7 +397,7 @@ CONTROL_PLANE = [
         ("MESH-CP-006",),
         ("eastus -> datastore of westus", "issued by CN=Other CA", "does not trust"),
     ),
-    Fault(
+    FaultCase(
         "kvstore certificate for another name",
         lambda w: w.edit(
             "federation",
@@ -408,7 +408,7 @@ CONTROL_PLANE = [
         ("MESH-CP-006",),
         ("valid for crdb-cilium-westus.mesh.cilium.io", "valid for localhost", "not among the certificate's SANs"),
     ),
-    Fault(
+    FaultCase(
         "separate CA",
         lambda w: w.edit(
             "federation", "settings", lambda s: replace(s, trusted=("bad0" * 16,)), where(region=NORTH)
@@ -421,7 +421,7 @@ CONTROL_PLANE = [
         ("MESH-CP-007", "MESH-CP-006"),
         ("northeurope: configuration for crdb-cilium-eastus", "bad0bad0bad0bad0…", "its own CA"),
     ),
-    Fault(
+    FaultCase(
         "configuration for a misspelled cluster",
         lambda w: w.edit(
             "federation",
@@ -435,7 +435,7 @@ CONTROL_PLANE = [
             "configuration for crdb-cilium-wetsus, did you mean 'crdb-cilium-westus'?",
         ),
     ),
-    Fault(
+    FaultCase(
         "key is missing",
         lambda w: w.edit(
             "federation", "settings", lambda s: replace(s, credentials=("ca", "certificate")), where(region=EAST)
@@ -443,7 +443,7 @@ CONTROL_PLANE = [
         ("MESH-CP-009",),
         ("eastus: configuration for", "no key; found ca and certificate"),
     ),
-    Fault(
+    FaultCase(
         "kvstore port blocked for one node",
         lambda w: w.edit(
             "federation",
@@ -454,7 +454,7 @@ CONTROL_PLANE = [
         ("MESH-CP-012",),
         (f"{NODE} -> crdb-cilium-westus (10.2.1.4:32380)", "no answer", "a firewall"),
     ),
-    Fault(
+    FaultCase(
         "load balancer takes etcd's port",
         lambda w: w.add(
             "inventory",
@@ -474,7 +474,7 @@ CONTROL_PLANE = [
         ("MESH-CP-013",),
         ("kube-system/svclb-clustermesh", "host port 2379", "NodePort"),
     ),
-    Fault(
+    FaultCase(
         "tunnel protocol differs between clusters",
         lambda w: w.edit(
             "components", "datapaths", lambda d: replace(d, encapsulation="geneve", port=6081), where(region=NORTH)
@@ -482,7 +482,7 @@ CONTROL_PLANE = [
         ("MESH-CP-014", "NET-MTU-006"),
         ("all 3 nodes of northeurope", "tunnel vxlan port 8472", "tunnel geneve port 6081"),
     ),
-    Fault(
+    FaultCase(
         "version skew",
         lambda w: w.edit(
             "components", "components", lambda c: replace(c, version="1.14.9"), where(region=NORTH, name="cilium")
@@ -490,7 +490,7 @@ CONTROL_PLANE = [
         ("MESH-CP-014",),
         ("1.14.9 in northeurope", "1.16.5 in eastus and westus"),
     ),
-    Fault(
+    FaultCase(
         "health probe fails",
         lambda w: w.edit(
             "federation",
@@ -501,13 +501,13 @@ CONTROL_PLANE = [
         ("MESH-CP-015",),
         ("-> westus/crdb-westus-node3", "not reachable: connection timed out", "TCP 4240"),
     ),
-    Fault(
+    FaultCase(
         "health of a node is not probed",
-        lambda w: w.edit("federation", "health", gone, where(node=NODE, name=OTHER)),
+        lambda w: w.edit("federation", "health", remove_item, where(node=NODE, name=OTHER)),
         ("MESH-CP-015",),
         (NODE, "not a probe target"),
     ),
-    Fault(
+    FaultCase(
         "second CNI's interface",
         lambda w: w.edit(
             "components", "datapaths", lambda d: replace(d, foreign_devices=("flannel.1",)), where(node=NODE)
@@ -515,7 +515,7 @@ CONTROL_PLANE = [
         ("MESH-CP-017",),
         (NODE, "flannel.1"),
     ),
-    Fault(
+    FaultCase(
         "second CNI's pod",
         lambda w: w.add(
             "inventory",
@@ -525,7 +525,7 @@ CONTROL_PLANE = [
         ("MESH-CP-017", "NET-MTU-011"),
         ("a pod of Flannel",),
     ),
-    Fault(
+    FaultCase(
         "k3s with its default network",
         lambda w: w.edit(
             "inventory",
@@ -536,7 +536,7 @@ CONTROL_PLANE = [
         ("MESH-CP-017", "NET-MTU-011"),
         ("--flannel-backend=none", "--disable-network-policy"),
     ),
-    Fault(
+    FaultCase(
         "global service of the database",
         lambda w: w.add(
             "federation", "services", GlobalService(EAST, EAST, "cockroachdb", ((cluster(EAST), 1), (cluster(WEST), 1)))
@@ -544,7 +544,7 @@ CONTROL_PLANE = [
         ("MESH-CP-018",),
         ("service eastus/cockroachdb in eastus", "the Service is global"),
     ),
-    Fault(
+    FaultCase(
         "global service in one cluster only",
         lambda w: w.edit(
             "federation", "services", lambda s: replace(s, backends=((cluster(EAST), 2),)), where(region=EAST)
@@ -552,7 +552,7 @@ CONTROL_PLANE = [
         ("MESH-CP-018",),
         ("demo/front in eastus", "crdb-cilium-eastus only"),
     ),
-    Fault(
+    FaultCase(
         "server is not a voter",
         lambda w: w.edit(
             "inventory",
@@ -563,15 +563,15 @@ CONTROL_PLANE = [
         ("MESH-CP-019",),
         (NODE, "EtcdIsVoter is False", "2 voting members, 2 of them Ready, 2 needed"),
     ),
-    Fault(
+    FaultCase(
         "member not Ready",
         lambda w: w.edit("inventory", "nodes", lambda n: replace(n, ready=False), where(name=NODE)),
         ("MESH-CP-019", "NET-ADDR-013"),
         ("3 voting members, 2 of them Ready, 2 needed",),
     ),
-    Fault(
+    FaultCase(
         "UDP loss with a healthy control plane",
-        lambda w: lose(
+        lambda w: fail_probes(
             w,
             lambda s, t, p: (
                 not s.on_host and s.region != t.region and t.node == OTHER and p.protocol is ProbeProtocol.UDP
@@ -591,14 +591,14 @@ def test_healthy_mesh_meets_all():
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name.replace(" ", "-"))
 def test_fault_violates_only_expected_requirements(fault):
-    results = verdicts(fault.break_it(PERFECT))
-    assert having(Outcome.VIOLATED, results) == set(fault.violates)
+    results = verdicts(fault.inject(PERFECT))
+    assert ids_with_outcome(Outcome.VIOLATED, results) == set(fault.violates)
     findings = results[fault.violates[0]].findings
     assert len(findings) <= 24
     text = "\n".join(
         f"{finding.subject}: {finding.expected}; {finding.observed}; {finding.cause}" for finding in findings
     )
-    assert [fragment for fragment in fault.says if fragment not in text] == []
+    assert [fragment for fragment in fault.messages if fragment not in text] == []
 
 
 def test_pending_cluster_id_change_is_violated():
@@ -619,14 +619,14 @@ def test_cluster_name_defaults_to_region():
 
 
 def test_cached_entries_are_not_foreign():
-    world = PERFECT.add("federation", "contents", StoreContent(EAST, cluster(WEST), "nodes", 3, cached=True))
+    world = PERFECT.add("federation", "contents", DatastoreContent(EAST, cluster(WEST), "nodes", 3, cached=True))
     assert verdicts(world)["MESH-CP-003"].outcome is Outcome.MET
 
 
 def test_ignores_configuration_for_local_cluster():
-    local = RemoteSetting(EAST, cluster(EAST), "127.0.0.1", 2379)
+    local = RemoteClusterConfig(EAST, cluster(EAST), "127.0.0.1", 2379)
     results = verdicts(PERFECT.add("federation", "settings", local))
-    assert having(Outcome.VIOLATED, results) == set()
+    assert ids_with_outcome(Outcome.VIOLATED, results) == set()
 
 
 def test_unresolved_host_is_violated_only_if_disconnected():
@@ -645,9 +645,9 @@ def test_accepts_exchanged_cas():
     assert verdicts(world)["MESH-CP-007"].outcome is Outcome.MET
 
 
-@pytest.mark.parametrize("wanted", [1, 2])
-def test_single_ready_kvstore_replica_is_violated(wanted):
-    world = components(lambda c: replace(c, wanted=wanted, ready=1), name="clustermesh-apiserver")(PERFECT)
+@pytest.mark.parametrize("desired", [1, 2])
+def test_single_ready_kvstore_replica_is_violated(desired):
+    world = components(lambda c: replace(c, desired=desired, ready=1), name="clustermesh-apiserver")(PERFECT)
     verdict = verdicts(replace(world, plan=replace(world.plan, waivers=())))["NET-ROUTE-004"]
     assert verdict.outcome is Outcome.VIOLATED
     assert len(verdict.findings) == 3
@@ -661,11 +661,11 @@ def test_minor_version_skew_warns():
 
 
 def test_not_tested_without_global_services():
-    assert verdicts(PERFECT.edit("federation", "services", gone))["MESH-CP-018"].outcome is Outcome.NOT_TESTED
+    assert verdicts(PERFECT.edit("federation", "services", remove_item))["MESH-CP-018"].outcome is Outcome.NOT_TESTED
 
 
 def test_missing_cache_ttl_warns():
-    world = PERFECT.edit("federation", "services", lambda s: replace(s, keeps_lost=True), where(region=EAST))
+    world = PERFECT.edit("federation", "services", lambda s: replace(s, keeps_stale_backends=True), where(region=EAST))
     verdict = verdicts(world)["MESH-CP-018"]
     assert verdict.outcome is Outcome.MET
     assert any("clustermesh-cache-ttl is not set in eastus" in warning for warning in verdict.warnings)

@@ -7,11 +7,11 @@ from dataclasses import fields, replace
 import pytest
 
 from analysis.core.verdict import Outcome
-from analysis.facts import Access, Credential, Gap, ProbeOutcome
+from analysis.facts import AccessKind, CredentialKind, Gap, ProbeOutcome
 from tests.unit.analysis.cilium_world import cluster, perfect_cilium
-from tests.unit.analysis.judges import having, verdicts
+from tests.unit.analysis.judges import ids_with_outcome, verdicts
 from tests.unit.analysis.test_gaps import without_facts
-from tests.unit.analysis.world import gone, where
+from tests.unit.analysis.world import remove_item, where
 
 PERFECT = perfect_cilium()
 NODE = "crdb-eastus-node2"
@@ -20,8 +20,8 @@ AGENT_GAP = Gap("eastus", f"node {NODE}: agent", "exec: container not running")
 
 def inconclusive(world):
     results = verdicts(world)
-    assert having(Outcome.VIOLATED, results) == set()
-    return having(Outcome.INCONCLUSIVE, results)
+    assert ids_with_outcome(Outcome.VIOLATED, results) == set()
+    return ids_with_outcome(Outcome.INCONCLUSIVE, results)
 
 
 def test_no_facts():
@@ -35,7 +35,7 @@ def test_no_facts():
 def test_unresponsive_agent():
     world = PERFECT.add("federation", "gaps", AGENT_GAP)
     for family in ("remotes", "nodes", "identities", "health", "connects"):
-        world = world.edit("federation", family, gone, where(node=NODE))
+        world = world.edit("federation", family, remove_item, where(node=NODE))
     assert inconclusive(world) >= {
         "NET-ROUTE-006",
         "NET-ROUTE-015",
@@ -48,8 +48,8 @@ def test_unresponsive_agent():
 
 
 def test_missing_agent_status():
-    world = PERFECT.edit("components", "components", gone, where(name=f"cilium-agent on {NODE}")).edit(
-        "components", "datapaths", gone, where(node=NODE)
+    world = PERFECT.edit("components", "components", remove_item, where(name=f"cilium-agent on {NODE}")).edit(
+        "components", "datapaths", remove_item, where(node=NODE)
     )
     assert inconclusive(world) == {"NET-ROUTE-005", "MESH-CP-014", "MESH-CP-017"}
 
@@ -57,11 +57,11 @@ def test_missing_agent_status():
 @pytest.mark.parametrize(
     ("credential", "access", "expected"),
     [
-        (Credential.REMOTE, Access.READ, {"MESH-CP-004", "MESH-CP-005"}),
-        (Credential.REMOTE, Access.WRITE, {"MESH-CP-004"}),
-        (Credential.NONE, Access.CONNECT, {"MESH-CP-005"}),
-        (Credential.FOREIGN, Access.CONNECT, {"MESH-CP-005"}),
-        (Credential.PLAIN, Access.CONNECT, {"MESH-CP-005"}),
+        (CredentialKind.REMOTE, AccessKind.READ, {"MESH-CP-004", "MESH-CP-005"}),
+        (CredentialKind.REMOTE, AccessKind.WRITE, {"MESH-CP-004"}),
+        (CredentialKind.NONE, AccessKind.CONNECT, {"MESH-CP-005"}),
+        (CredentialKind.UNTRUSTED, AccessKind.CONNECT, {"MESH-CP-005"}),
+        (CredentialKind.PLAINTEXT, AccessKind.CONNECT, {"MESH-CP-005"}),
     ],
 )
 def test_failed_access_attempt(credential, access, expected):
@@ -79,7 +79,7 @@ def test_rejection_needs_positive_control():
         "federation",
         "trials",
         lambda t: replace(t, allowed=False),
-        where(region="westus", credential=Credential.REMOTE, access=Access.READ),
+        where(region="westus", credential=CredentialKind.REMOTE, access=AccessKind.READ),
     )
     results = verdicts(world)
     assert results["MESH-CP-004"].outcome is Outcome.VIOLATED
@@ -146,13 +146,13 @@ def test_no_judge_crashes_on_missing_fact():
         facts = getattr(PERFECT, family)
         for part in fields(facts):
             for item in getattr(facts, part.name)[:2]:
-                verdicts(PERFECT.edit(family, part.name, gone, lambda candidate, item=item: candidate is item))
+                verdicts(PERFECT.edit(family, part.name, remove_item, lambda candidate, item=item: candidate is item))
 
 
 def test_cluster_without_remotes_is_violated():
     world = PERFECT
     for family in ("remotes", "settings", "nodes"):
-        world = world.edit("federation", family, gone, where(region="eastus"))
+        world = world.edit("federation", family, remove_item, where(region="eastus"))
     results = verdicts(world)
     assert results["MESH-CP-002"].outcome is Outcome.VIOLATED
     assert results["MESH-CP-008"].outcome is Outcome.VIOLATED
@@ -161,7 +161,7 @@ def test_cluster_without_remotes_is_violated():
 
 
 def test_unparsed_agent_connections():
-    world = PERFECT.edit("federation", "remotes", gone, where(node=NODE))
+    world = PERFECT.edit("federation", "remotes", remove_item, where(node=NODE))
     assert verdicts(world)["NET-ROUTE-006"].outcome is Outcome.VIOLATED
     world = world.add("federation", "gaps", Gap("eastus", f"node {NODE}: connections", "not understood", ("remotes",)))
     assert inconclusive(world) >= {"NET-ROUTE-006"}
@@ -170,7 +170,7 @@ def test_unparsed_agent_connections():
 @pytest.mark.parametrize("criteria", [{}, {"remote": cluster("westus")}], ids=["all-remotes", "one-remote"])
 def test_unreported_connection_is_not_unconfigured(criteria):
     """The configuration exists, but neither agents nor Typha's log report the connection."""
-    world = PERFECT.edit("federation", "remotes", gone, where(region="eastus", **criteria))
+    world = PERFECT.edit("federation", "remotes", remove_item, where(region="eastus", **criteria))
     assert verdicts(world)["MESH-CP-002"].outcome is Outcome.VIOLATED
     world = world.add("federation", "gaps", Gap("eastus", "connections", "no answer", ("remotes",)))
     assert verdicts(world)["MESH-CP-002"].outcome is Outcome.INCONCLUSIVE
@@ -187,12 +187,14 @@ def test_gap_affects_only_its_parts():
 
 
 def test_tunnel_map_without_kernel_routes():
-    world = PERFECT.edit("forwarding", "routes", gone, lambda route: route.node == NODE and not route.tunnel_endpoints)
+    world = PERFECT.edit(
+        "forwarding", "routes", remove_item, lambda route: route.node == NODE and not route.tunnel_endpoints
+    )
     assert verdicts(world)["NET-ROUTE-011"].outcome is Outcome.INCONCLUSIVE
 
 
 def test_port_conflict_needs_configurations():
-    world = PERFECT.edit("federation", "settings", gone, where(region="eastus"))
+    world = PERFECT.edit("federation", "settings", remove_item, where(region="eastus"))
     world = world.add("federation", "gaps", Gap("eastus", "settings", "timed out", ("settings",)))
     assert verdicts(world)["MESH-CP-013"].outcome is Outcome.INCONCLUSIVE
 

@@ -9,25 +9,25 @@ import pytest
 
 from analysis.core.verdict import Outcome
 from analysis.facts import (
-    Block,
-    Endpoint,
+    AddressPool,
+    BgpPeering,
+    BgpSession,
     FibRoute,
     FilterSet,
+    IpamBlock,
     Node,
     NodeOverride,
-    Peering,
     Pod,
-    Pool,
     Probe,
+    ProbeEndpoint,
     ProbeOutcome,
     ProbeProtocol,
     RibRoute,
-    Session,
 )
-from tests.unit.analysis.judges import Fault, having, verdicts
-from tests.unit.analysis.world import TUNNEL, address, gone, lose, network, perfect, where
+from tests.unit.analysis.judges import FaultCase, ids_with_outcome, verdicts
+from tests.unit.analysis.world import TUNNEL, address, fail_probes, healthy_world, network, remove_item, where
 
-PERFECT = perfect()
+HEALTHY = healthy_world()
 EAST, OHIO, WEST = "us-east-1", "us-east-2", "us-west-1"
 OHIO_BLOCK, OHIO_OWNER = network("192.168.64.128/26"), address("10.1.1.11")
 OHIO_REFLECTOR, EAST_REFLECTOR = address("10.1.1.10"), address("10.0.1.10")
@@ -43,18 +43,20 @@ def fib(change, **attributes):
     return lambda w: w.edit("forwarding", "routes", change, where(**attributes))
 
 
-def on_pods(test: Callable[[Endpoint, Endpoint, Probe], bool]) -> Callable[[Endpoint, Endpoint, Probe], bool]:
+def on_pods(
+    test: Callable[[ProbeEndpoint, ProbeEndpoint, Probe], bool],
+) -> Callable[[ProbeEndpoint, ProbeEndpoint, Probe], bool]:
     return lambda s, t, p: not s.on_host and test(s, t, p)
 
 
 ADDRESSING = [
-    Fault(
+    FaultCase(
         "VPCs overlap",
         lambda w: w.edit("networks", "networks", lambda n: replace(n, cidr=network("10.0.0.0/8")), where(region=WEST)),
         ("NET-ADDR-001", "NET-ADDR-002"),
         ("us-west-1", "10.0.0.0/8 and 10.0.0.0/16 overlap"),
     ),
-    Fault(
+    FaultCase(
         "node subnet missing",
         lambda w: w.edit(
             "networks", "networks", lambda n: replace(n, subnets=(network("10.2.9.0/24"),)), where(region=WEST)
@@ -62,7 +64,7 @@ ADDRESSING = [
         ("NET-ADDR-002",),
         ("us-west-1", "10.2.9.0/24"),
     ),
-    Fault(
+    FaultCase(
         "subnet outside its VPC",
         lambda w: w.edit(
             "networks",
@@ -73,15 +75,17 @@ ADDRESSING = [
         ("NET-ADDR-002",),
         ("10.9.9.0/24", "outside"),
     ),
-    Fault(
+    FaultCase(
         "overlapping pools",
         lambda w: w.add(
-            "addressing", "pools", Pool(EAST, "greedy", network("192.168.64.0/19"), False, False, "vxlan", "always", 26)
+            "addressing",
+            "pools",
+            AddressPool(EAST, "greedy", network("192.168.64.0/19"), False, False, "vxlan", "always", 26),
         ),
         ("NET-ADDR-003", "NET-ADDR-005"),
         ("greedy", "us-east-2", "192.168.64.0/18 and 192.168.64.0/19 overlap"),
     ),
-    Fault(
+    FaultCase(
         "service CIDR advertised twice",
         lambda w: w.edit(
             "configuration",
@@ -92,15 +96,17 @@ ADDRESSING = [
         ("NET-ADDR-004", "NET-ADDR-005"),
         ("us-east-1", "us-east-2", "172.20.0.0/16"),
     ),
-    Fault(
+    FaultCase(
         "pod CIDR inside a node CIDR",
         lambda w: w.add(
-            "addressing", "pools", Pool(EAST, "odd", network("10.2.1.128/25"), False, False, "vxlan", "always", 26)
+            "addressing",
+            "pools",
+            AddressPool(EAST, "odd", network("10.2.1.128/25"), False, False, "vxlan", "always", 26),
         ),
         ("NET-ADDR-005",),
         ("node CIDR of us-west-1", "pod CIDR of us-east-1", "10.2.1.128/25"),
     ),
-    Fault(
+    FaultCase(
         "pod outside the pool",
         lambda w: w.add(
             "inventory",
@@ -110,7 +116,7 @@ ADDRESSING = [
         ("NET-ADDR-006",),
         ("default/early-bird", "us-east-2-node-2", "10.42.0.7", "192.168.64.0/18"),
     ),
-    Fault(
+    FaultCase(
         "kube-dns at another address",
         lambda w: w.edit(
             "inventory",
@@ -121,13 +127,13 @@ ADDRESSING = [
         ("NET-ADDR-007",),
         ("kube-dns", "172.22.0.10", "172.22.0.11"),
     ),
-    Fault(
+    FaultCase(
         "no kube-dns",
-        lambda w: w.edit("inventory", "services", gone, where(region=WEST, name="kube-dns")),
+        lambda w: w.edit("inventory", "services", remove_item, where(region=WEST, name="kube-dns")),
         ("NET-ADDR-007",),
         ("us-west-1", "Service not found"),
     ),
-    Fault(
+    FaultCase(
         "ClusterIP outside the service CIDR",
         lambda w: w.edit(
             "inventory",
@@ -138,33 +144,33 @@ ADDRESSING = [
         ("NET-ADDR-007",),
         ("default/kubernetes", "172.20.0.0/16", "10.96.0.1"),
     ),
-    Fault(
+    FaultCase(
         "node in another region's subnet",
         lambda w: w.add("inventory", "nodes", Node(EAST, "us-east-1-node-9", address("10.1.1.99"), True)).edit(
-            "inventory", "nodes", gone, where(name="us-east-1-node-4")
+            "inventory", "nodes", remove_item, where(name="us-east-1-node-4")
         ),
         ("NET-ADDR-008", "NET-ROUTE-005", "NET-ROUTE-009", "MESH-CP-016"),
         ("us-east-1-node-9", "10.0.1.0/24", "10.1.1.99", "us-east-2"),
     ),
-    Fault(
+    FaultCase(
         "block from another cluster's CIDR",
-        lambda w: w.add("addressing", "blocks", Block(EAST, network("192.168.100.0/26"), "us-east-1-node-2")),
+        lambda w: w.add("addressing", "blocks", IpamBlock(EAST, network("192.168.100.0/26"), "us-east-1-node-2")),
         ("NET-ADDR-009",),
         ("192.168.100.0/26", "us-east-1-node-2", "pod CIDR 192.168.64.0/18 of us-east-2"),
     ),
-    Fault(
+    FaultCase(
         "block owned twice",
-        lambda w: w.add("addressing", "blocks", Block(OHIO, OHIO_BLOCK, "us-east-2-node-4")),
+        lambda w: w.add("addressing", "blocks", IpamBlock(OHIO, OHIO_BLOCK, "us-east-2-node-4")),
         ("NET-ADDR-010",),
         ("192.168.64.128/26", "us-east-2-node-2 and us-east-2-node-4"),
     ),
-    Fault(
+    FaultCase(
         "block of the wrong size",
-        lambda w: w.add("addressing", "blocks", Block(WEST, network("192.168.190.0/24"), None)),
+        lambda w: w.add("addressing", "blocks", IpamBlock(WEST, network("192.168.190.0/24"), None)),
         ("NET-ADDR-011",),
         ("192.168.190.0/24", "/26", "/24"),
     ),
-    Fault(
+    FaultCase(
         "pool with another block size",
         lambda w: w.edit(
             "addressing", "pools", lambda p: replace(p, block_size=24), where(region=EAST, name="default-ipv4-ippool")
@@ -172,15 +178,15 @@ ADDRESSING = [
         ("NET-ADDR-011",),
         ("default-ipv4-ippool", "/24"),
     ),
-    Fault(
+    FaultCase(
         "node missing",
-        lambda w: w.edit("inventory", "nodes", gone, where(name="us-west-1-node-4")).edit(
-            "addressing", "blocks", gone, where(node="us-west-1-node-4")
+        lambda w: w.edit("inventory", "nodes", remove_item, where(name="us-west-1-node-4")).edit(
+            "addressing", "blocks", remove_item, where(node="us-west-1-node-4")
         ),
         ("NET-ADDR-013", "NET-ROUTE-009", "NET-ROUTE-016", "MESH-CP-016"),
         ("us-west-1", "4 nodes", "3 nodes registered"),
     ),
-    Fault(
+    FaultCase(
         "node not ready",
         lambda w: w.edit("inventory", "nodes", lambda n: replace(n, ready=False), where(name="us-west-1-node-4")),
         ("NET-ADDR-013",),
@@ -189,41 +195,41 @@ ADDRESSING = [
 ]
 
 SESSIONS = [
-    Fault(
+    FaultCase(
         "wrong AS of a cluster",
         lambda w: w.edit("configuration", "identities", lambda i: replace(i, as_number=64999), where(region=OHIO)),
         ("NET-ROUTE-001",),
         ("us-east-2", "AS 64513", "AS 64999"),
     ),
-    Fault(
+    FaultCase(
         "AS of another cluster",
         lambda w: w.edit("configuration", "identities", lambda i: replace(i, as_number=64512), where(region=OHIO)),
         ("NET-ROUTE-001",),
         ("us-east-2", "AS 64513", "AS 64512"),
     ),
-    Fault(
+    FaultCase(
         "AS of one node",
         lambda w: w.add("configuration", "node_overrides", NodeOverride(OHIO, "us-east-2-node-3", 64999)),
         ("NET-ROUTE-001",),
         ("us-east-2-node-3", "overridden with AS 64999"),
     ),
-    Fault(
+    FaultCase(
         "full mesh on",
         lambda w: w.edit("configuration", "identities", lambda i: replace(i, full_node_mesh=True), where(region=OHIO)),
         ("NET-ROUTE-002",),
         ("us-east-2", "node-to-node mesh"),
     ),
-    Fault(
+    FaultCase(
         "mesh sessions left",
         lambda w: w.add(
             "routing",
             "sessions",
-            Session(EAST, "us-east-1-node-2", "Mesh_10_0_1_12", address("10.0.1.12"), 64512, "Established"),
+            BgpSession(EAST, "us-east-1-node-2", "Mesh_10_0_1_12", address("10.0.1.12"), 64512, "Established"),
         ),
         ("NET-ROUTE-002", "MESH-CP-016"),
         ("us-east-1-node-2", "1 mesh session"),
     ),
-    Fault(
+    FaultCase(
         "duplicate cluster id",
         lambda w: w.edit(
             "configuration",
@@ -234,48 +240,48 @@ SESSIONS = [
         ("NET-ROUTE-003",),
         ("us-east-2-node-1", "244.0.0.2", "244.0.0.1"),
     ),
-    Fault(
+    FaultCase(
         "reflector without cluster id",
-        lambda w: w.edit("configuration", "node_overrides", gone, where(node="us-east-2-node-1")),
+        lambda w: w.edit("configuration", "node_overrides", remove_item, where(node="us-east-2-node-1")),
         ("NET-ROUTE-003",),
         ("us-east-2-node-1", "no cluster id"),
     ),
-    Fault(
+    FaultCase(
         "session down",
         session_end("us-east-1-node-3", "10.0.1.10", state="Active", error="Socket: Connection timed out"),
         ("NET-ROUTE-005", "MESH-CP-015"),
         ("us-east-1-node-3 -> us-east-1-node-1 (10.0.1.10)", "Active (Socket: Connection timed out)", "TCP 179"),
     ),
-    Fault(
+    FaultCase(
         "session down, reported only by the reflector",
         lambda w: session_end("us-east-1-node-1", "10.0.1.12", state="Connect")(
-            w.edit("routing", "sessions", gone, where(node="us-east-1-node-3")).edit(
+            w.edit("routing", "sessions", remove_item, where(node="us-east-1-node-3")).edit(
                 "routing", "routes", lambda r: r, where(node="us-east-1-node-3")
             )
         ),
         ("NET-ROUTE-005", "MESH-CP-015"),
         ("us-east-1-node-3", "us-east-1-node-1"),
     ),
-    Fault(
+    FaultCase(
         "reflector lost",
         lambda w: w.edit(
             "routing",
             "sessions",
             lambda s: replace(s, state="Connect", error="BGP Error: Hold timer expired"),
             where(peer_address=EAST_REFLECTOR),
-        ).edit("routing", "sessions", gone, where(node="us-east-1-node-1")),
+        ).edit("routing", "sessions", remove_item, where(node="us-east-1-node-1")),
         ("NET-ROUTE-005", "NET-ROUTE-006", "MESH-CP-015"),
         ("us-east-1-node-2, us-east-1-node-3 and us-east-1-node-4 -> us-east-1-node-1", "Hold timer expired"),
     ),
-    Fault(
+    FaultCase(
         "peering gone",
-        lambda w: w.edit("routing", "sessions", gone, where(node="us-east-1-node-1", peer_address=OHIO_REFLECTOR)).edit(
-            "configuration", "peerings", gone, where(region=EAST, name="remote-rr-us-east-2")
-        ),
+        lambda w: w.edit(
+            "routing", "sessions", remove_item, where(node="us-east-1-node-1", peer_address=OHIO_REFLECTOR)
+        ).edit("configuration", "peerings", remove_item, where(region=EAST, name="remote-rr-us-east-2")),
         ("NET-ROUTE-006", "NET-ROUTE-007"),
         ("us-east-1-node-1 -> us-east-2-node-1 (10.1.1.10)", "no BGPPeer of us-east-1 selects these two nodes"),
     ),
-    Fault(
+    FaultCase(
         "wrong AS of a peering",
         lambda w: w.edit(
             "routing",
@@ -291,19 +297,19 @@ SESSIONS = [
         ("NET-ROUTE-006", "MESH-CP-015"),
         ("configured for AS 64999", "the peer ASN is 64999, but 64513 is planned"),
     ),
-    Fault(
+    FaultCase(
         "peer refuses our AS",
         session_end("us-east-2-node-1", "10.0.1.10", state="Idle", error="Received: Bad peer AS"),
         ("NET-ROUTE-006", "MESH-CP-015"),
         ("us-east-2-node-1 -> us-east-1-node-1", "ASN mismatch between the peers"),
     ),
-    Fault(
+    FaultCase(
         "session administratively down",
         session_end("us-west-1-node-1", "10.1.1.10", state="Down"),
         ("NET-ROUTE-006", "MESH-CP-015"),
         ("us-west-1-node-1", "administratively down"),
     ),
-    Fault(
+    FaultCase(
         "peerIP of a dead reflector",
         lambda w: w.edit(
             "configuration",
@@ -314,7 +320,7 @@ SESSIONS = [
         ("NET-ROUTE-007", "MESH-CP-016"),
         ("remote-rr-us-east-2 of us-east-1", "10.1.1.99, which belongs to no node"),
     ),
-    Fault(
+    FaultCase(
         "peerIP of a client node",
         lambda w: w.edit(
             "configuration",
@@ -325,41 +331,41 @@ SESSIONS = [
         ("NET-ROUTE-007", "MESH-CP-016"),
         ("10.1.1.12 is node us-east-2-node-3, not a remote reflector",),
     ),
-    Fault(
+    FaultCase(
         "peerIP left empty",
-        lambda w: w.add("configuration", "peerings", Peering(WEST, "remote-rr-new", as_number=64515)),
+        lambda w: w.add("configuration", "peerings", BgpPeering(WEST, "remote-rr-new", as_number=64515)),
         ("NET-ROUTE-007",),
         ("remote-rr-new of us-west-1", "peerIP is empty"),
     ),
 ]
 
 ROUTES = [
-    Fault(
+    FaultCase(
         "route withdrawn on one node only",
-        fib(gone, node="us-west-1-node-2", prefix=OHIO_BLOCK),
+        fib(remove_item, node="us-west-1-node-2", prefix=OHIO_BLOCK),
         ("NET-ROUTE-008",),
         ("us-west-1-node-2 -> 192.168.64.128/26 (us-east-2-node-2)", "no route", "in BIRD's RIB but not in the FIB"),
     ),
-    Fault(
+    FaultCase(
         "block not announced",
         lambda w: w.edit(
-            "forwarding", "routes", gone, lambda r: r.prefix == OHIO_BLOCK and r.region != OHIO and r.gateways
-        ).edit("routing", "routes", gone, where(prefix=OHIO_BLOCK, from_bgp=True)),
+            "forwarding", "routes", remove_item, lambda r: r.prefix == OHIO_BLOCK and r.region != OHIO and r.gateways
+        ).edit("routing", "routes", remove_item, where(prefix=OHIO_BLOCK, from_bgp=True)),
         ("NET-ROUTE-008",),
         ("all 4 nodes of us-east-1", "all 4 nodes of us-west-1", "us-east-2-node-2 does not advertise the block"),
     ),
-    Fault(
+    FaultCase(
         "two clusters exchange nothing",
         lambda w: w.edit(
             "forwarding",
             "routes",
-            gone,
+            remove_item,
             lambda r: r.region == EAST and r.prefix.subnet_of(network("192.168.64.0/18")) and r.protocol == "bird",
-        ).edit("routing", "routes", gone, where(region=EAST, as_path=(64513,))),
+        ).edit("routing", "routes", remove_item, where(region=EAST, as_path=(64513,))),
         ("NET-ROUTE-008",),
         ("all 4 nodes of us-east-1 -> all 4 blocks of us-east-2", "us-east-1 receives no routes from us-east-2"),
     ),
-    Fault(
+    FaultCase(
         "unreachable route",
         fib(
             lambda r: replace(r, kind="unreachable", gateways=(), tunnel_endpoints=()),
@@ -369,7 +375,7 @@ ROUTES = [
         ("NET-ROUTE-008",),
         ("us-west-1-node-2", "an unreachable route", "cannot resolve"),
     ),
-    Fault(
+    FaultCase(
         "part of a block blackholed",
         lambda w: w.add(
             "forwarding",
@@ -379,7 +385,7 @@ ROUTES = [
         ("NET-ROUTE-008",),
         ("us-west-1-node-2", "192.168.64.128/26", "a blackhole route"),
     ),
-    Fault(
+    FaultCase(
         "next hop rewritten to the reflector",
         lambda w: w.edit(
             "forwarding",
@@ -395,7 +401,7 @@ ROUTES = [
         ("NET-ROUTE-009",),
         ("all 4 nodes of us-east-1", "us-east-2-node-1 (10.1.1.10)", "keepOriginalNextHop"),
     ),
-    Fault(
+    FaultCase(
         "more specific hijack",
         lambda w: w.add(
             "forwarding",
@@ -428,7 +434,7 @@ ROUTES = [
         ("NET-ROUTE-009", "NET-ROUTE-016"),
         ("more specific route 192.168.64.128/27 has next hop us-east-1-node-2 (10.0.1.11)",),
     ),
-    Fault(
+    FaultCase(
         "stale route in the kernel",
         lambda w: w.add(
             "forwarding",
@@ -446,7 +452,7 @@ ROUTES = [
         ("NET-ROUTE-009",),
         ("us-west-1-node-2 -> 192.168.99.0/26", "10.1.1.99 (not a node)", "stale"),
     ),
-    Fault(
+    FaultCase(
         "route bypasses the tunnel",
         fib(
             lambda r: replace(r, gateways=((address("10.2.1.1"), "eth0"),), tunnel_endpoints=()),
@@ -456,7 +462,7 @@ ROUTES = [
         ("NET-ROUTE-010", "NET-ROUTE-009"),
         ("us-west-1-node-2", "output device eth0"),
     ),
-    Fault(
+    FaultCase(
         "service CIDR not advertised",
         lambda w: w.edit(
             "configuration", "identities", lambda i: replace(i, advertised_service_cidrs=()), where(region=OHIO)
@@ -464,13 +470,13 @@ ROUTES = [
         ("NET-ROUTE-011",),
         ("us-east-2", "172.21.0.0/16", "no service CIDR"),
     ),
-    Fault(
+    FaultCase(
         "service route missing",
-        fib(gone, node="us-west-1-node-3", prefix=network("172.21.0.0/16")),
+        fib(remove_item, node="us-west-1-node-3", prefix=network("172.21.0.0/16")),
         ("NET-ROUTE-011",),
         ("us-west-1-node-3 -> 172.21.0.0/16, service CIDR of us-east-2", "no route"),
     ),
-    Fault(
+    FaultCase(
         "service route to a wrong region",
         fib(
             lambda r: replace(r, tunnel_endpoints=(EAST_REFLECTOR,)),
@@ -480,7 +486,7 @@ ROUTES = [
         ("NET-ROUTE-011",),
         ("10.0.1.10, outside us-east-2",),
     ),
-    Fault(
+    FaultCase(
         "own service CIDR from BGP",
         lambda w: w.add(
             "forwarding",
@@ -495,13 +501,13 @@ ROUTES = [
         ("NET-ROUTE-012",),
         ("us-east-1-node-2 and us-east-1-node-3 -> 172.20.0.0/16",),
     ),
-    Fault(
+    FaultCase(
         "missing disabled pool",
-        lambda w: w.edit("addressing", "pools", gone, where(region=EAST, cidr=network("192.168.64.0/18"))),
+        lambda w: w.edit("addressing", "pools", remove_item, where(region=EAST, cidr=network("192.168.64.0/18"))),
         ("NET-ROUTE-013", "NET-ROUTE-014"),
         ("us-east-1: pool for 192.168.64.0/18, the pod CIDR of us-east-2", "IPPool not found"),
     ),
-    Fault(
+    FaultCase(
         "remote pool enabled",
         lambda w: w.edit(
             "addressing", "pools", lambda p: replace(p, disabled=False), where(region=EAST, name="fed-ipv4-us-east-2")
@@ -509,7 +515,7 @@ ROUTES = [
         ("NET-ROUTE-013", "NET-ADDR-003", "NET-ADDR-005"),
         ("fed-ipv4-us-east-2", "disabled: true", "enabled"),
     ),
-    Fault(
+    FaultCase(
         "remote pool not encapsulated",
         lambda w: w.edit(
             "addressing",
@@ -520,15 +526,17 @@ ROUTES = [
         ("NET-ROUTE-013",),
         ("vxlan always, as in the remote cluster", "none never"),
     ),
-    Fault(
+    FaultCase(
         "foreign disabled pool",
         lambda w: w.add(
-            "addressing", "pools", Pool(EAST, "old", network("192.168.200.0/24"), True, False, "vxlan", "always", 26)
+            "addressing",
+            "pools",
+            AddressPool(EAST, "old", network("192.168.200.0/24"), True, False, "vxlan", "always", 26),
         ),
         ("NET-ROUTE-013",),
         ("pool old, 192.168.200.0/24",),
     ),
-    Fault(
+    FaultCase(
         "NAT on a remote pool",
         lambda w: w.edit(
             "addressing",
@@ -539,7 +547,7 @@ ROUTES = [
         ("NET-ROUTE-014", "NET-ROUTE-013"),
         ("fed-ipv4-us-east-2", "natOutgoing: true"),
     ),
-    Fault(
+    FaultCase(
         "tunnel source missing",
         lambda w: w.edit(
             "configuration",
@@ -550,7 +558,7 @@ ROUTES = [
         ("NET-ROUTE-015",),
         ("us-east-1", "10.1.1.0/24, the node subnet of us-east-2"),
     ),
-    Fault(
+    FaultCase(
         "tunnel sources too wide",
         lambda w: w.edit(
             "configuration",
@@ -561,7 +569,7 @@ ROUTES = [
         ("NET-ROUTE-015",),
         ("us-east-1", "unplanned tunnel source 10.0.0.0/8"),
     ),
-    Fault(
+    FaultCase(
         "packet filter of one node out of date",
         lambda w: w.edit(
             "forwarding",
@@ -613,8 +621,8 @@ LEAKS = {
     "block announced by another cluster": ("192.168.128.128/26", "belongs to us-west-1", "AS 64513"),
 }
 EXCHANGE = [
-    *(Fault(name, leaked(prefix), ("NET-ROUTE-016",), tuple(texts)) for name, (prefix, *texts) in LEAKS.items()),
-    Fault(
+    *(FaultCase(name, leaked(prefix), ("NET-ROUTE-016",), tuple(texts)) for name, (prefix, *texts) in LEAKS.items()),
+    FaultCase(
         "transit through the third cluster",
         lambda w: w.edit(
             "routing",
@@ -627,44 +635,44 @@ EXCHANGE = [
     ),
 ]
 
-CROSSING = ("NET-POD-001", "NET-POD-002", "NET-POD-003")
+CROSS_CLUSTER = ("NET-POD-001", "NET-POD-002", "NET-POD-003")
 PODS = [
-    Fault(
+    FaultCase(
         "one direction between regions dropped",
-        lambda w: lose(w, on_pods(lambda s, t, p: s.region == EAST and t.region == OHIO)),
-        (*CROSSING, "NET-POD-005"),
+        lambda w: fail_probes(w, on_pods(lambda s, t, p: s.region == EAST and t.region == OHIO)),
+        (*CROSS_CLUSTER, "NET-POD-005"),
         ("all 4 pods of us-east-1 -> all 4 pods of us-east-2", "16 x no answer", "the reverse direction works"),
     ),
-    Fault(
+    FaultCase(
         "region cut off",
-        lambda w: lose(w, on_pods(lambda s, t, p: (s.region == WEST) != (t.region == WEST))),
-        (*CROSSING, "NET-POD-005"),
+        lambda w: fail_probes(w, on_pods(lambda s, t, p: (s.region == WEST) != (t.region == WEST))),
+        (*CROSS_CLUSTER, "NET-POD-005"),
         ("us-west-1", "node-to-node probes succeed"),
     ),
-    Fault(
+    FaultCase(
         "underlay between regions cut",
-        lambda w: lose(w, lambda s, t, p: {s.region, t.region} == {EAST, OHIO}),
-        (*CROSSING, "NET-POD-005"),
+        lambda w: fail_probes(w, lambda s, t, p: {s.region, t.region} == {EAST, OHIO}),
+        (*CROSS_CLUSTER, "NET-POD-005"),
         ("us-east-1", "us-east-2", "node-to-node probes also fail"),
     ),
-    Fault(
+    FaultCase(
         "one pair of nodes dropped",
-        lambda w: lose(w, on_pods(lambda s, t, p: {s.node, t.node} == {"us-east-1-node-2", "us-east-2-node-3"})),
-        (*CROSSING, "NET-POD-005"),
+        lambda w: fail_probes(w, on_pods(lambda s, t, p: {s.node, t.node} == {"us-east-1-node-2", "us-east-2-node-3"})),
+        (*CROSS_CLUSTER, "NET-POD-005"),
         ("pod on us-east-1-node-2 (192.168.0.130) -> pod on us-east-2-node-3 (192.168.64.194)",),
     ),
-    Fault(
+    FaultCase(
         "UDP only blocked",
-        lambda w: lose(
+        lambda w: fail_probes(
             w,
             on_pods(lambda s, t, p: p.protocol is ProbeProtocol.UDP and {s.region, t.region} == {EAST, WEST}),
         ),
         ("NET-POD-003",),
         ("us-east-1", "us-west-1", "the same pods connect over ICMP and TCP, which indicates a packet filter"),
     ),
-    Fault(
+    FaultCase(
         "TCP refused",
-        lambda w: lose(
+        lambda w: fail_probes(
             w,
             on_pods(
                 lambda s, t, p: (
@@ -676,24 +684,26 @@ PODS = [
         ("NET-POD-002",),
         ("-> pod on us-west-1-node-3 (192.168.128.194)", "refused"),
     ),
-    Fault(
+    FaultCase(
         "prohibited by ICMP",
-        lambda w: lose(
+        lambda w: fail_probes(
             w, on_pods(lambda s, t, p: s.region != t.region and s.node == "us-west-1-node-3"), ProbeOutcome.PROHIBITED
         ),
-        (*CROSSING, "NET-POD-005"),
+        (*CROSS_CLUSTER, "NET-POD-005"),
         (
             "pod on us-west-1-node-3 (192.168.128.194) -> all 4 pods of us-east-1 and all 4 pods of us-east-2",
             "prohibited",
         ),
     ),
-    Fault(
+    FaultCase(
         "intra-cluster traffic dropped",
-        lambda w: lose(w, on_pods(lambda s, t, p: s.region == t.region == EAST and t.node == "us-east-1-node-4")),
+        lambda w: fail_probes(
+            w, on_pods(lambda s, t, p: s.region == t.region == EAST and t.node == "us-east-1-node-4")
+        ),
         ("NET-POD-006",),
         ("-> pod on us-east-1-node-4 (192.168.1.2)", "3 x no answer"),
     ),
-    Fault(
+    FaultCase(
         "source NAT",
         lambda w: w.edit(
             "reachability",
@@ -709,7 +719,7 @@ PODS = [
         ("NET-POD-004",),
         ("pod on us-east-1-node-2 (192.168.0.130) -> us-east-2", "SNAT to its node IP"),
     ),
-    Fault(
+    FaultCase(
         "extra gateway hop",
         lambda w: w.edit(
             "reachability",
@@ -724,7 +734,7 @@ PODS = [
         ("NET-POD-007",),
         ("all 4 pods of us-east-1 -> all 4 pods of us-west-1", "TTL 60", "gateway"),
     ),
-    Fault(
+    FaultCase(
         "remote service unreachable",
         lambda w: w.edit(
             "paths", "services", lambda p: replace(p, outcome=ProbeOutcome.DROPPED), where(target_region=WEST)
@@ -732,25 +742,25 @@ PODS = [
         ("NET-POD-008",),
         ("kube-dns of us-west-1 (172.22.0.10:53)", "no answer over"),
     ),
-    Fault(
+    FaultCase(
         "egress dropped",
         lambda w: w.edit("paths", "egress", lambda p: replace(p, outcome=ProbeOutcome.DROPPED, seen_source=None)),
         ("NET-POD-009",),
         ("198.51.100.10:80", "no answer"),
     ),
-    Fault(
+    FaultCase(
         "pod address seen outside",
         lambda w: w.edit("paths", "egress", lambda p: replace(p, seen_source=p.source.address)),
         ("NET-POD-009",),
         ("no SNAT: the source address is the pod IP 192.168.0.66", "natOutgoing"),
     ),
-    Fault(
+    FaultCase(
         "another node's address seen outside",
         lambda w: w.edit("paths", "egress", lambda p: replace(p, seen_source=address("10.0.1.77"))),
         ("NET-POD-009",),
         ("SNAT to 10.0.1.77",),
     ),
-    Fault(
+    FaultCase(
         "slow pods",
         lambda w: w.edit(
             "performance", "pairs", lambda p: replace(p, pod_rtt=0.0101), where(source_region=EAST, target_region=WEST)
@@ -758,13 +768,13 @@ PODS = [
         ("NET-POD-012",),
         ("us-east-1 -> us-west-1", "pod RTT 10.10 ms", "overhead 9.70 ms"),
     ),
-    Fault(
+    FaultCase(
         "throttled pods",
         lambda w: w.edit("performance", "pairs", lambda p: replace(p, pod_throughput=2e8), where(target_region=WEST)),
         ("NET-POD-013",),
         ("us-east-1 -> us-west-1", "200 MB/s, 20%"),
     ),
-    Fault(
+    FaultCase(
         "leftover test pod",
         lambda w: w.add(
             "inventory",
@@ -780,15 +790,19 @@ FAULTS = [*ADDRESSING, *SESSIONS, *ROUTES, *EXCHANGE, *PODS]
 
 
 def test_healthy_mesh_has_no_violations():
-    results = verdicts(PERFECT)
-    assert set(results) - having(Outcome.MET, results) == having(Outcome.WAIVED, results) == {"NET-ROUTE-004"}
+    results = verdicts(HEALTHY)
+    assert (
+        set(results) - ids_with_outcome(Outcome.MET, results)
+        == ids_with_outcome(Outcome.WAIVED, results)
+        == {"NET-ROUTE-004"}
+    )
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name.replace(" ", "-"))
 def test_fault_violates_expected_requirements(fault):
-    results = verdicts(fault.break_it(PERFECT))
-    assert having(Outcome.VIOLATED, results) == set(fault.violates)
+    results = verdicts(fault.inject(HEALTHY))
+    assert ids_with_outcome(Outcome.VIOLATED, results) == set(fault.violates)
     findings = results[fault.violates[0]].findings
     assert len(findings) <= 24
     text = "\n".join(f"{item.subject}: {item.expected}; {item.observed}; {item.cause}" for item in findings)
-    assert [message for message in fault.says if message not in text] == []
+    assert [message for message in fault.messages if message not in text] == []

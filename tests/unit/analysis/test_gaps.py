@@ -9,9 +9,9 @@ import pytest
 from analysis.core.verdict import Outcome
 from analysis.facts import Gap, ProbeOutcome, ProbeProtocol
 from tests.unit.analysis.judges import JUDGES, verdicts
-from tests.unit.analysis.world import gone, perfect
+from tests.unit.analysis.world import healthy_world, remove_item
 
-PERFECT = perfect()
+HEALTHY = healthy_world()
 
 
 def without_facts(world):
@@ -36,7 +36,7 @@ def inconclusive(world):
 
 
 def test_empty_facts_are_inconclusive():
-    assert set(outcomes(without_facts(PERFECT)).values()) == {Outcome.INCONCLUSIVE}
+    assert set(outcomes(without_facts(HEALTHY)).values()) == {Outcome.INCONCLUSIVE}
 
 
 @pytest.mark.parametrize(
@@ -56,7 +56,7 @@ def test_empty_facts_are_inconclusive():
 )
 def test_api_error_is_inconclusive(family, area):
     gap = Gap("us-east-2", "ippools", "forbidden: cannot list resource")
-    world = PERFECT.add(family, "gaps", gap)
+    world = HEALTHY.add(family, "gaps", gap)
     assert area <= inconclusive(world)
     verdict = JUDGES[min(area)](world)
     assert "forbidden: cannot list resource" in verdict.observed
@@ -65,8 +65,8 @@ def test_api_error_is_inconclusive(family, area):
 
 def test_unobserved_bgp_client_is_inconclusive():
     world = (
-        PERFECT.edit("routing", "sessions", gone, lambda s: s.node == "us-east-1-node-3")
-        .edit("routing", "routes", gone, lambda r: r.node == "us-east-1-node-3")
+        HEALTHY.edit("routing", "sessions", remove_item, lambda s: s.node == "us-east-1-node-3")
+        .edit("routing", "routes", remove_item, lambda r: r.node == "us-east-1-node-3")
         .add("routing", "gaps", Gap("us-east-1", "node us-east-1-node-3: BGP sessions", "birdcl: connection refused"))
     )
     results = verdicts(world)
@@ -76,14 +76,14 @@ def test_unobserved_bgp_client_is_inconclusive():
 
 
 def test_unobserved_reflector_is_inconclusive():
-    world = PERFECT.edit("routing", "sessions", gone, lambda s: s.node == "us-east-1-node-1").edit(
-        "routing", "routes", gone, lambda r: r.node == "us-east-1-node-1"
+    world = HEALTHY.edit("routing", "sessions", remove_item, lambda s: s.node == "us-east-1-node-1").edit(
+        "routing", "routes", remove_item, lambda r: r.node == "us-east-1-node-1"
     )
     assert "NET-ROUTE-006" in inconclusive(world)
 
 
 def test_observed_node_without_sessions_is_violated():
-    world = PERFECT.edit("routing", "sessions", gone, lambda s: "us-east-1-node-3" in s.node)
+    world = HEALTHY.edit("routing", "sessions", remove_item, lambda s: "us-east-1-node-3" in s.node)
     verdict = verdicts(world)["NET-ROUTE-005"]
     assert verdict.outcome is Outcome.VIOLATED
     assert "session not configured" in verdict.observed
@@ -91,7 +91,7 @@ def test_observed_node_without_sessions_is_violated():
 
 
 def test_unobserved_fib_is_inconclusive():
-    world = PERFECT.edit("forwarding", "routes", gone, lambda r: r.node == "us-west-1-node-2")
+    world = HEALTHY.edit("forwarding", "routes", remove_item, lambda r: r.node == "us-west-1-node-2")
     assert inconclusive(world) == {
         "NET-ROUTE-008",
         "NET-ROUTE-009",
@@ -102,8 +102,11 @@ def test_unobserved_fib_is_inconclusive():
 
 
 def test_violation_takes_precedence_over_gaps():
-    world = PERFECT.edit("forwarding", "routes", gone, lambda r: r.node == "us-west-1-node-2").edit(
-        "forwarding", "routes", gone, lambda r: r.node == "us-east-1-node-2" and r.protocol == "bird" and r.gateways
+    world = HEALTHY.edit("forwarding", "routes", remove_item, lambda r: r.node == "us-west-1-node-2").edit(
+        "forwarding",
+        "routes",
+        remove_item,
+        lambda r: r.node == "us-east-1-node-2" and r.protocol == "bird" and r.gateways,
     )
     verdict = verdicts(world)["NET-ROUTE-008"]
     assert verdict.outcome is Outcome.VIOLATED
@@ -111,7 +114,7 @@ def test_violation_takes_precedence_over_gaps():
 
 
 def test_unresolved_tunnel_endpoint_is_inconclusive():
-    world = PERFECT.edit(
+    world = HEALTHY.edit(
         "forwarding",
         "routes",
         lambda r: replace(r, tunnel_endpoints=(None,)),
@@ -121,11 +124,11 @@ def test_unresolved_tunnel_endpoint_is_inconclusive():
 
 
 def test_unknown_device_is_inconclusive():
-    world = PERFECT.edit("forwarding", "links", gone, lambda link: link.node == "us-east-1-node-2")
+    world = HEALTHY.edit("forwarding", "links", remove_item, lambda link: link.node == "us-east-1-node-2")
     assert inconclusive(world) == {"NET-ROUTE-010", "NET-MTU-011"}
 
 
-def unwell(world, node, lost):
+def with_failed_control(world, node, lost):
     """Fail the positive control of a node's probe agent, and drop the probes that `lost` selects."""
     ends = world.reachability.endpoints
     index = next(i for i, end in enumerate(ends) if end.node == node and not end.on_host)
@@ -140,33 +143,33 @@ def unwell(world, node, lost):
 
 
 def test_loss_from_unhealthy_agent_is_inconclusive():
-    world = unwell(PERFECT, "us-east-1-node-2", lambda p, index: p.source == index)
+    world = with_failed_control(HEALTHY, "us-east-1-node-2", lambda p, index: p.source == index)
     assert {"NET-POD-001", "NET-POD-002", "NET-POD-003", "NET-POD-005", "NET-POD-006"} <= inconclusive(world)
 
 
 def test_loss_to_unhealthy_agent_is_inconclusive():
-    world = unwell(PERFECT, "us-east-1-node-2", lambda p, index: p.target == index)
+    world = with_failed_control(HEALTHY, "us-east-1-node-2", lambda p, index: p.target == index)
     assert {"NET-POD-001", "NET-POD-002", "NET-POD-003", "NET-POD-005", "NET-POD-006"} <= inconclusive(world)
 
 
 def test_failed_control_without_loss_is_conclusive():
     index = 0
-    world = PERFECT.edit(
+    world = HEALTHY.edit(
         "reachability", "agents", lambda a: replace(a, loopback_ok=False), lambda a: a.endpoint == index
     )
     assert inconclusive(world) == set()
 
 
 def test_agent_retry_is_only_a_warning():
-    world = PERFECT.edit("reachability", "agents", lambda a: replace(a, retries=2), lambda a: a.endpoint == 0)
+    world = HEALTHY.edit("reachability", "agents", lambda a: replace(a, retries=2), lambda a: a.endpoint == 0)
     verdict = verdicts(world)["NET-POD-001"]
     assert verdict.outcome is Outcome.MET
     assert [warning.endswith("was retried 2 times") for warning in verdict.warnings] == [True]
 
 
 def test_missing_agent_result_is_inconclusive():
-    ends = PERFECT.reachability.endpoints
-    world = PERFECT.edit(
+    ends = HEALTHY.reachability.endpoints
+    world = HEALTHY.edit(
         "reachability",
         "agents",
         lambda a: replace(a, loopback_ok=False, error="pod is gone"),
@@ -182,19 +185,19 @@ def test_missing_agent_result_is_inconclusive():
 
 
 def test_missing_probes_are_inconclusive():
-    ends = PERFECT.reachability.endpoints
-    world = PERFECT.edit(
+    ends = HEALTHY.reachability.endpoints
+    world = HEALTHY.edit(
         "reachability",
         "probes",
-        gone,
+        remove_item,
         lambda p: p.protocol is ProbeProtocol.UDP and ends[p.source].region == "us-east-1" and p.target == 5,
     )
     assert inconclusive(world) == {"NET-POD-003"}
 
 
 def test_node_without_probe_pod_is_inconclusive():
-    unprobed = next(i for i, end in enumerate(PERFECT.reachability.endpoints) if end.node == "us-west-1-node-4")
-    world = PERFECT.edit("reachability", "probes", gone, lambda p: unprobed in (p.source, p.target))
+    unprobed = next(i for i, end in enumerate(HEALTHY.reachability.endpoints) if end.node == "us-west-1-node-4")
+    world = HEALTHY.edit("reachability", "probes", remove_item, lambda p: unprobed in (p.source, p.target))
     assert "NET-POD-005" in inconclusive(world)
     verdict = verdicts(world)["NET-POD-005"]
     assert any(
@@ -203,14 +206,14 @@ def test_node_without_probe_pod_is_inconclusive():
 
 
 def test_service_and_egress_probe_errors_are_gaps():
-    world = PERFECT.edit(
+    world = HEALTHY.edit(
         "paths", "services", lambda p: replace(p, outcome=ProbeOutcome.INCONCLUSIVE, detail="agent died")
     ).edit("paths", "egress", lambda p: replace(p, outcome=ProbeOutcome.INCONCLUSIVE, detail="agent died"))
     assert inconclusive(world) == {"NET-POD-008", "NET-POD-009"}
 
 
 def test_sessions_without_reflector_are_inconclusive():
-    world = PERFECT.edit("inventory", "nodes", lambda n: replace(n, labels=()), lambda n: n.region == "us-east-2")
+    world = HEALTHY.edit("inventory", "nodes", lambda n: replace(n, labels=()), lambda n: n.region == "us-east-2")
     results = outcomes(world)
     assert {requirement for requirement, outcome in results.items() if outcome is Outcome.VIOLATED} == {
         "NET-ROUTE-003",

@@ -46,9 +46,9 @@ def test_every_requirement_has_a_check_wherever_it_applies(profile):
     fleet = Fleet(TOPOLOGIES[profile]("lab").plan, "lab", (), PROFILES[profile].capabilities | {Capability.DATABASE})
     known = load_catalogue()
     checked = {
-        name for _, _, (name,), needs in checks() if not known.get(name).unavailable(fleet, map(Capability, needs))
+        name for _, _, (name,), needs in checks() if not known.get(name).skip_verdict(fleet, map(Capability, needs))
     }
-    assert checked == {requirement.id for requirement in known.requirements if not requirement.unavailable(fleet)}
+    assert checked == {requirement.id for requirement in known.requirements if not requirement.skip_verdict(fleet)}
 
 
 def test_needs_markers_name_known_capabilities():

@@ -12,15 +12,15 @@ from hypothesis import strategies as st
 
 from analysis.core.plan import Encapsulation
 from analysis.core.verdict import Outcome
-from analysis.facts import Network, ProbeOutcome
-from tests.unit.analysis.judges import JUDGES, having, verdicts
-from tests.unit.analysis.test_faults import FAULTS, PERFECT
-from tests.unit.analysis.world import gone, perfect
+from analysis.facts import CloudVpc, ProbeOutcome
+from tests.unit.analysis.judges import JUDGES, ids_with_outcome, verdicts
+from tests.unit.analysis.test_faults import FAULTS, HEALTHY
+from tests.unit.analysis.world import healthy_world, remove_item
 
 ANY_FACTS = settings(max_examples=25, deadline=None, suppress_health_check=list(HealthCheck))
 FAMILIES = [
     family.name
-    for family in fields(PERFECT)
+    for family in fields(HEALTHY)
     if family.name not in ("plan", "federation")  # the Calico test mesh has no federation
 ]
 
@@ -44,7 +44,7 @@ def shuffled(world, seed):
 @ANY_FACTS
 @given(fault=st.sampled_from(FAULTS), seed=st.integers())
 def test_verdicts_ignore_fact_order(fault, seed):
-    world = fault.break_it(PERFECT)
+    world = fault.inject(HEALTHY)
     results, reordered = verdicts(world), verdicts(shuffled(world, seed))
     for requirement, verdict in results.items():
         assert reordered[requirement].outcome is verdict.outcome
@@ -55,10 +55,10 @@ def test_verdicts_ignore_fact_order(fault, seed):
 @given(first=st.sampled_from(FAULTS), second=st.sampled_from(FAULTS))
 def test_one_fault_does_not_hide_another(first, second):
     try:
-        world = second.break_it(first.break_it(PERFECT))
+        world = second.inject(first.inject(HEALTHY))
     except AssertionError:
         return  # the first fault removed the target of the second
-    if world == second.break_it(PERFECT):
+    if world == second.inject(HEALTHY):
         return  # the second fault overwrote the first
     only_first = [requirement for requirement in first.violates if requirement not in second.violates]
     results = verdicts(world)
@@ -68,22 +68,22 @@ def test_one_fault_does_not_hide_another(first, second):
 @ANY_FACTS
 @given(family=st.sampled_from(FAMILIES), data=st.data())
 def test_missing_fact_crashes_no_judge(family, data):
-    facts = getattr(PERFECT, family)
+    facts = getattr(HEALTHY, family)
     names = [f.name for f in fields(facts) if isinstance(getattr(facts, f.name), tuple) and getattr(facts, f.name)]
     name = data.draw(st.sampled_from([name for name in names if name != "endpoints"]))
     lost = data.draw(st.integers(0, len(getattr(facts, name)) - 1))
     item = getattr(facts, name)[lost]
-    results = verdicts(PERFECT.edit(family, name, gone, lambda candidate: candidate is item))
+    results = verdicts(HEALTHY.edit(family, name, remove_item, lambda candidate: candidate is item))
     assert set(results) == set(JUDGES)
 
 
 @ANY_FACTS
 @given(index=st.integers(min_value=0))
 def test_detects_any_single_failed_pod_probe(index):
-    endpoints = PERFECT.reachability.endpoints
-    pods = [p for p in PERFECT.reachability.probes if not endpoints[p.source].on_host]
+    endpoints = HEALTHY.reachability.endpoints
+    pods = [p for p in HEALTHY.reachability.probes if not endpoints[p.source].on_host]
     lost = pods[index % len(pods)]
-    world = PERFECT.edit(
+    world = HEALTHY.edit(
         "reachability", "probes", lambda p: replace(p, outcome=ProbeOutcome.DROPPED), lambda p: p is lost
     )
     violated = [requirement for requirement, verdict in verdicts(world).items() if verdict.outcome is Outcome.VIOLATED]
@@ -95,21 +95,21 @@ def test_detects_any_single_failed_pod_probe(index):
 def test_healthy_mesh_of_any_size_passes(regions, nodes, pods):
     if regions * nodes * pods > 24:
         return
-    results = verdicts(perfect(regions=regions, nodes=nodes, pods_per_node=pods))
+    results = verdicts(healthy_world(regions=regions, nodes=nodes, pods_per_node=pods))
     assert results.pop("NET-ROUTE-004").outcome is Outcome.WAIVED
     assert {verdict.outcome for verdict in results.values()} <= {Outcome.MET, Outcome.NOT_APPLICABLE}
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name.replace(" ", "-"))
 def test_verdicts_are_deterministic(fault):
-    world = fault.break_it(PERFECT)
+    world = fault.inject(HEALTHY)
     assert verdicts(world) == verdicts(world)
 
 
 def test_undeclared_features_are_skipped():
     world = replace(
-        PERFECT,
-        plan=replace(PERFECT.plan, egress=None, encapsulation=Encapsulation.NONE),
+        HEALTHY,
+        plan=replace(HEALTHY.plan, egress=None, encapsulation=Encapsulation.NONE),
     )
     results = verdicts(world)
     for requirement, outcome in (("NET-ROUTE-010", Outcome.NOT_APPLICABLE), ("NET-POD-009", Outcome.NOT_TESTED)):
@@ -119,25 +119,25 @@ def test_undeclared_features_are_skipped():
 
 def test_egress_accepts_cloud_nat_address():
     nat_address = IPv4Address("198.18.0.11")
-    world = PERFECT.edit("paths", "egress", lambda probe: replace(probe, seen_source=nat_address))
+    world = HEALTHY.edit("paths", "egress", lambda probe: replace(probe, seen_source=nat_address))
 
     assert verdicts(world)["NET-POD-009"].outcome is Outcome.MET
 
 
 def test_second_vpc_violates_at_most_one_requirement():
-    second = Network(PERFECT.plan.regions[0].name, IPv4Network("10.77.0.0/16"), (IPv4Network("10.77.1.0/24"),))
-    results = verdicts(PERFECT.add("networks", "networks", second))
+    second = CloudVpc(HEALTHY.plan.regions[0].name, IPv4Network("10.77.0.0/16"), (IPv4Network("10.77.1.0/24"),))
+    results = verdicts(HEALTHY.add("networks", "networks", second))
 
-    assert having(Outcome.VIOLATED, results) <= {"NET-UNDR-001"}
+    assert ids_with_outcome(Outcome.VIOLATED, results) <= {"NET-UNDR-001"}
 
 
 def test_unrouted_service_cidrs_may_overlap_with_warning():
     plan = replace(
-        PERFECT.plan,
+        HEALTHY.plan,
         services_routed=False,
-        regions=tuple(replace(r, service_cidr=PERFECT.plan.regions[0].service_cidr) for r in PERFECT.plan.regions),
+        regions=tuple(replace(r, service_cidr=HEALTHY.plan.regions[0].service_cidr) for r in HEALTHY.plan.regions),
     )
-    world = replace(PERFECT, plan=plan).edit(
+    world = replace(HEALTHY, plan=plan).edit(
         "configuration", "identities", lambda i: replace(i, advertised_service_cidrs=())
     )
     results = verdicts(world)
@@ -147,32 +147,32 @@ def test_unrouted_service_cidrs_may_overlap_with_warning():
 
 
 def test_requires_two_route_reflectors():
-    single = JUDGES["NET-ROUTE-004"](PERFECT)
+    single = JUDGES["NET-ROUTE-004"](HEALTHY)
     assert single.outcome is Outcome.VIOLATED
     assert len(single.findings) == 3
     plan = replace(
-        PERFECT.plan,
+        HEALTHY.plan,
         regions=tuple(
-            replace(r, route_reflector_nodes=(f"{r.name}-node-1", f"{r.name}-node-2")) for r in PERFECT.plan.regions
+            replace(r, route_reflector_nodes=(f"{r.name}-node-1", f"{r.name}-node-2")) for r in HEALTHY.plan.regions
         ),
     )
-    doubled = verdicts(replace(PERFECT, plan=plan))["NET-ROUTE-004"]
+    doubled = verdicts(replace(HEALTHY, plan=plan))["NET-ROUTE-004"]
     assert doubled.outcome is Outcome.MET
     assert not doubled.warnings
 
 
 def test_missing_named_reflector_is_violation():
     plan = replace(
-        PERFECT.plan,
+        HEALTHY.plan,
         regions=tuple(
-            replace(r, route_reflector_nodes=(f"{r.name}-node-1", f"{r.name}-node-9")) for r in PERFECT.plan.regions
+            replace(r, route_reflector_nodes=(f"{r.name}-node-1", f"{r.name}-node-9")) for r in HEALTHY.plan.regions
         ),
     )
-    assert JUDGES["NET-ROUTE-004"](replace(PERFECT, plan=plan)).outcome is Outcome.VIOLATED
+    assert JUDGES["NET-ROUTE-004"](replace(HEALTHY, plan=plan)).outcome is Outcome.VIOLATED
 
 
 def test_transit_path_is_accepted_while_direct_session_is_down():
-    world = PERFECT.edit(
+    world = HEALTHY.edit(
         "routing",
         "routes",
         lambda r: replace(r, as_path=(64514, 64513)),

@@ -9,44 +9,44 @@ from ipaddress import IPv4Address, IPv4Network
 from analysis.core.plan import Plan
 from analysis.facts import (
     Addressing,
+    AddressPool,
     AgentHealth,
-    Block,
+    BgpPeering,
+    BgpSession,
     BulkTransfer,
+    CloudNetworks,
+    CloudVpc,
     ClusterIdentity,
     Component,
     Components,
     Datapath,
     EgressProbe,
-    Endpoint,
     Federation,
     FibRoute,
     FilterSet,
     Forwarding,
     Inventory,
-    Link,
+    IpamBlock,
     MeshConfiguration,
     Mtu,
-    Network,
-    Networks,
+    NetworkDevice,
     Node,
     NodeOverride,
+    OversizeFailure,
     PathMtu,
-    PathQuality,
+    PathPerformance,
     Paths,
-    Peering,
     Pod,
-    Pool,
     Probe,
+    ProbeEndpoint,
     ProbeOutcome,
     ProbeProtocol,
     ReachabilityMatrix,
-    Refusal,
-    RegionPairQuality,
+    RegionPairPerformance,
     RibRoute,
     Routing,
     Service,
     ServiceProbe,
-    Session,
 )
 from lab.topology import LabNode, LabTopology, aws_calico
 
@@ -60,14 +60,14 @@ class World:
 
     plan: Plan
     inventory: Inventory
-    networks: Networks
+    networks: CloudNetworks
     addressing: Addressing
     configuration: MeshConfiguration
     routing: Routing
     forwarding: Forwarding
     reachability: ReachabilityMatrix
     paths: Paths
-    performance: PathQuality
+    performance: PathPerformance
     components: Components
     federation: Federation = field(default_factory=Federation)
     mtu: Mtu = field(default_factory=Mtu)
@@ -90,7 +90,7 @@ class World:
         return replace(self, **{family: replace(facts, **{collection: (*getattr(facts, collection), *items)})})
 
 
-def gone(_item: object) -> None:
+def remove_item(_item: object) -> None:
     """Remove the item when passed to `edit` as its change."""
 
 
@@ -99,7 +99,9 @@ def where(**attributes: object) -> Callable:
     return lambda item: all(getattr(item, name) == value for name, value in attributes.items())
 
 
-def lose(world: World, lost: Callable[[Endpoint, Endpoint, Probe], bool], outcome=ProbeOutcome.DROPPED) -> World:
+def fail_probes(
+    world: World, lost: Callable[[ProbeEndpoint, ProbeEndpoint, Probe], bool], outcome=ProbeOutcome.DROPPED
+) -> World:
     """Return a copy in which the probes that match `lost(source, target, probe)` fail."""
     ends = world.reachability.endpoints
     return world.edit(
@@ -110,7 +112,7 @@ def lose(world: World, lost: Callable[[Endpoint, Endpoint, Probe], bool], outcom
     )
 
 
-def perfect(*, regions: int = 3, nodes: int = 4, pods_per_node: int = 1) -> World:
+def healthy_world(*, regions: int = 3, nodes: int = 4, pods_per_node: int = 1) -> World:
     """Return the facts of a healthy `aws-calico` lab."""
     topology = aws_calico("demo", regions=regions, nodes=nodes)
     matrix = _matrix(topology, pods_per_node)
@@ -118,8 +120,8 @@ def perfect(*, regions: int = 3, nodes: int = 4, pods_per_node: int = 1) -> Worl
     return World(
         plan=topology.plan,
         inventory=inventory,
-        networks=Networks(
-            tuple(Network(region.name, region.plan.network, (region.plan.node_cidr,)) for region in topology.regions)
+        networks=CloudNetworks(
+            tuple(CloudVpc(region.name, region.plan.network, (region.plan.node_cidr,)) for region in topology.regions)
         ),
         addressing=_addressing(topology),
         configuration=_configuration(topology),
@@ -127,14 +129,14 @@ def perfect(*, regions: int = 3, nodes: int = 4, pods_per_node: int = 1) -> Worl
         forwarding=_forwarding(topology),
         reachability=matrix,
         paths=_paths(topology, matrix),
-        performance=PathQuality(
+        performance=PathPerformance(
             tuple(
-                RegionPairQuality(a.name, b.name, 50, 0.0006, 0.0004, 9e8, 1e9)
+                RegionPairPerformance(a.name, b.name, 50, 0.0006, 0.0004, 9e8, 1e9)
                 for a, b in topology.plan.ordered_pairs()
             )
         ),
         components=_components(topology),
-        mtu=packet_sizes(topology.plan, matrix),
+        mtu=mtu_facts(topology.plan, matrix),
     )
 
 
@@ -176,12 +178,14 @@ def _inventory(topology: LabTopology, matrix: ReachabilityMatrix) -> Inventory:
 def _addressing(topology: LabTopology) -> Addressing:
     pools = []
     for region in topology.plan.regions:
-        pools.append(Pool(region.name, "default-ipv4-ippool", region.pod_cidr, False, True, "vxlan", "always", 26))
+        pools.append(
+            AddressPool(region.name, "default-ipv4-ippool", region.pod_cidr, False, True, "vxlan", "always", 26)
+        )
         for other in topology.plan.others(region.name):
             for name, cidr in (("fed-ipv4", other.pod_cidr), ("fed-serviceips", other.service_cidr)):
-                pools.append(Pool(region.name, f"{name}-{other.name}", cidr, True, False, "vxlan", "always", 26))
+                pools.append(AddressPool(region.name, f"{name}-{other.name}", cidr, True, False, "vxlan", "always", 26))
     blocks = tuple(
-        Block(node.region, node.block, node.name, addresses=(node.tunnel_address, node.block[1]))
+        IpamBlock(node.region, node.block, node.name, addresses=(node.tunnel_address, node.block[1]))
         for node in topology.nodes
     )
     return Addressing(tuple(pools), blocks)
@@ -208,14 +212,14 @@ def _configuration(topology: LabTopology) -> MeshConfiguration:
             peering
             for region in plan.regions
             for peering in (
-                Peering(
+                BgpPeering(
                     region.name,
                     "peer-with-route-reflectors",
                     node_selector="all()",
                     peer_selector="route-reflector == 'true'",
                 ),
                 *(
-                    Peering(
+                    BgpPeering(
                         region.name,
                         f"remote-rr-{other.name}",
                         node_selector="route-reflector == 'true'",
@@ -230,8 +234,8 @@ def _configuration(topology: LabTopology) -> MeshConfiguration:
     )
 
 
-def _session(node: LabNode, peer: LabNode, as_numbers: dict[str, int | None]) -> Session:
-    return Session(
+def _session(node: LabNode, peer: LabNode, as_numbers: dict[str, int | None]) -> BgpSession:
+    return BgpSession(
         node.region,
         node.name,
         f"Node_{str(peer.address).replace('.', '_')}",
@@ -244,7 +248,7 @@ def _session(node: LabNode, peer: LabNode, as_numbers: dict[str, int | None]) ->
     )
 
 
-def _sessions(topology: LabTopology) -> tuple[Session, ...]:
+def _sessions(topology: LabTopology) -> tuple[BgpSession, ...]:
     as_numbers = {region.name: region.plan.as_number for region in topology.regions}
     reflectors = [node for node in topology.nodes if node.is_reflector]
     pairs = [(a, b) for a in reflectors for b in reflectors if a is not b]
@@ -305,9 +309,9 @@ def _forwarding(topology: LabTopology) -> Forwarding:
     for node in topology.nodes:
         location, region = key(node), topology.region(node.region)
         links += [
-            Link(**location, name="eth0", kind="veth", mtu=1500, up=True, addresses=(node.address,)),
-            Link(**location, name=TUNNEL, kind="vxlan", mtu=1450, up=True, addresses=(node.tunnel_address,)),
-            Link(**location, name="cali0123456789a", kind="veth", mtu=1450, up=True),
+            NetworkDevice(**location, name="eth0", kind="veth", mtu=1500, up=True, addresses=(node.address,)),
+            NetworkDevice(**location, name=TUNNEL, kind="vxlan", mtu=1450, up=True, addresses=(node.tunnel_address,)),
+            NetworkDevice(**location, name="cali0123456789a", kind="veth", mtu=1450, up=True),
         ]
         routes += [
             FibRoute(
@@ -356,11 +360,13 @@ def _forwarding(topology: LabTopology) -> Forwarding:
 
 def _matrix(topology: LabTopology, pods_per_node: int) -> ReachabilityMatrix:
     endpoints = [
-        Endpoint(node.region, node.name, f"probe-{node.alias}-{index}", node.block[2 + index])
+        ProbeEndpoint(node.region, node.name, f"probe-{node.alias}-{index}", node.block[2 + index])
         for node in topology.nodes
         for index in range(pods_per_node)
     ]
-    endpoints += [Endpoint(node.region, node.name, f"node-{node.alias}", node.address, True) for node in topology.nodes]
+    endpoints += [
+        ProbeEndpoint(node.region, node.name, f"node-{node.alias}", node.address, True) for node in topology.nodes
+    ]
     icmp, tcp, udp, is_open = ProbeProtocol.ICMP, ProbeProtocol.TCP, ProbeProtocol.UDP, ProbeOutcome.OPEN
     probes = []
     for a, source in enumerate(endpoints):
@@ -404,12 +410,12 @@ def _paths(topology: LabTopology, matrix: ReachabilityMatrix) -> Paths:
     )
 
 
-def packet_sizes(plan: Plan, matrix: ReachabilityMatrix) -> Mtu:
+def mtu_facts(plan: Plan, matrix: ReachabilityMatrix) -> Mtu:
     """Return cross-region facts with a PMTU of 1450 for pods and 1500 for nodes, and successful bulk transfers."""
 
-    def path(source: Endpoint, target: Endpoint) -> PathMtu:
+    def path(source: ProbeEndpoint, target: ProbeEndpoint) -> PathMtu:
         size = 1500 if source.on_host else 1450
-        return PathMtu(source, target, size, None, size, size + 1, Refusal.LOCAL, reported=size, segment=size - 52)
+        return PathMtu(source, target, size, None, size, size + 1, OversizeFailure.LOCAL, reported=size, mss=size - 52)
 
     ends = matrix.endpoints
     last = {end.region: end for end in ends if not end.on_host}.values()

@@ -6,16 +6,16 @@ from types import SimpleNamespace
 import pytest
 
 from analysis.core.fleet import Capability, Fleet
-from analysis.diagnosis.partition import Cuts
+from analysis.diagnosis.partition import Partitions
 from gathering import database_readiness
-from gathering.database_readiness import await_whole, settle
+from gathering.database_readiness import settle, wait_for_replication
 from lab.topology import aws_calico
 from probes.database import factory
 from storage.run_folder import Run
 
 PLAN = aws_calico("unit").plan
 EAST, CENTRE, WEST = (region.name for region in PLAN.regions)
-WEST_ISOLATED = Cuts(frozenset({frozenset((EAST, WEST)), frozenset((CENTRE, WEST))}))
+WEST_ISOLATED = Partitions(frozenset({frozenset((EAST, WEST)), frozenset((CENTRE, WEST))}))
 
 
 class FakeDatabase:
@@ -28,7 +28,7 @@ class FakeDatabase:
     def close(self):
         pass
 
-    def whole(self):
+    def unhealthy_reason(self):
         self.polls += 1
         return self.missing.pop(0) if len(self.missing) > 1 else self.missing[0]
 
@@ -42,33 +42,33 @@ def short_timeouts(monkeypatch):
 
 def test_healthy_database_is_polled_once():
     database = FakeDatabase("")
-    assert await_whole(database) == ""
+    assert wait_for_replication(database) == ""
     assert database.polls == 1
 
 
 def test_waits_while_status_changes():
-    assert await_whole(FakeDatabase("no response", "no primary", "no standby", "")) == ""
+    assert wait_for_replication(FakeDatabase("no response", "no primary", "no standby", "")) == ""
 
 
 def test_stops_on_stall():
-    assert await_whole(FakeDatabase("no primary", "no standby")) == "no standby"
+    assert wait_for_replication(FakeDatabase("no primary", "no standby")) == "no standby"
 
 
 def test_stops_on_timeout(monkeypatch):
     monkeypatch.setattr(database_readiness, "REPLICATION_TIMEOUT", timedelta(seconds=0.3))
-    assert await_whole(FakeDatabase(*map(str, range(10_000)))).isdigit()
+    assert wait_for_replication(FakeDatabase(*map(str, range(10_000)))).isdigit()
 
 
 def test_stops_on_abort(monkeypatch):
     monkeypatch.setattr(database_readiness, "STALL_TIMEOUT", timedelta(hours=1))
-    assert await_whole(FakeDatabase("no primary"), lambda: True) == "no primary"
+    assert wait_for_replication(FakeDatabase("no primary"), lambda: True) == "no primary"
 
 
 def test_abort_check_is_delayed():
     def should_abort():
         raise AssertionError("called before the delay")
 
-    assert await_whole(FakeDatabase("no standby", ""), should_abort) == ""
+    assert wait_for_replication(FakeDatabase("no standby", ""), should_abort) == ""
 
 
 @pytest.fixture
@@ -101,9 +101,9 @@ def test_result_is_shared_between_processes(wait):
     ("missing", "partitions"),
     [
         ([""], WEST_ISOLATED),  # policy may block the probes but allow database traffic
-        (["no standby", ""], Cuts()),
-        (["no standby"], Cuts()),
-        (["no standby"], Cuts(frozenset({frozenset((EAST, WEST))}))),  # still connected through the third region
+        (["no standby", ""], Partitions()),
+        (["no standby"], Partitions()),
+        (["no standby"], Partitions(frozenset({frozenset((EAST, WEST))}))),  # still connected through the third region
     ],
     ids=["healthy", "starting", "stuck", "one pair"],
 )

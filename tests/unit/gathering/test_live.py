@@ -10,7 +10,7 @@ import pytest
 
 from analysis.core.errors import RequirementInconclusive
 from analysis.core.fleet import Capability, ClusterHandle, Fleet
-from analysis.diagnosis.partition import Cuts
+from analysis.diagnosis.partition import Partitions
 from gathering import database_readiness
 from gathering.live import LiveSource
 from kube.errors import ProbeError
@@ -22,7 +22,7 @@ from probes.runtime.probe_pods import ProbeSet
 from provision.errors import ProvisionError
 from provision.progress import NoProgress
 from provision.provider import resolve_environment
-from storage.run_folder import Run, instrument_retries
+from storage.run_folder import Run, count_retries
 from storage.selection import SelectedCheck, Selection
 from storage.serialization import to_json
 
@@ -44,7 +44,7 @@ class FakeProvider:
         self.calls.append("up")
         return FLEET
 
-    def lasting(self, environment, *, progress, needs):
+    def persist(self, environment, *, progress, needs):
         self.calls.append("lasting")
         return environment
 
@@ -72,8 +72,8 @@ def calls(monkeypatch) -> list[str]:
         return lambda *_: (calls.append(name), result)[1]
 
     monkeypatch.setattr(preflight, "check", stub("preflight"))
-    monkeypatch.setattr(deploy, "sweep", stub("sweep"))
-    monkeypatch.setattr(deploy, "place", stub("place", deployed))
+    monkeypatch.setattr(deploy, "delete_expired", stub("sweep"))
+    monkeypatch.setattr(deploy, "create_probe_pods", stub("place", deployed))
     monkeypatch.setattr(deploy, "wait_ready", stub("listening", deployed))
     monkeypatch.setattr(deploy, "remove", stub("remove"))
     monkeypatch.setattr(Mesh, "each_region", lambda *_: [])
@@ -116,7 +116,7 @@ def test_records_retry_count(run, calls, monkeypatch):
     live = source(calls)
     live.open(run, NoProgress())
     live.close(run)
-    assert instrument_retries(run) == 3
+    assert count_retries(run) == 3
 
 
 def test_partition_blocks_only_database_family(run, calls, monkeypatch):
@@ -125,10 +125,10 @@ def test_partition_blocks_only_database_family(run, calls, monkeypatch):
     live = source(calls)
     live.open(run, NoProgress())
     for family in ("inventory", "workloads", "tls"):
-        live.settle(family, run, FLEET, Cuts)
+        live.settle(family, run, FLEET, Partitions)
     assert waited == ["database"] * 2
     with pytest.raises(RequirementInconclusive, match="a region is isolated"):
-        live.settle("database", run, FLEET, Cuts)
+        live.settle("database", run, FLEET, Partitions)
     live.close(run)
 
 

@@ -99,7 +99,7 @@ def test_root_certificate_is_client_only(secrets, folder):
     assert is_signed_by(cert, certificate(entries["ca.crt"]))
     access = database_access(folder)
     assert access.user == "root"
-    for path, entry in ((access.authority, "ca.crt"), (access.certificate, "client.root.crt")):
+    for path, entry in ((access.ca_file, "ca.crt"), (access.certificate, "client.root.crt")):
         assert Path(path).read_bytes() == entries[entry]
 
 

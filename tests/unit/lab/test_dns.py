@@ -5,8 +5,8 @@ from ipaddress import IPv4Address
 import pytest
 
 from lab.dns.records import zone_file
-from lab.dns.server import ARGUMENTS, FORWARDS, UNANSWERED, files
-from lab.dns.translation import PIECE, CorefileError, translate
+from lab.dns.server import ARGUMENTS, FORWARDS, RCODES_SCRIPT, files
+from lab.dns.translation import COREFILE_KEY, CorefileError, translate
 
 DNS = IPv4Address("172.20.0.10")
 RESOLVER = "nameserver 198.51.100.53\nsearch example.com\n"
@@ -26,7 +26,7 @@ ROOT = """\
 
 
 def translated(corefile, *custom):
-    return translate([(PIECE, corefile), *custom], RESOLVER, (DNS,))
+    return translate([(COREFILE_KEY, corefile), *custom], RESOLVER, (DNS,))
 
 
 def corefile(seeded, region):
@@ -41,7 +41,7 @@ def test_forwards_remote_zones(seeded):
         "us-east-2.svc.cluster.local": ((IPv4Address("172.21.0.10"), 53),),
         "us-west-1.svc.cluster.local": ((IPv4Address("172.22.0.10"), 53),),
     }
-    assert not translation.unanswered
+    assert not translation.rcodes
 
 
 def test_local_zone_ttl(seeded):
@@ -50,20 +50,20 @@ def test_local_zone_ttl(seeded):
 
 
 def test_cache_ttl():
-    assert translated(ROOT).keep_s == 0
-    assert translated(ROOT + "east.svc.cluster.local {\n forward . 10.0.0.1\n cache 10\n}\n").keep_s == 10
+    assert translated(ROOT).cache_ttl_s == 0
+    assert translated(ROOT + "east.svc.cluster.local {\n forward . 10.0.0.1\n cache 10\n}\n").cache_ttl_s == 10
 
 
 def test_rcodes_of_unserved_zones():
     translation = translated(
         "cluster.local {\n kubernetes\n}\neast.svc.cluster.local {\n errors\n}\nwest.svc.cluster.local {\n ready\n}\n"
     )
-    assert translation.unanswered == {
+    assert translation.rcodes == {
         ".": "REFUSED",
         "east.svc.cluster.local": "SERVFAIL",
         "west.svc.cluster.local": "REFUSED",
     }
-    script = files(translation)[UNANSWERED]
+    script = files(translation)[RCODES_SCRIPT]
     assert '["."] = pdns.REFUSED' in script
     assert '["east.svc.cluster.local."] = pdns.SERVFAIL' in script
     assert '["cluster.local."] = false' in script

@@ -40,7 +40,7 @@ def test_workloads_use_bundled_images(tmp_path):
     pods = [each["spec"].get("template", each) for each in objects if each["kind"] in ("Pod", "StatefulSet")]
 
     assert len(pods) == 4
-    assert {pod["spec"]["containers"][0]["image"] for pod in pods} <= set(images.names_in(tmp_path))
+    assert {pod["spec"]["containers"][0]["image"] for pod in pods} <= set(images.list_images(tmp_path))
 
 
 def test_cockroachdb_image_selects_engine(tmp_path, monkeypatch):
@@ -56,4 +56,4 @@ def test_cockroachdb_image_selects_engine(tmp_path, monkeypatch):
 def test_rejects_directory_without_images(tmp_path, file, message):
     (tmp_path / file).write_text("text")
     with pytest.raises(ProvisionError, match=message):
-        images.names_in(tmp_path)
+        images.list_images(tmp_path)

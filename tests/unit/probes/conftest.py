@@ -14,7 +14,7 @@ from aiohttp import WSMsgType, web
 from analysis.core.fleet import Capability, ClusterHandle, Fleet
 from kube.cluster import Cluster
 from kube.errors import ApiError
-from kube.exec import Completed
+from kube.exec import ExecResult
 from lab.topology import aws_calico
 from probes.runtime.agent_client import run_agent
 from probes.runtime.mesh import Mesh
@@ -34,7 +34,7 @@ class LocalPod:
         self.execs += 1
         argv = [*self.prefix, sys.executable if command[0] == "python3" else command[0], *command[1:]]
         result = subprocess.run(argv, input=stdin, capture_output=True, timeout=within.total_seconds())
-        return Completed(result.returncode, result.stdout, result.stderr)
+        return ExecResult(result.returncode, result.stdout, result.stderr)
 
     def run(self, *operations, within=WITHIN, control=None):
         return run_agent(self, "meshproof", "pod", list(operations), within=within, control=control)
@@ -215,10 +215,10 @@ def make_api():
 class RecordedCluster:
     """Serves `collections` by path. An exec runs locally unless its pod has a canned text, function or exception."""
 
-    def __init__(self, region, collections=None, told=None, groups=("crd.projectcalico.org",)):
+    def __init__(self, region, collections=None, exec_outputs=None, groups=("crd.projectcalico.org",)):
         self.region = region
         self.collections = collections or {}
-        self.told = told or {}
+        self.exec_outputs = exec_outputs or {}
         self.groups = groups
         self.created, self.deleted, self.reviews = [], [], []
         self.denied = set()
@@ -274,11 +274,11 @@ class RecordedCluster:
             yield "ADDED", item
 
     def exec(self, namespace, pod, command, *, within, stdin=b"", container=None):
-        output = self.told.get(pod)
+        output = self.exec_outputs.get(pod)
         if isinstance(output, Exception):
             raise output
         if output is not None:
-            return Completed(0, (output(command) if callable(output) else output).encode(), b"")
+            return ExecResult(0, (output(command) if callable(output) else output).encode(), b"")
         return self.local.exec(namespace, pod, command, within=within, stdin=stdin)
 
     def close(self):

@@ -46,20 +46,20 @@ class PgServer:
                 return
             with suppress(OSError, EOFError), connection:
                 connection.settimeout(5)
-                self.greet(connection)
+                self.handle_startup(connection)
 
-    def greet(self, connection):
+    def handle_startup(self, connection):
         secured = False
-        first = exactly(connection, 8)
+        first = read_exactly(connection, 8)
         if first == SSL_REQUEST:
             connection.sendall(b"S" if self.context else b"N")
             if not self.context:
                 return
             connection = self.context.wrap_socket(connection, server_side=True)
             secured = True
-            first = exactly(connection, 8)
+            first = read_exactly(connection, 8)
         size, _version = struct.unpack("!ii", first)
-        fields = exactly(connection, size - 8).split(b"\0")
+        fields = read_exactly(connection, size - 8).split(b"\0")
         startup = {
             name.decode(): value.decode() for name, value in zip(fields[::2], fields[1::2], strict=False) if name
         }
@@ -69,12 +69,12 @@ class PgServer:
         elif not self.authenticate(connection, startup):
             self.refuse(connection, "28P01", f'password authentication failed for user "{startup["user"]}"')
         else:
-            tell(connection, b"R", struct.pack("!i", 0))
+            send_message(connection, b"R", struct.pack("!i", 0))
             if self.error_after_auth:
                 self.refuse(connection, *self.error_after_auth)
             else:
-                tell(connection, b"S", b"server_version\x0018\0")
-                tell(connection, b"Z", b"I")
+                send_message(connection, b"S", b"server_version\x0018\0")
+                send_message(connection, b"Z", b"I")
         with suppress(OSError):
             connection.close()
 
@@ -84,34 +84,37 @@ class PgServer:
         if self.method == "cert":
             return bool(connection.getpeercert())
         if self.method == "password":
-            tell(connection, b"R", struct.pack("!i", 3))
-            return heard(connection) == self.password.encode() + b"\0"
+            send_message(connection, b"R", struct.pack("!i", 3))
+            return read_auth_response(connection) == self.password.encode() + b"\0"
         if self.method == "md5":
-            tell(connection, b"R", struct.pack("!i", 5) + b"salt")
+            send_message(connection, b"R", struct.pack("!i", 5) + b"salt")
             inner = hashlib.md5((self.password + startup["user"]).encode()).hexdigest()
-            return heard(connection) == b"md5" + hashlib.md5(inner.encode() + b"salt").hexdigest().encode() + b"\0"
+            return (
+                read_auth_response(connection)
+                == b"md5" + hashlib.md5(inner.encode() + b"salt").hexdigest().encode() + b"\0"
+            )
         return self.scram(connection)
 
     def scram(self, connection):
-        tell(connection, b"R", struct.pack("!i", 10) + b"SCRAM-SHA-256-PLUS\0SCRAM-SHA-256\0\0")
-        mechanism, _, rest = heard(connection).partition(b"\0")
+        send_message(connection, b"R", struct.pack("!i", 10) + b"SCRAM-SHA-256-PLUS\0SCRAM-SHA-256\0\0")
+        mechanism, _, rest = read_auth_response(connection).partition(b"\0")
         assert mechanism == b"SCRAM-SHA-256"
         bare = rest[4:].decode().removeprefix("n,,")
         salt, nonce = os.urandom(16), bare.rpartition("r=")[2] + base64.b64encode(os.urandom(9)).decode()
         challenge = f"r={nonce},s={base64.b64encode(salt).decode()},i=4096"
-        tell(connection, b"R", struct.pack("!i", 11) + challenge.encode())
-        final, _, proof = heard(connection).decode().rpartition(",p=")
+        send_message(connection, b"R", struct.pack("!i", 11) + challenge.encode())
+        final, _, proof = read_auth_response(connection).decode().rpartition(",p=")
         salted = hashlib.pbkdf2_hmac("sha256", self.password.encode(), salt, 4096)
         stored = hashlib.sha256(hmac.digest(salted, b"Client Key", "sha256")).digest()
         signature = hmac.digest(stored, f"{bare},{challenge},{final}".encode(), "sha256")
         key = bytes(a ^ b for a, b in zip(base64.b64decode(proof), signature, strict=True))
         if hashlib.sha256(key).digest() != stored:
             return False
-        tell(connection, b"R", struct.pack("!i", 12) + b"v=unchecked")
+        send_message(connection, b"R", struct.pack("!i", 12) + b"v=unchecked")
         return True
 
     def refuse(self, connection, code, message):
-        tell(connection, b"E", f"SFATAL\0C{code}\0M{message}\0\0".encode())
+        send_message(connection, b"E", f"SFATAL\0C{code}\0M{message}\0\0".encode())
 
 
 def server_context(credential, trusted=None, required=False):
@@ -129,7 +132,7 @@ def server_context(credential, trusted=None, required=False):
     return context
 
 
-def exactly(connection, size):
+def read_exactly(connection, size):
     data = b""
     while len(data) < size:
         chunk = connection.recv(size - len(data))
@@ -139,10 +142,10 @@ def exactly(connection, size):
     return data
 
 
-def tell(connection, kind, body):
+def send_message(connection, kind, body):
     connection.sendall(kind + struct.pack("!i", len(body) + 4) + body)
 
 
-def heard(connection):
-    assert exactly(connection, 1) == b"p"
-    return exactly(connection, struct.unpack("!i", exactly(connection, 4))[0] - 4)
+def read_auth_response(connection):
+    assert read_exactly(connection, 1) == b"p"
+    return read_exactly(connection, struct.unpack("!i", read_exactly(connection, 4))[0] - 4)

@@ -17,7 +17,7 @@ from analysis.facts import Addressing
 from analysis.policy import model
 from analysis.policy.decide import Evaluator
 from analysis.policy.read import ApiObject, world_from
-from analysis.policy.remainder.search import remainder
+from analysis.policy.remainder.search import compute_remainder
 from analysis.routing.ip_pools import judge_remote_pools
 from meshproof.cli import main
 from probes.observers.calico.addressing import read_pool
@@ -86,7 +86,7 @@ def test_cilium_clusters_share_a_ca_and_name_each_other(recorded):
 def test_the_corefile_parses_and_forwards_the_other_zones(recorded, kind, upstream):
     (config,) = recorded[kind].objects(EAST, "ConfigMap")
     corefile = config["data"]["Corefile"]
-    assert not coredns.load([("Corefile", corefile)]).problems
+    assert not coredns.load_corefile([("Corefile", corefile)]).problems
     assert f"forward . {upstream}" in corefile.partition("us-east-2.svc.cluster.local:53")[2].partition("}")[0]
     assert EAST not in corefile
 
@@ -201,7 +201,7 @@ def test_policy_allows_exactly_intended_flows(kind, same_region):
     plan = sample(kind, policy={"allow": allow}).plan()
     plan = replace(plan, regions=tuple(replace(region, cluster_name=None) for region in plan.regions))
     world, roles = policy_world(kind, plan)
-    unintended = remainder(plan, world, [pod for pod, role in roles if role == "database"], frozenset())
+    unintended = compute_remainder(plan, world, [pod for pod, role in roles if role == "database"], frozenset())
     assert not unintended.unknown
     assert bool(unintended.excess) == (kind == "native")
     evaluator = Evaluator(world)

@@ -14,7 +14,7 @@ import yaml
 
 from provision.bootstrap.cluster import bootstrap
 from provision.bootstrap.kubeadm import init_configuration
-from provision.bootstrap.ssh import SCRIPTS, Remote
+from provision.bootstrap.ssh import SCRIPTS, RemoteHost
 from provision.cluster_spec import ClusterSpec, Distribution, Host
 from provision.errors import ProvisionError
 from provision.progress import NoProgress
@@ -40,8 +40,8 @@ def calls(monkeypatch):
             raise ProvisionError("belongs to another cluster")
         return {"k3s:credentials": CREDENTIALS, "k3s:pod_cidr": "10.10.0.0/24"}.get(function, "")
 
-    monkeypatch.setattr(Remote, "wait", lambda *_: None)
-    monkeypatch.setattr(Remote, "call", call)
+    monkeypatch.setattr(RemoteHost, "wait", lambda *_: None)
+    monkeypatch.setattr(RemoteHost, "call", call)
     return recorded
 
 
@@ -123,7 +123,7 @@ def test_login_requires_host_key_and_sudo(tmp_path, pinned, status, message):
                 known_hosts=tmp_path / "empty",
                 ssh_options=("StrictHostKeyChecking=no",),
             )
-            await asyncio.to_thread(Remote.of(host, tmp_path / "pinned").wait, StepContext(tmp_path / "log", 60))
+            await asyncio.to_thread(RemoteHost.of(host, tmp_path / "pinned").wait, StepContext(tmp_path / "log", 60))
 
     if message:
         with pytest.raises(ProvisionError, match=message):

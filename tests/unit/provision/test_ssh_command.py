@@ -17,7 +17,7 @@ NODE = IPv4Address("10.0.1.7")
 needs_ssh = pytest.mark.skipif(shutil.which("ssh") is None, reason="no ssh on this machine")
 
 
-def understood(command: tuple[str, ...]) -> dict[str, str]:
+def effective_config(command: tuple[str, ...]) -> dict[str, str]:
     """Return the effective ssh configuration without connecting."""
     result = subprocess.run([command[0], "-G", *command[1:]], capture_output=True, text=True, check=True)
     return dict(line.partition(" ")[::2] for line in result.stdout.splitlines())
@@ -29,7 +29,7 @@ def settings(**ssh: object) -> Ssh:
 
 @needs_ssh
 def test_strict_and_non_interactive() -> None:
-    config = understood(node_command(settings(known_hosts=Path("/keys/known hosts 100%"), port=2222), NODE))
+    config = effective_config(node_command(settings(known_hosts=Path("/keys/known hosts 100%"), port=2222), NODE))
     assert config["stricthostkeychecking"] == "true"
     assert config["batchmode"] == "yes"
     assert config["forwardagent"] == "no"
@@ -43,19 +43,19 @@ def test_strict_and_non_interactive() -> None:
 
 @needs_ssh
 def test_offers_only_configured_key() -> None:
-    config = understood(node_command(settings(identity_file=Path("/keys/mesh")), NODE))
+    config = effective_config(node_command(settings(identity_file=Path("/keys/mesh")), NODE))
     assert (config["identityfile"], config["identitiesonly"]) == ("/keys/mesh", "yes")
 
 
 @needs_ssh
 def test_verifies_jump_host() -> None:
     command = node_command(settings(known_hosts=Path("/keys/100%"), jump="me@bastion.example:2022"), NODE)
-    proxy = understood(command)["proxycommand"]
+    proxy = effective_config(command)["proxycommand"]
     # Expand the tokens as ssh does.
     words = shlex.split(proxy.replace("%h", str(NODE)).replace("%p", "22").replace("%%", "%"))
     assert words[-1] == "me@bastion.example"
     assert words[words.index("-W") + 1] == "[10.0.1.7]:22"
-    config = understood(tuple(words))
+    config = effective_config(tuple(words))
     assert (config["stricthostkeychecking"], config["batchmode"], config["port"]) == ("true", "yes", "2022")
 
 

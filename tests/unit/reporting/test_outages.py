@@ -6,19 +6,30 @@ from dataclasses import replace
 import pytest
 
 from analysis.core.fleet import OutageMode
-from analysis.facts import Moment, NameSample, PathSample, RouteSample
-from analysis.survival.downtime import overdue
-from analysis.survival.network import Fact, lapses
-from reporting.figures.outage_timeline import draw
+from analysis.facts import DnsSample, Milestone, PathSample, RouteSample
+from analysis.survival.downtime import exceeds_budget
+from analysis.survival.network import NetworkSignal, find_interruptions
+from reporting.figures.outage_timeline import draw_timeline
 from reporting.outages import network_as_csv
-from tests.unit.analysis.survival.outage_samples import BEGUN, HEALED, MEANWHILE, PLAN, A, B, C, moved, outage, without
+from tests.unit.analysis.survival.outage_samples import (
+    HEALED,
+    INJECTING,
+    PLAN,
+    UNTIL_HEALED,
+    A,
+    B,
+    C,
+    moved,
+    outage,
+    without,
+)
 
 LATE = HEALED + PLAN.budgets.rejoin.total_seconds() + 1
 
 
 def series(sample, values):
     """Build one sample per second from the values."""
-    return tuple(sample(BEGUN - 2 + second, value) for second, value in enumerate(values))
+    return tuple(sample(INJECTING - 2 + second, value) for second, value in enumerate(values))
 
 
 OUTAGE = replace(
@@ -26,16 +37,18 @@ OUTAGE = replace(
     paths=series(lambda at, ok: PathSample(at, B, A, ok), [True, True, True, False, False, True]),
     routes=series(lambda at, routes: RouteSample(at, B, A, routes), [3, 3, 3, 3, 1, 0])
     + series(lambda at, routes: RouteSample(at, B, C, routes), [2] * 6),
-    names=series(lambda at, response: NameSample(at, B, A, *response), [("NOERROR", 1)] * 4 + [("SERVFAIL", 0)] * 2)
-    + series(lambda at, response: NameSample(at, C, A, *response), [("NXDOMAIN", 0)] * 6),
+    names=series(lambda at, response: DnsSample(at, B, A, *response), [("NOERROR", 1)] * 4 + [("SERVFAIL", 0)] * 2)
+    + series(lambda at, response: DnsSample(at, C, A, *response), [("NXDOMAIN", 0)] * 6),
 )
 
 
 def test_finds_interruptions():
-    assert {event.fact: (event.region, event.remote, event.since, event.until) for event in lapses(OUTAGE)} == {
-        Fact.PATHS: (B, A, 1.0, 3.0),
-        Fact.ROUTES: (B, A, 2.0, None),
-        Fact.NAMES: (B, A, 2.0, None),
+    assert {
+        event.fact: (event.region, event.remote, event.since, event.until) for event in find_interruptions(OUTAGE)
+    } == {
+        NetworkSignal.PATHS: (B, A, 1.0, 3.0),
+        NetworkSignal.ROUTES: (B, A, 2.0, None),
+        NetworkSignal.NAMES: (B, A, 2.0, None),
     }
 
 
@@ -49,7 +62,7 @@ def test_network_csv_has_every_sample():
 
 
 def test_timeline_lanes_and_remarks():
-    figure = draw(PLAN, replace(OUTAGE, remarks=("the machine was busy",)))
+    figure = draw_timeline(PLAN, replace(OUTAGE, remarks=("the machine was busy",)))
     assert figure.index(">Paths<") < figure.index(">Routes<") < figure.index(">Names<")
     assert "SERVFAIL" in figure
     assert "the machine was busy" in figure
@@ -60,13 +73,13 @@ def test_timeline_lanes_and_remarks():
     [
         (outage(), False),
         (outage(OutageMode.ISOLATION), False),
-        (outage(OutageMode.POWER, (B, C), downtime=dict.fromkeys((A, B, C), MEANWHILE)), False),
-        (without(outage(), Moment.WHOLE), True),
-        (moved(outage(), Moment.WHOLE, LATE), True),
-        (outage(downtime={A: MEANWHILE, B: MEANWHILE}), True),
-        (outage(downtime={B: (BEGUN, BEGUN + 35)}), True),
-        (outage(OutageMode.POD_EACH, (A, B, C), downtime={B: MEANWHILE}), True),
+        (outage(OutageMode.POWER, (B, C), downtime=dict.fromkeys((A, B, C), UNTIL_HEALED)), False),
+        (without(outage(), Milestone.RECOVERED), True),
+        (moved(outage(), Milestone.RECOVERED, LATE), True),
+        (outage(downtime={A: UNTIL_HEALED, B: UNTIL_HEALED}), True),
+        (outage(downtime={B: (INJECTING, INJECTING + 35)}), True),
+        (outage(OutageMode.POD_EACH, (A, B, C), downtime={B: UNTIL_HEALED}), True),
     ],
 )
 def test_exceeds_budget(record, late):
-    assert overdue(PLAN, record) is late
+    assert exceeds_budget(PLAN, record) is late

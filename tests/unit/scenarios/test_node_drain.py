@@ -6,7 +6,7 @@ import pytest
 
 from probes.runtime import preflight
 from probes.runtime.probe_pods import ProbePod
-from scenarios.node_drain import Drain
+from scenarios.node_drain import NodeDrain
 
 TAINTS = [{"key": "dedicated", "effect": "NoSchedule"}, {"key": "node.kubernetes.io/unschedulable"}]
 
@@ -35,7 +35,7 @@ class Churn:
         self.specs.append(spec)
         return ProbePod(region, node, "meshproof", "probe-1", on_host=False)
 
-    def miss(self, *gap):
+    def record_gap(self, *gap):
         self.missed.append(gap)
 
 
@@ -46,11 +46,11 @@ def churn():
 
 @pytest.fixture
 def drain(churn):
-    return Drain(SimpleNamespace(cluster=lambda _region: Cluster()), churn)
+    return NodeDrain(SimpleNamespace(cluster=lambda _region: Cluster()), churn)
 
 
 def test_tolerates_custom_taints_but_not_cordon(drain, churn):
-    assert drain.place("east").node == "east-2"
+    assert drain.schedule("east").node == "east-2"
     assert churn.specs == [{"tolerations": [{"key": "dedicated", "operator": "Exists"}], "affinity": {}}]
 
 

@@ -11,14 +11,14 @@ import pytest
 from tenacity import wait_none
 
 from analysis.core.verdict import Outcome
-from analysis.routing.convergence import judge_followed
+from analysis.routing.convergence import judge_convergence
 from kube.errors import ProbeError
 from lab.topology import aws_calico
 from probes.runtime import polling
 from probes.runtime.polling import poll
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 from scenarios import pod_churn as module
-from scenarios.pod_churn import Churn
+from scenarios.pod_churn import PodChurn
 
 SHORT_BUDGET = timedelta(seconds=0.05)
 
@@ -49,13 +49,13 @@ PODS = (pod("east", "east-1"), pod("east", "east-1", on_host=True), pod("west", 
 
 @pytest.fixture(autouse=True)
 def no_waiting(monkeypatch):
-    monkeypatch.setattr(polling, "LOOK_AGAIN", wait_none())
-    monkeypatch.setattr(module, "LINGER", timedelta(0))
+    monkeypatch.setattr(polling, "POLL_BACKOFF", wait_none())
+    monkeypatch.setattr(module, "OVERRUN", timedelta(0))
 
 
 @pytest.fixture
 def churn():
-    return Churn(FakeMesh(), ProbeSet("run-1", "meshproof", "2026-11-22T12:00:00+00:00", PODS))
+    return PodChurn(FakeMesh(), ProbeSet("run-1", "meshproof", "2026-11-22T12:00:00+00:00", PODS))
 
 
 def scripted(*results):
@@ -72,75 +72,77 @@ def scripted(*results):
 
 
 def test_selects_probe_pods(churn):
-    assert [pod.node for pod in churn.standing(on_host=False, outside="east")] == ["west-1", "west-2"]
-    assert [pod.node for pod in churn.standing(on_host=True, inside="east")] == ["east-1"]
-    assert [pod.node for pod in churn.lookouts(outside="east")] == ["west-2"]
+    assert [pod.node for pod in churn.probe_pods(on_host=False, outside="east")] == ["west-1", "west-2"]
+    assert [pod.node for pod in churn.probe_pods(on_host=True, inside="east")] == ["east-1"]
+    assert [pod.node for pod in churn.remote_observers(outside="east")] == ["west-2"]
 
 
 def test_requires_two_consecutive_samples(churn):
-    churn.follow(
+    churn.await_convergence(
         "block", PODS[2:3], scripted(False, True, False, True, True), appears=True, budget=timedelta(seconds=5)
     )
     assert [sample.present for sample in churn.history.samples] == [False, True, False, True, True]
-    assert judge_followed("converges", churn.history).outcome is Outcome.MET
+    assert judge_convergence("converges", churn.history).outcome is Outcome.MET
 
 
 def test_no_convergence_is_violated(churn):
-    churn.follow("block", PODS[2:3], scripted(False), appears=True, budget=SHORT_BUDGET)
-    verdict = judge_followed("converges", churn.history)
+    churn.await_convergence("block", PODS[2:3], scripted(False), appears=True, budget=SHORT_BUDGET)
+    verdict = judge_convergence("converges", churn.history)
     assert verdict.outcome is Outcome.VIOLATED
     assert "not seen" in verdict.observed
 
 
 def test_probe_error_is_inconclusive(churn):
-    churn.follow("block", PODS[2:3], scripted(ProbeError("pod is gone")), appears=True, budget=SHORT_BUDGET)
-    verdict = judge_followed("converges", churn.history)
+    churn.await_convergence("block", PODS[2:3], scripted(ProbeError("pod is gone")), appears=True, budget=SHORT_BUDGET)
+    verdict = judge_convergence("converges", churn.history)
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "pod is gone" in verdict.observed
 
 
 def test_retries_after_probe_error(churn):
     condition = scripted(ProbeError("stream broke"), True)
-    churn.follow("block", PODS[2:3], condition, appears=True, budget=timedelta(seconds=5))
-    assert judge_followed("converges", churn.history).outcome is Outcome.MET
+    churn.await_convergence("block", PODS[2:3], condition, appears=True, budget=timedelta(seconds=5))
+    assert judge_convergence("converges", churn.history).outcome is Outcome.MET
 
 
 def test_addition_then_removal(churn):
-    churn.follow("block", PODS[2:], scripted(True), appears=True, budget=timedelta(seconds=5))
-    churn.follow("block", PODS[2:], scripted(False), appears=False, budget=timedelta(seconds=5))
+    churn.await_convergence("block", PODS[2:], scripted(True), appears=True, budget=timedelta(seconds=5))
+    churn.await_convergence("block", PODS[2:], scripted(False), appears=False, budget=timedelta(seconds=5))
     added, removed = churn.history.changes
     assert added.until == removed.at
-    verdict = judge_followed("converges", churn.history)
+    verdict = judge_convergence("converges", churn.history)
     assert verdict.outcome is Outcome.MET
     assert verdict.examined == 4
 
 
 def test_samples_invariants_continuously(churn):
     invariants = [("a pod", PODS[:1], scripted(True)), ("a block", PODS[2:], scripted(True, True, False, True))]
-    churn.watch(invariants, lasting=SHORT_BUDGET)
+    churn.watch(invariants, duration=SHORT_BUDGET)
     assert {(sample.observer, sample.subject) for sample in churn.history.samples} == {
         (PODS[0].identity, "a pod"),
         (PODS[2].identity, "a block"),
         (PODS[3].identity, "a block"),
     }
-    verdict = judge_followed("no interruption", churn.history)
+    verdict = judge_convergence("no interruption", churn.history)
     assert verdict.outcome is Outcome.VIOLATED
     assert "a block" in verdict.observed
 
 
 def test_samples_invariants_in_background(churn):
     with churn.watching([("a pod", PODS[:1], scripted(True))]):
-        churn.follow("a block", PODS[2:], scripted(False, False, True), appears=True, budget=timedelta(seconds=5))
+        churn.await_convergence(
+            "a block", PODS[2:], scripted(False, False, True), appears=True, budget=timedelta(seconds=5)
+        )
     assert {change.subject for change in churn.history.changes} == {"a pod", "a block"}
-    verdict = judge_followed("converges without interruption", churn.history)
+    verdict = judge_convergence("converges without interruption", churn.history)
     assert (verdict.outcome, verdict.examined) == (Outcome.MET, 3)
 
 
 def test_recorded_gap_is_inconclusive(churn):
-    churn.follow("block", PODS[2:], scripted(True), appears=True, budget=timedelta(seconds=5))
-    churn.miss("east", "a second pod", "no address remaining")
+    churn.await_convergence("block", PODS[2:], scripted(True), appears=True, budget=timedelta(seconds=5))
+    churn.record_gap("east", "a second pod", "no address remaining")
     churn.remark("the block was kept")
-    verdict = judge_followed("converges", churn.history)
+    verdict = judge_convergence("converges", churn.history)
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert verdict.warnings == ("the block was kept",)
 
@@ -152,17 +154,17 @@ def test_poll_returns_last_result_on_timeout():
 
 
 def test_run_labels_are_unique(churn):
-    other = Churn(FakeMesh(), replace(churn._standing))
+    other = PodChurn(FakeMesh(), replace(churn._probe_set))
     assert churn.run != other.run
 
 
 def test_control_waits_for_recovery(churn):
-    assert churn.in_order("east", PODS[2:3], scripted(False, ProbeError("busy"), True), what="the control pod")
+    assert churn.check_baseline("east", PODS[2:3], scripted(False, ProbeError("busy"), True), what="the control pod")
     assert churn.history.gaps == ()
 
 
 def test_failed_control_records_gap(churn, monkeypatch):
-    monkeypatch.setattr(module, "SETTLED_WITHIN", SHORT_BUDGET)
-    assert not churn.in_order("east", PODS[2:3], scripted(False), what="the control pod")
+    monkeypatch.setattr(module, "CONTROL_TIMEOUT", SHORT_BUDGET)
+    assert not churn.check_baseline("east", PODS[2:3], scripted(False), what="the control pod")
     (gap,) = churn.history.gaps
     assert "before any change: not seen" in str(gap)

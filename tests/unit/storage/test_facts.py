@@ -14,19 +14,19 @@ from analysis.facts import (
     FlowTrial,
     Gap,
     Probe,
+    ProbeMode,
     ProbeOutcome,
     ProbeProtocol,
     ReachabilityMatrix,
     Sampling,
-    Way,
 )
-from analysis.facts.outage import NodeSight, PodEnd, RouteSample
-from analysis.history.operation import Act, Operation, Result
+from analysis.facts.outage import PodTermination, ReadinessSample, RouteSample
+from analysis.history.operation import Operation, OperationResult, OperationType
 from storage.facts import facts_file, read_facts, read_outages, write_facts
 from tests.unit.analysis.survival.outage_samples import outage
-from tests.unit.analysis.world import perfect
+from tests.unit.analysis.world import healthy_world
 
-WORLD = perfect(regions=2, nodes=2)
+WORLD = healthy_world(regions=2, nodes=2)
 PROBES = (
     Probe(0, 1, ProbeProtocol.ICMP, 0, ProbeOutcome.OPEN, 0.000412, ttl=62),
     Probe(1, 0, ProbeProtocol.TCP, 20257, ProbeOutcome.OPEN, 0.5, IPv4Address("10.0.0.1")),
@@ -37,25 +37,28 @@ PROBES = (
 TRIALS = (
     FlowTrial(0, 1, "TCP", 26257, ProbeOutcome.OPEN, received=True),
     FlowTrial(
-        1, 0, "UDP", 8080, ProbeOutcome.DROPPED, Way.LABELLED_LATER, received=False, control=True, detail="after"
+        1, 0, "UDP", 8080, ProbeOutcome.DROPPED, ProbeMode.LABELLED_LATER, received=False, control=True, detail="after"
     ),
     FlowTrial(1, 2, "ICMP", 0, ProbeOutcome.PROHIBITED),
 )
 
 
 OPERATION = Operation(
-    number=7, client=3, region="west", op_type=Act.TRANSFER, key="bank", value=(3, 1, 20), output=(), invoked=0.1,
-    completed=0.30000000000000004, result=Result.UNKNOWN, code="57P01", message='said "no"\n', node="n1", stale=True,
-    attempt=2, retry_of=5,
+    number=7, client=3, region="west", op_type=OperationType.TRANSFER, key="bank", value=(3, 1, 20), output=(),
+    invoked=0.1, completed=0.30000000000000004, result=OperationResult.UNKNOWN, code="57P01", message='said "no"\n',
+    node="n1", stale=True, attempt=2, retry_of=5,
 )  # fmt: skip
-READ = replace(OPERATION, number=8, op_type=Act.READ_LEDGER, value=(), output=(5, 6, 7, 2, -4), retry_of=None)
+READ = replace(OPERATION, number=8, op_type=OperationType.READ_LEDGER, value=(), output=(5, 6, 7, 2, -4), retry_of=None)
 
 
 OUTAGE = replace(
     outage(interval=5.0),
     routes=(RouteSample(1.5, "east", "west", 4),),
-    readiness=(NodeSight(1.0, "east", "cockroachdb-0", None), NodeSight(2.0, "east", "cockroachdb-0", True, "primary")),
-    ends=(PodEnd("east", "cockroachdb-0", None, None, 60.0),),
+    readiness=(
+        ReadinessSample(1.0, "east", "cockroachdb-0", None),
+        ReadinessSample(2.0, "east", "cockroachdb-0", True, "primary"),
+    ),
+    ends=(PodTermination("east", "cockroachdb-0", None, None, 60.0),),
     gaps=(Gap("east", "clients", "crashed", ("operations",)),),
 )
 

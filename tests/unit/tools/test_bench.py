@@ -8,20 +8,20 @@ from tools import bench
 
 
 def test_each_metric_has_one_experiment() -> None:
-    assert [key for experiment in bench.EXPERIMENTS for key in experiment.keys] == list(bench.FIGURES)
+    assert [key for experiment in bench.EXPERIMENTS for key in experiment.keys] == list(bench.METRICS)
 
 
 def test_json_has_medians_and_host() -> None:
-    results = {"aws-calico": bench.Taken({"lab_up_s": [4.0, 2.5, 3.0], "probes_per_s": [6000.4]})}
+    results = {"aws-calico": bench.ProfileResults({"lab_up_s": [4.0, 2.5, 3.0], "probes_per_s": [6000.4]})}
     data = bench.as_data(results, {"cores": 2})
     assert data == {"lab_up_s": 3.0, "probes_per_s": 6000, "profiles": {}, "growth": {}, "machine": {"cores": 2}}
 
 
 def test_reports_profiles_and_stages() -> None:
-    size = bench.Size(regions=2, nodes=3, per_node=4)
+    size = bench.LabSize(regions=2, nodes=3, per_node=4)
     results = {
-        "aws-calico": bench.Taken({"lab_up_s": [3.0]}, {size: {"facts_s": [1.0, 3.0], "execs": [90.0]}}),
-        "azure-cilium": bench.Taken({"lab_up_s": [5.0]}),
+        "aws-calico": bench.ProfileResults({"lab_up_s": [3.0]}, {size: {"facts_s": [1.0, 3.0], "execs": [90.0]}}),
+        "azure-cilium": bench.ProfileResults({"lab_up_s": [5.0]}),
     }
     data = bench.as_data(results, {})
     assert (data["lab_up_s"], data["profiles"]) == (3.0, {"azure-cilium": {"lab_up_s": 5.0}})
@@ -31,9 +31,11 @@ def test_reports_profiles_and_stages() -> None:
 
 
 def test_later_profiles_skip_redundant_metrics() -> None:
-    keys = {key for experiment in bench.chosen(None, first=False) for key in experiment.keys}
-    assert keys == set(bench.FIGURES) - {"agent_vs_exec", "suite_n0_s", "history_s", "history_mb"}
-    assert [experiment.keys for experiment in bench.chosen(["suite_n0_s"], first=False)] == [("suite_n0_s",)]
+    keys = {key for experiment in bench.select_experiments(None, first=False) for key in experiment.keys}
+    assert keys == set(bench.METRICS) - {"agent_vs_exec", "suite_n0_s", "history_s", "history_mb"}
+    assert [experiment.keys for experiment in bench.select_experiments(["suite_n0_s"], first=False)] == [
+        ("suite_n0_s",)
+    ]
 
 
 def test_table_shows_budget_status() -> None:

@@ -11,7 +11,7 @@ import pytest
 from analysis.core.layer import Layer
 from lab.faults.model import Fault
 from tools import proof, prove
-from tools.proof import Past, Record, Revision, Trial
+from tools.proof import FaultTrial, PreviousResults, ProofRecord, Revision
 
 
 def fault(name: str, requirement: str = "NET-POD-001") -> Fault:
@@ -20,15 +20,15 @@ def fault(name: str, requirement: str = "NET-POD-001") -> Fault:
 
 def test_reports_totals_and_coverage_per_profile() -> None:
     trials = [
-        Trial(
+        FaultTrial(
             fault("a"),
             "aws-calico",
             killed=True,
             verdicts={"NET-POD-001": "violated"},
-            red={"suites/x.py::test_pings": "NET-POD-001", "suites/x.py::test_else": "NET-POD-005"},
+            violated_checks={"suites/x.py::test_pings": "NET-POD-001", "suites/x.py::test_else": "NET-POD-005"},
             layer_named="policy",
         ),
-        Trial(
+        FaultTrial(
             fault("b", "NET-POD-002"),
             "azure-cilium",
             verdicts={"NET-POD-004": "inconclusive"},
@@ -62,34 +62,38 @@ def test_reports_totals_and_coverage_per_profile() -> None:
 
 
 def test_trial_pass_conditions() -> None:
-    assert Trial(fault("a"), "aws-calico", killed=True).flawless
-    assert not Trial(fault("a"), "aws-calico").flawless
-    assert not Trial(fault("a"), "aws-calico", killed=True, unexpected=("NET-POD-004",)).flawless
-    assert not Trial(fault("a"), "aws-calico", killed=True, error="the lab did not heal").flawless
+    assert FaultTrial(fault("a"), "aws-calico", killed=True).passed
+    assert not FaultTrial(fault("a"), "aws-calico").passed
+    assert not FaultTrial(fault("a"), "aws-calico", killed=True, unexpected=("NET-POD-004",)).passed
+    assert not FaultTrial(fault("a"), "aws-calico", killed=True, error="the lab did not heal").passed
 
 
 def test_backlog_assigns_labs_by_queue_length() -> None:
     backlog = prove.Backlog({"aws-calico": [fault(f"a{n}") for n in range(6)], "azure-cilium": [fault("b")]})
-    assert [backlog.join() for _ in range(3)] == [("aws-calico", True), ("aws-calico", False), ("aws-calico", False)]
-    backlog.give_up("aws-calico")
-    assert backlog.join() == ("azure-cilium", True)
+    assert [backlog.assign_lab() for _ in range(3)] == [
+        ("aws-calico", True),
+        ("aws-calico", False),
+        ("aws-calico", False),
+    ]
+    backlog.discard("aws-calico")
+    assert backlog.assign_lab() == ("azure-cilium", True)
     assert backlog.take("azure-cilium").name == "b"
     assert backlog.take("azure-cilium") is None
-    assert backlog.join() is None
+    assert backlog.assign_lab() is None
 
 
-NOW = Revision("c0ffee", "this-code")
+REVISION = Revision("c0ffee", "this-code")
 
 
-def written(folder: Path) -> dict[str, dict[str, Any]]:
+def read_entries(folder: Path) -> dict[str, dict[str, Any]]:
     data = json.loads((folder / "proof.json").read_text())
     return {entry["name"]: entry for entry in data["faults"]}
 
 
 def test_trial_is_persisted_immediately(tmp_path: Path) -> None:
-    record = Record(tmp_path, {"aws-calico": [fault("a"), fault("b")]}, NOW)
-    record.add(Trial(fault("a"), "aws-calico", killed=True, unlooked=("NET-ROUTE-017",)))
-    entries = written(tmp_path)
+    record = ProofRecord(tmp_path, {"aws-calico": [fault("a"), fault("b")]}, REVISION)
+    record.add(FaultTrial(fault("a"), "aws-calico", killed=True, unchecked=("NET-ROUTE-017",)))
+    entries = read_entries(tmp_path)
     assert (entries["a"]["killed"], entries["a"]["tries"], entries["a"]["commit"]) == (True, 1, "c0ffee")
     assert entries["a"]["not_checked"] == ["NET-ROUTE-017"]
     assert (entries["b"]["killed"], entries["b"]["tries"]) == (False, 0)
@@ -100,17 +104,19 @@ def test_trial_is_persisted_immediately(tmp_path: Path) -> None:
 
 def test_resume_keeps_previous_attempts(tmp_path: Path) -> None:
     catalogues = {"aws-calico": [fault("a"), fault("b"), fault("c")]}
-    interrupted = Record(tmp_path, catalogues, NOW)
+    interrupted = ProofRecord(tmp_path, catalogues, REVISION)
     interrupted.add_baseline(("aws-calico", False), {"suites/x.py::test_pings": "NET-POD-001"})
-    interrupted.add(Trial(fault("a"), "aws-calico", killed=True, verdicts={"NET-POD-001": "violated"}))
-    interrupted.add(Trial(fault("b"), "aws-calico", error="the lab did not heal"))
+    interrupted.add(FaultTrial(fault("a"), "aws-calico", killed=True, verdicts={"NET-POD-001": "violated"}))
+    interrupted.add(FaultTrial(fault("b"), "aws-calico", error="the lab did not heal"))
 
-    record = Record(tmp_path, catalogues, NOW, proof.read(tmp_path, catalogues, NOW.code, narrow=False))
-    assert [name for name in "abc" if not record.clean("aws-calico", fault(name))] == ["b", "c"]
-    assert record.knows_baseline(("aws-calico", False))
-    assert not record.knows_baseline(("aws-calico", True))
-    record.add(Trial(fault("b"), "aws-calico", killed=True, verdicts={"NET-POD-001": "violated"}))
-    entries = written(tmp_path)
+    record = ProofRecord(
+        tmp_path, catalogues, REVISION, proof.load_results(tmp_path, catalogues, REVISION.code, narrow=False)
+    )
+    assert [name for name in "abc" if not record.has_passed("aws-calico", fault(name))] == ["b", "c"]
+    assert record.has_baseline(("aws-calico", False))
+    assert not record.has_baseline(("aws-calico", True))
+    record.add(FaultTrial(fault("b"), "aws-calico", killed=True, verdicts={"NET-POD-001": "violated"}))
+    entries = read_entries(tmp_path)
     assert entries["a"]["tries"] == 1
     assert (entries["b"]["killed"], entries["b"]["tries"]) == (True, 2)
     assert entries["b"]["earlier"] == ["survived, the lab did not heal"]
@@ -120,36 +126,36 @@ def test_resume_keeps_previous_attempts(tmp_path: Path) -> None:
 @pytest.mark.parametrize(("code", "narrow"), [("other-code", False), ("this-code", True)])
 def test_resume_ignores_other_revision_or_scope(tmp_path: Path, code: str, narrow: bool) -> None:
     catalogues = {"aws-calico": [fault("a")]}
-    Record(tmp_path, catalogues, NOW).add(Trial(fault("a"), "aws-calico", killed=True))
-    assert not proof.read(tmp_path, catalogues, code, narrow=narrow).trials
+    ProofRecord(tmp_path, catalogues, REVISION).add(FaultTrial(fault("a"), "aws-calico", killed=True))
+    assert not proof.load_results(tmp_path, catalogues, code, narrow=narrow).trials
 
 
 def test_any_code_keeps_original_revision(tmp_path: Path) -> None:
     catalogues = {"aws-calico": [fault("a")]}
-    killed = Trial(fault("a"), "aws-calico", killed=True, verdicts={"NET-POD-001": "violated"})
-    Record(tmp_path, catalogues, NOW).add(killed)
-    previous = proof.read(tmp_path, catalogues, None, narrow=False)
-    Record(tmp_path, catalogues, Revision("beef", "later-code"), previous).write()
-    assert written(tmp_path)["a"]["commit"] == "c0ffee"
-    assert written(tmp_path)["a"]["killed"]
+    killed = FaultTrial(fault("a"), "aws-calico", killed=True, verdicts={"NET-POD-001": "violated"})
+    ProofRecord(tmp_path, catalogues, REVISION).add(killed)
+    previous = proof.load_results(tmp_path, catalogues, None, narrow=False)
+    ProofRecord(tmp_path, catalogues, Revision("beef", "later-code"), previous).write()
+    assert read_entries(tmp_path)["a"]["commit"] == "c0ffee"
+    assert read_entries(tmp_path)["a"]["killed"]
 
 
 def test_missing_results_are_empty(tmp_path: Path) -> None:
-    assert proof.read(tmp_path, {}, None, narrow=False) == Past()
+    assert proof.load_results(tmp_path, {}, None, narrow=False) == PreviousResults()
 
 
 def test_rejects_malformed_results(tmp_path: Path) -> None:
     (tmp_path / "proof.json").write_text('{"faults": [{}]}')
     with pytest.raises(ValueError, match=r"proof\.json is malformed"):
-        proof.read(tmp_path, {}, None, narrow=False)
+        proof.load_results(tmp_path, {}, None, narrow=False)
 
 
 def test_uncommitted_code_changes_revision(tmp_path: Path) -> None:
     (tmp_path / "probes").mkdir()
     module = tmp_path / "probes" / "client.py"
     module.write_text("before")
-    before = proof.revision_of(tmp_path)
+    before = proof.current_revision(tmp_path)
     (tmp_path / "README.md").write_text("no code")
-    assert proof.revision_of(tmp_path) == before
+    assert proof.current_revision(tmp_path) == before
     module.write_text("after")
-    assert proof.revision_of(tmp_path).code != before.code
+    assert proof.current_revision(tmp_path).code != before.code

@@ -36,7 +36,7 @@ def checkout(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def set_up(checkout: Path, *arguments: str) -> tuple[int, list[str]]:
+def run_setup(checkout: Path, *arguments: str) -> tuple[int, list[str]]:
     """Run setup.sh and return its exit code and pip invocations."""
     calls = checkout / "calls"
     calls.unlink(missing_ok=True)
@@ -58,30 +58,30 @@ def set_up(checkout: Path, *arguments: str) -> tuple[int, list[str]]:
 
 
 def test_second_run_installs_nothing(checkout: Path) -> None:
-    code, calls = set_up(checkout, "--dev")
+    code, calls = run_setup(checkout, "--dev")
     assert code == 0
     assert [call.rpartition(" ")[2] for call in calls] == ["requirements.txt", "requirements-dev.txt"]
-    assert set_up(checkout, "--dev") == (0, [])
+    assert run_setup(checkout, "--dev") == (0, [])
 
 
 def test_default_omits_development_tools(checkout: Path) -> None:
-    _, calls = set_up(checkout)
+    _, calls = run_setup(checkout)
     assert [call.rpartition(" ")[2] for call in calls] == ["requirements.txt"]
 
 
 def test_installs_changed_pin(checkout: Path) -> None:
-    set_up(checkout, "--dev")
+    run_setup(checkout, "--dev")
     (checkout / "requirements-dev.txt").write_text("b==2\n")
-    _, calls = set_up(checkout, "--dev")
+    _, calls = run_setup(checkout, "--dev")
     assert [call.rpartition(" ")[2] for call in calls] == ["requirements-dev.txt"]
 
 
 def test_retries_failed_installation(checkout: Path) -> None:
     (checkout / "offline").touch()
-    code, calls = set_up(checkout)
+    code, calls = run_setup(checkout)
     assert (code != 0, len(calls)) == (True, 1)
     (checkout / "offline").unlink()
-    code, calls = set_up(checkout)
+    code, calls = run_setup(checkout)
     assert (code, len(calls)) == (0, 1)
 
 
@@ -97,10 +97,10 @@ def test_only_a_lab_installs_system_packages(checkout: Path, environment: str, c
     for name in ("bin/sudo", "bin/apt-get", "tools/install-packages.sh"):
         (checkout / name).write_text("#!/bin/sh\ntouch privileged\n")
         (checkout / name).chmod(0o755)
-    code, (call,) = set_up(checkout, "--env", environment)
+    code, (call,) = run_setup(checkout, "--env", environment)
     assert (checkout / "privileged").exists() == call.endswith("-r requirements.txt") == bool(code) == lab
     assert os.access(checkout / ".venv/bin/meshproof", os.X_OK)
-    assert set_up(checkout, "--env", environment)[1] == []
+    assert run_setup(checkout, "--env", environment)[1] == []
 
 
 @pytest.mark.parametrize(("lock", "omitted"), [("requirements.txt", {"dev", "docs"}), ("requirements-dev.txt", set())])

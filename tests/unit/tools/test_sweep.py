@@ -9,11 +9,11 @@ import pytest
 from analysis.core.verdict import Finding, Outcome, conclude
 from kube.cluster import Cluster
 from kube.errors import ApiError
-from kube.exec import Completed
-from probes.observers.cilium.api import read_answers
+from kube.exec import ExecResult
+from probes.observers.cilium.api import split_outputs
 from tools.sweep.failures import failures_of
 from tools.sweep.recording import Recording
-from tools.sweep.replay import Judged, is_flip, sweep
+from tools.sweep.replay import ReplayedVerdict, is_flip, sweep
 
 
 def check(facts, require):
@@ -46,7 +46,7 @@ def test_detects_swallowed_errors(monkeypatch, swallows, flips):
 
 
 def judged(outcome, examined=2):
-    return Judged(outcome, "", examined, set())
+    return ReplayedVerdict(outcome, "", examined, set())
 
 
 @pytest.mark.parametrize("before", [Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE])
@@ -60,7 +60,7 @@ def test_met_over_fewer_objects_is_a_flip():
 
 
 def test_one_command_of_a_batch_fails():
-    response = Completed(0, b"\x1ea\none\n\x1e=0 \n\x1eb\ntwo\n\x1e=0 \n", b"")
+    response = ExecResult(0, b"\x1ea\none\n\x1e=0 \n\x1eb\ntwo\n\x1e=0 \n", b"")
     failed = failures_of("exec", "query a x\nquery b y\n")["a-fails"](response)
-    outputs = read_answers(failed.stdout.decode())
+    outputs = split_outputs(failed.stdout.decode())
     assert [(each.exit_code, each.text) for each in outputs.values()] == [(1, ""), (0, "two")]

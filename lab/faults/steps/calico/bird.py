@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from lab.boot.images import BIRD_CONFIG, BIRD_SOCKET
 from lab.faults.model import Confirm, Control, FaultError
-from lab.faults.steps.node import place, route_is_there
+from lab.faults.steps.node import node_location, route_exists
 from lab.topology import LabNode
 
 BIRDCL = ("birdcl", "-s", BIRD_SOCKET)
@@ -14,33 +14,33 @@ BIRDCL = ("birdcl", "-s", BIRD_SOCKET)
 
 def birdcl(control: Control, node: LabNode, *args: str, check: bool = True) -> str:
     """Run a `birdcl` command on a node and return its output."""
-    return control.run(place(node), [*BIRDCL, *args], check=check).out
+    return control.run(node_location(node), [*BIRDCL, *args], check=check).out
 
 
-def protocol(peer: LabNode) -> str:
+def session_name(peer: LabNode) -> str:
     """Return Calico's BIRD protocol name for the session to a peer."""
     return f"Node_{str(peer.address).replace('.', '_')}"
 
 
 @dataclass(frozen=True)
-class Birdcl:
+class RunBirdcl:
     """Run one `birdcl` command to inject a fault and another to revert it."""
 
     node: LabNode
-    breaking: tuple[str, ...]
-    mending: tuple[str, ...]
+    inject: tuple[str, ...]
+    revert: tuple[str, ...]
 
     def apply(self, control: Control) -> None:
         """Run `inject`."""
-        birdcl(control, self.node, *self.breaking)
+        birdcl(control, self.node, *self.inject)
 
     def heal(self, control: Control, saved: None) -> None:
         """Run `revert`, ignoring its exit code."""
-        birdcl(control, self.node, *self.mending, check=False)
+        birdcl(control, self.node, *self.revert, check=False)
 
 
 @dataclass(frozen=True)
-class BirdConfig:
+class EditBirdConfig:
     """Edit a node's bird.cfg directly.
 
     Attributes:
@@ -56,11 +56,11 @@ class BirdConfig:
 
     def apply(self, control: Control) -> str:
         """Edit the file and return its previous content."""
-        before = control.run(place(self.node), ["cat", BIRD_CONFIG]).out
+        before = control.run(node_location(self.node), ["cat", BIRD_CONFIG]).out
         text = before
         for old, new in self.replace:
             if old not in text:
-                raise FaultError(f"{place(self.node)}: {BIRD_CONFIG} has no {old!r} to replace")
+                raise FaultError(f"{node_location(self.node)}: {BIRD_CONFIG} has no {old!r} to replace")
             text = text.replace(old, new)
         self._write(control, f"{text}\n{self.append}\n")
         if self.loaded:
@@ -73,32 +73,32 @@ class BirdConfig:
         self._load(control)
 
     def _write(self, control: Control, text: str) -> None:
-        control.run(place(self.node), ["tee", BIRD_CONFIG], text=text)
+        control.run(node_location(self.node), ["tee", BIRD_CONFIG], text=text)
 
     def _load(self, control: Control) -> None:
         output = birdcl(control, self.node, "configure")
         if "Reconfigur" not in output:
-            raise FaultError(f"{place(self.node)}: BIRD rejected the configuration: {output}")
+            raise FaultError(f"{node_location(self.node)}: BIRD rejected the configuration: {output}")
 
 
-def refusal(prefix: object) -> str:
+def reject_statement(prefix: object) -> str:
     """Return the filter statement that rejects a prefix."""
     return f"if net = {prefix} then reject;"
 
 
-def will_refuse(node: LabNode, prefix: object) -> Confirm:
+def rejects_after_restart(node: LabNode, prefix: object) -> Confirm:
     """Confirm that bird.cfg is valid and rejects a prefix that is still in the FIB."""
 
     def confirm(control: Control) -> bool:
-        is_valid = control.run(place(node), ["bird", "-p", "-c", BIRD_CONFIG], check=False).code == 0
-        rejects = refusal(prefix) in control.run(place(node), ["cat", BIRD_CONFIG]).out
-        return is_valid and rejects and route_is_there(node, prefix)(control)
+        is_valid = control.run(node_location(node), ["bird", "-p", "-c", BIRD_CONFIG], check=False).code == 0
+        rejects = reject_statement(prefix) in control.run(node_location(node), ["cat", BIRD_CONFIG]).out
+        return is_valid and rejects and route_exists(node, prefix)(control)
 
     return confirm
 
 
 @dataclass(frozen=True)
-class Signal:
+class SuspendBird:
     """Suspend BIRD on a node without closing its connections."""
 
     node: LabNode
@@ -114,7 +114,7 @@ class Signal:
     def _send(self, control: Control, name: str) -> None:
         # The PID is unknown here, so find the process by name in the node's network namespace.
         script = f'for pid in $(ip netns pids {self.node.netns}); do [ "$(cat /proc/$pid/comm)" = bird ] && '
-        control.run(place(self.node), ["sh", "-c", script + f"kill -{name} $pid; done; true"])
+        control.run(node_location(self.node), ["sh", "-c", script + f"kill -{name} $pid; done; true"])
 
 
 def session_is(node: LabNode, name: str, *, up: bool) -> Confirm:

@@ -12,8 +12,8 @@ from analysis.core.plan import PolicyPlan
 from lab.calico.policy.seed import NAME
 from lab.faults.model import Control
 from lab.faults.steps.calico.topology import CALICO, EAST, OHIO
-from lab.faults.steps.objects import Edited
-from lab.faults.steps.policy import APPLIED
+from lab.faults.steps.objects import EditObject
+from lab.faults.steps.policy import LAST_APPLIED
 from lab.topology import LabRegion
 
 POLICIES = f"{CALICO}/globalnetworkpolicies"
@@ -26,21 +26,21 @@ DATABASE = 'app == "cockroachdb"'
 Rules = list[dict[str, Any]]
 
 
-def edited(region: LabRegion, **changes: Callable[[Rules], Rules]) -> Edited:
+def edit_policy(region: LabRegion, **changes: Callable[[Rules], Rules]) -> EditObject:
     """Return a step that edits the policy's rules. The keywords are `ingress` and `egress`."""
 
     def change(policy: dict[str, Any]) -> dict[str, Any]:
         spec = json.loads(json.dumps(policy["spec"]))
         return {"spec": {direction: edit(spec[direction]) for direction, edit in changes.items()}}
 
-    return Edited(region.name, POLICY, change)
+    return EditObject(region.name, POLICY, change)
 
 
-def selecting(old: str, new: str) -> Callable[[Rules], Rules]:
+def replace_in_selectors(old: str, new: str) -> Callable[[Rules], Rules]:
     """Return an edit that replaces a substring in every selector."""
 
     def edit(rules: Rules) -> Rules:
-        for entity in _sides(rules):
+        for entity in _entity_rules(rules):
             if old in entity.get("selector", ""):
                 entity["selector"] = entity["selector"].replace(old, new)
         return rules
@@ -48,12 +48,12 @@ def selecting(old: str, new: str) -> Callable[[Rules], Rules]:
     return edit
 
 
-def _sides(rules: Rules) -> Iterator[dict[str, Any]]:
+def _entity_rules(rules: Rules) -> Iterator[dict[str, Any]]:
     for rule in rules:
         yield from (rule[name] for name in ("source", "destination") if name in rule)
 
 
-def with_rules(*extra: dict[str, Any]) -> Callable[[Rules], Rules]:
+def append_rules(*extra: dict[str, Any]) -> Callable[[Rules], Rules]:
     """Return an edit that appends rules."""
     return lambda rules: [*rules, *extra]
 
@@ -67,7 +67,7 @@ def without_dns(protocol: str) -> Callable[[Rules], Rules]:
     return lambda rules: [rule for rule in rules if not is_dns_rule(rule)]
 
 
-def another(name: str, **spec: Any) -> dict[str, Any]:
+def global_policy(name: str, **spec: Any) -> dict[str, Any]:
     """Return a GlobalNetworkPolicy manifest."""
     return {
         "apiVersion": "crd.projectcalico.org/v1",
@@ -77,7 +77,7 @@ def another(name: str, **spec: Any) -> dict[str, Any]:
     }
 
 
-def deny(direction: str, peer_field: str, region: LabRegion, port: int) -> dict[str, Any]:
+def deny_policy(direction: str, peer_field: str, region: LabRegion, port: int) -> dict[str, Any]:
     """Return a higher-precedence policy that denies a TCP port to or from a region's database pods.
 
     `peer_field` is "source" for ingress and "destination" for egress.
@@ -86,50 +86,52 @@ def deny(direction: str, peer_field: str, region: LabRegion, port: int) -> dict[
     entities = {peer_field: peer | {"ports": [port]}} if peer_field == "destination" else _from(peer, port)
     rule = {"action": "Deny", "protocol": "TCP", **entities}
     types = [direction.capitalize()]
-    return another(f"no-{port}-with-{region.name}", order=10, selector=DATABASE, types=types, **{direction: [rule]})
+    return global_policy(
+        f"no-{port}-with-{region.name}", order=10, selector=DATABASE, types=types, **{direction: [rule]}
+    )
 
 
 def _from(source: dict[str, Any], port: int) -> dict[str, Any]:
     return {"source": source, "destination": {"ports": [port]}}
 
 
-def for_both(protocol: str, port: int) -> tuple[Edited, Edited]:
+def allow_port(protocol: str, port: int) -> tuple[EditObject, EditObject]:
     """Return steps that allow an extra port from the first region's database to the second's."""
     rules = port_rules(protocol, port)
-    return edited(OHIO, ingress=rules["ingress"]), edited(EAST, egress=rules["egress"])
+    return edit_policy(OHIO, ingress=rules["ingress"]), edit_policy(EAST, egress=rules["egress"])
 
 
 def port_rules(protocol: str, port: int) -> dict[str, Callable[[Rules], Rules]]:
     """Return, by direction, the edits that allow an extra port between database pods."""
     ingress = {"action": "Allow", "protocol": protocol, **_from({"selector": DATABASE}, port)}
     egress = {"action": "Allow", "protocol": protocol, "destination": {"selector": DATABASE, "ports": [port]}}
-    return {"ingress": with_rules(ingress), "egress": with_rules(egress)}
+    return {"ingress": append_rules(ingress), "egress": append_rules(egress)}
 
 
-def misspelt(policy: dict[str, Any]) -> dict[str, Any]:
+def misspell_field(policy: dict[str, Any]) -> dict[str, Any]:
     """Return a patch that misspells `serviceAccounts`. The API server prunes the unknown field."""
     spec = json.loads(json.dumps(policy["spec"]))
     spec["ingress"][0]["source"]["serviceAccount"] = {"names": ["cockroachdb"]}
     applied = {key: policy[key] for key in ("apiVersion", "kind")} | {"metadata": {"name": NAME}, "spec": spec}
-    return {"metadata": {"annotations": {APPLIED: json.dumps(applied)}}, "spec": spec}
+    return {"metadata": {"annotations": {LAST_APPLIED: json.dumps(applied)}}, "spec": spec}
 
 
 def is_misspelt(control: Control) -> bool:
     """Confirm that the misspelt policy was applied and the field was pruned."""
     policy = control.get(OHIO.name, POLICY)
-    if policy is None or APPLIED not in (policy["metadata"].get("annotations") or {}):
+    if policy is None or LAST_APPLIED not in (policy["metadata"].get("annotations") or {}):
         return False
     return "serviceAccount" not in policy["spec"]["ingress"][0]["source"]
 
 
-def blind(role: dict[str, Any]) -> dict[str, Any]:
+def revoke_pod_access(role: dict[str, Any]) -> dict[str, Any]:
     """Return a patch that removes `pods` from the rules of a ClusterRole."""
     rules = [rule | {"resources": [name for name in rule["resources"] if name != "pods"]} for rule in role["rules"]]
     return {"rules": rules}
 
 
 @dataclass(frozen=True)
-class SetOf:
+class CreateNetworkSet:
     """Create a GlobalNetworkSet with the current IP of a remote database pod.
 
     Attributes:

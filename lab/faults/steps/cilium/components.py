@@ -14,19 +14,19 @@ from lab.cilium.datapath import ROUTE_MTU, TUNNEL_DEVICE, TUNNEL_TABLE
 from lab.cilium.keys import ADDRESSES, SERVICES, StoredService, endpoint_key, service_key, service_value
 from lab.cilium.state import Backend
 from lab.faults.control import wait_for
-from lab.faults.model import Confirm, Control, Filter, Step
+from lab.faults.model import Confirm, Control, NftFilter, Step
 from lab.faults.steps.cilium.topology import IDENTITIES, SYSTEM
-from lab.faults.steps.node import begin, place
+from lab.faults.steps.node import node_location, start_script
 from lab.runtime.host import etcd_program
 from lab.topology import CILIUM_VNI, LabNode, LabRegion
 
 AGENT = "cilium"
-STORE = "clustermesh-apiserver"
-RESTART_WITHIN = timedelta(seconds=20)
+KVSTORE = "clustermesh-apiserver"
+RESTART_TIMEOUT = timedelta(seconds=20)
 
 
 @dataclass(frozen=True)
-class Restarted:
+class WithRestart:
     """Apply a step, then restart pods in kube-system so that it takes effect.
 
     Attributes:
@@ -63,7 +63,7 @@ class Restarted:
                 and all(ready for _, ready in current.values())
             )
 
-        wait_for(restarted, RESTART_WITHIN, f"the pods of {' and '.join(self.apps)} in {self.region} to restart")
+        wait_for(restarted, RESTART_TIMEOUT, f"the pods of {' and '.join(self.apps)} in {self.region} to restart")
 
     def _pods(self, control: Control) -> dict[str, tuple[str, bool]]:
         """Return (name, ready) by pod UID."""
@@ -82,7 +82,7 @@ def _is_ready(pod: Mapping[str, Any]) -> bool:
 
 
 @dataclass(frozen=True)
-class IdentitiesForgotten:
+class CleanUpIdentities:
     """On healing, delete the CiliumIdentities that misconfigured agents created.
 
     In a real cluster, cilium-operator garbage-collects unused identities after 15 minutes.
@@ -105,7 +105,7 @@ class IdentitiesForgotten:
 
 
 @dataclass(frozen=True)
-class TunnelMapEntry:
+class SetTunnelMapEntry:
     """Replace or delete an entry in the routing table that simulates a node's tunnel map.
 
     Attributes:
@@ -120,7 +120,7 @@ class TunnelMapEntry:
     def apply(self, control: Control) -> str:
         """Change the entry and return the previous route."""
         show = ["ip", "route", "show", "table", str(TUNNEL_TABLE), "exact", str(self.prefix)]
-        before = control.run(place(self.node), show).out.strip()
+        before = control.run(node_location(self.node), show).out.strip()
         if self.route is None:
             self._route(control, "del", str(self.prefix))
         else:
@@ -132,51 +132,51 @@ class TunnelMapEntry:
         self._route(control, "replace", saved)
 
     def _route(self, control: Control, verb: str, args: str) -> None:
-        control.run(place(self.node), ["ip", "route", verb, *args.split(), "table", str(TUNNEL_TABLE)])
+        control.run(node_location(self.node), ["ip", "route", verb, *args.split(), "table", str(TUNNEL_TABLE)])
 
 
-def tunnel_map_says(node: LabNode, prefix: object, text: str | None) -> Confirm:
+def tunnel_map_has(node: LabNode, prefix: object, text: str | None) -> Confirm:
     """Confirm that the tunnel map entry for a prefix contains `text`, or is absent if `text` is None."""
     show = ["ip", "route", "show", "table", str(TUNNEL_TABLE), "exact", str(prefix)]
 
     def confirm(control: Control) -> bool:
-        output = control.run(place(node), show).out
+        output = control.run(node_location(node), show).out
         return not output.strip() if text is None else text in output
 
     return confirm
 
 
-def ask_store(control: Control, region: LabRegion, *args: str) -> str:
+def run_etcdctl(control: Control, region: LabRegion, *args: str) -> str:
     """Run `etcdctl` as the etcd user root against a region's kvstore and return its output.
 
     Raises:
         FaultError: the kvstore is unreachable or rejected the request.
     """
-    return control.run(place(region.nodes[0]), [*_as_root(control, region), *args]).out
+    return control.run(node_location(region.nodes[0]), [*_etcdctl_as_root(control, region), *args]).out
 
 
-def _as_root(control: Control, region: LabRegion) -> list[str]:
+def _etcdctl_as_root(control: Control, region: LabRegion) -> list[str]:
     """Return the `etcdctl` command with root's client certificate, which exists only in the lab's directory."""
     root = control.pki / "mesh" / str(region.plan.cluster_name) / "root"
-    endpoint = f"https://{region.nodes[0].address}:{region.store_port}"
+    endpoint = f"https://{region.nodes[0].address}:{region.kvstore_port}"
     # The server certificate has no node IPs among its SANs.
     tls = ("--insecure-skip-tls-verify", f"--cert={root}.pem", f"--key={root}-key.pem")
     return [_ETCDCTL, "--endpoints", endpoint, *tls]
 
 
-def taken_out_of_store(region: LabRegion, key: str) -> Callable[[Control], tuple[list[str], list[str]]]:
+def key_removal_commands(region: LabRegion, key: str) -> Callable[[Control], tuple[list[str], list[str]]]:
     """Return a factory of two commands: one deletes a kvstore key, the other restores its current value."""
 
     def commands(control: Control) -> tuple[list[str], list[str]]:
-        etcdctl = _as_root(control, region)
-        value = ask_store(control, region, "get", "--print-value-only", key).strip()
+        etcdctl = _etcdctl_as_root(control, region)
+        value = run_etcdctl(control, region, "get", "--print-value-only", key).strip()
         return [*etcdctl, "del", key], [*etcdctl, "put", key, value]
 
     return commands
 
 
 @dataclass(frozen=True)
-class EntryInStore:
+class PutKvstoreKey:
     """Add a key to a region's kvstore."""
 
     region: LabRegion
@@ -185,19 +185,19 @@ class EntryInStore:
 
     def apply(self, control: Control) -> None:
         """Put the key."""
-        ask_store(control, self.region, "put", self.key, self.value)
+        run_etcdctl(control, self.region, "put", self.key, self.value)
 
     def heal(self, control: Control, saved: None) -> None:
         """Delete the key."""
-        ask_store(control, self.region, "del", self.key)
+        run_etcdctl(control, self.region, "del", self.key)
 
-    def is_there(self, control: Control) -> bool:
+    def is_active(self, control: Control) -> bool:
         """Confirm that the key exists."""
-        return self.key in ask_store(control, self.region, "get", "--keys-only", self.key).splitlines()
+        return self.key in run_etcdctl(control, self.region, "get", "--keys-only", self.key).splitlines()
 
 
 @dataclass(frozen=True)
-class RoleMayWrite:
+class GrantKvstoreWrite:
     """Grant a kvstore role write permission on a key prefix."""
 
     region: LabRegion
@@ -206,40 +206,40 @@ class RoleMayWrite:
 
     def apply(self, control: Control) -> None:
         """Grant the permission."""
-        ask_store(control, self.region, "role", "grant-permission", "--prefix", self.role, "readwrite", self.prefix)
+        run_etcdctl(control, self.region, "role", "grant-permission", "--prefix", self.role, "readwrite", self.prefix)
 
     def heal(self, control: Control, saved: None) -> None:
         """Revoke the permission."""
-        ask_store(control, self.region, "role", "revoke-permission", "--prefix", self.role, self.prefix)
+        run_etcdctl(control, self.region, "role", "revoke-permission", "--prefix", self.role, self.prefix)
 
-    def is_so(self, control: Control) -> bool:
+    def is_active(self, control: Control) -> bool:
         """Confirm that the role has the write permission."""
-        output = ask_store(control, self.region, "role", "get", self.role)
+        output = run_etcdctl(control, self.region, "role", "get", self.role)
         return f"(prefix {self.prefix})" in output.partition("KV Write:")[2]
 
 
 @dataclass(frozen=True)
-class BackendsKept:
+class RetainStaleBackends:
     """Run a script that restores backends removed from a Service in the kvstore, until the Service is deleted."""
 
     region: LabRegion
 
     def apply(self, control: Control) -> str:
         """Start the script and return its PID."""
-        args = (json.dumps(_as_root(control, self.region)), SERVICES)
-        return begin(control, place(self.region.nodes[0]), _KEEP_BACKENDS, *args)
+        args = (json.dumps(_etcdctl_as_root(control, self.region)), SERVICES)
+        return start_script(control, node_location(self.region.nodes[0]), _RESTORE_BACKENDS_SCRIPT, *args)
 
     def heal(self, control: Control, saved: str) -> None:
         """Stop the script and delete the canary Service."""
-        control.run(place(self.region.nodes[0]), ["kill", saved], check=False)
-        ask_store(control, self.region, "del", self._key)
+        control.run(node_location(self.region.nodes[0]), ["kill", saved], check=False)
+        run_etcdctl(control, self.region, "del", self._key)
 
-    def come_back(self, control: Control) -> bool:
+    def is_active(self, control: Control) -> bool:
         """Confirm that the canary backend removed by the previous call was restored."""
-        if str(_FORMER) in ask_store(control, self.region, "get", self._key):
+        if str(_CANARY_ADDRESS) in run_etcdctl(control, self.region, "get", self._key):
             return True
-        for backends in ((_FORMER,), ()):
-            ask_store(control, self.region, "put", self._key, service_value(self._service(*backends)).decode())
+        for backends in ((_CANARY_ADDRESS,), ()):
+            run_etcdctl(control, self.region, "put", self._key, service_value(self._service(*backends)).decode())
         return False
 
     @property
@@ -252,9 +252,9 @@ class BackendsKept:
         return StoredService(cluster, 0, "default", "canary", entries, shared=False)
 
 
-_FORMER = IPv4Address("192.0.2.1")
+_CANARY_ADDRESS = IPv4Address("192.0.2.1")
 
-_KEEP_BACKENDS = """
+_RESTORE_BACKENDS_SCRIPT = """
 import base64, json, signal, subprocess, sys
 etcdctl, known = json.loads(sys.argv[1]), {}
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
@@ -276,31 +276,31 @@ finally:
 
 
 @dataclass(frozen=True)
-class AddressesKept:
+class RetainStaleAddresses:
     """Run a script that restores pod IPs deleted from a region's kvstore."""
 
     region: LabRegion
 
     def apply(self, control: Control) -> str:
         """Start the script and return its PID."""
-        args = (json.dumps(_as_root(control, self.region)), ADDRESSES)
-        return begin(control, place(self.region.nodes[0]), _KEEP_ADDRESSES, *args)
+        args = (json.dumps(_etcdctl_as_root(control, self.region)), ADDRESSES)
+        return start_script(control, node_location(self.region.nodes[0]), _RESTORE_ADDRESSES_SCRIPT, *args)
 
     def heal(self, control: Control, saved: str) -> None:
         """Stop the script, which then deletes the keys that it restored."""
-        control.run(place(self.region.nodes[0]), ["kill", saved], check=False)
+        control.run(node_location(self.region.nodes[0]), ["kill", saved], check=False)
 
-    def come_back(self, control: Control) -> bool:
+    def is_active(self, control: Control) -> bool:
         """Confirm that the canary key deleted by the previous call was restored."""
-        key = endpoint_key(_FORMER)
-        if key in ask_store(control, self.region, "get", "--keys-only", key):
+        key = endpoint_key(_CANARY_ADDRESS)
+        if key in run_etcdctl(control, self.region, "get", "--keys-only", key):
             return True
-        ask_store(control, self.region, "put", key, "{}")
-        ask_store(control, self.region, "del", key)
+        run_etcdctl(control, self.region, "put", key, "{}")
+        run_etcdctl(control, self.region, "del", key)
         return False
 
 
-_KEEP_ADDRESSES = """
+_RESTORE_ADDRESSES_SCRIPT = """
 import base64, json, signal, subprocess, sys
 etcdctl, restored = json.loads(sys.argv[1]), {}
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
@@ -323,12 +323,12 @@ finally:
 
 
 @dataclass(frozen=True)
-class StoreCopied:
+class MirrorKvstore:
     """Run a live mirror of a remote kvstore on a node, with one key missing. See `redirect_to_mirror`."""
 
     node: LabNode
     region: LabRegion
-    lost: str
+    missing_key: str
 
     def apply(self, control: Control) -> str:
         """Start the mirror, delete the key once it has synced, and return the supervisor's PID."""
@@ -337,54 +337,54 @@ class StoreCopied:
             str(etcd_program()),
             f"--cert-file={server}.pem",
             f"--key-file={server}-key.pem",
-            f"--listen-client-urls=https://127.0.0.1:{COPY_PORT},{_COPY}",
-            f"--advertise-client-urls={_COPY}",
-            f"--listen-peer-urls={_COPY_PEER}",
-            f"--initial-advertise-peer-urls={_COPY_PEER}",
-            f"--initial-cluster=default={_COPY_PEER}",
+            f"--listen-client-urls=https://127.0.0.1:{MIRROR_PORT},{_MIRROR_URL}",
+            f"--advertise-client-urls={_MIRROR_URL}",
+            f"--listen-peer-urls={_MIRROR_PEER_URL}",
+            f"--initial-advertise-peer-urls={_MIRROR_PEER_URL}",
+            f"--initial-cluster=default={_MIRROR_PEER_URL}",
             "--unsafe-no-fsync",
             "--log-level=error",
         ]
-        ready = [_ETCDCTL, "--endpoints", _COPY, "endpoint", "health"]
-        follow = [*_as_root(control, self.region), "make-mirror", "--prefix=cilium/", _COPY]
-        pid = begin(control, place(self.node), _KEEP_COPY, json.dumps([serve, ready, follow]))
-        delete = [_ETCDCTL, "--endpoints", _COPY, "del", self.lost]
+        ready = [_ETCDCTL, "--endpoints", _MIRROR_URL, "endpoint", "health"]
+        follow = [*_etcdctl_as_root(control, self.region), "make-mirror", "--prefix=cilium/", _MIRROR_URL]
+        pid = start_script(control, node_location(self.node), _MIRROR_SCRIPT, json.dumps([serve, ready, follow]))
+        delete = [_ETCDCTL, "--endpoints", _MIRROR_URL, "del", self.missing_key]
         wait_for(
-            lambda: control.run(place(self.node), delete, check=False).out.strip() == "1",
-            RESTART_WITHIN,
-            f"{self.lost} in the mirror of the kvstore of {self.region.name}",
+            lambda: control.run(node_location(self.node), delete, check=False).out.strip() == "1",
+            RESTART_TIMEOUT,
+            f"{self.missing_key} in the mirror of the kvstore of {self.region.name}",
         )
         return pid
 
     def heal(self, control: Control, saved: str) -> None:
         """Stop the mirror."""
-        control.run(place(self.node), ["kill", saved], check=False)
+        control.run(node_location(self.node), ["kill", saved], check=False)
 
-    def is_what_newcomers_read(self, control: Control) -> bool:
+    def serves_new_clients(self, control: Control) -> bool:
         """Confirm that a new kvstore client on the node reads the key's siblings but not the key."""
-        siblings = f"{self.lost.rpartition('/')[0]}/"
-        argv = [*_as_root(control, self.region), "get", "--prefix", "--keys-only", siblings]
-        keys = control.run(place(self.node), argv, check=False).out.split()
-        return bool(keys) and self.lost not in keys
+        siblings = f"{self.missing_key.rpartition('/')[0]}/"
+        argv = [*_etcdctl_as_root(control, self.region), "get", "--prefix", "--keys-only", siblings]
+        keys = control.run(node_location(self.node), argv, check=False).out.split()
+        return bool(keys) and self.missing_key not in keys
 
 
-def leads_to_copy(node: LabNode, region: LabRegion) -> Filter:
+def redirect_to_mirror(node: LabNode, region: LabRegion) -> NftFilter:
     """Return a step that redirects a node's new kvstore connections to the mirror."""
-    return Filter(
-        place(node),
+    return NftFilter(
+        node_location(node),
         "  chain output { type nat hook output priority -100; "
-        f"tcp dport {region.store_port} counter redirect to :{COPY_PORT}; }}",
+        f"tcp dport {region.kvstore_port} counter redirect to :{MIRROR_PORT}; }}",
     )
 
 
 _ETCDCTL = "etcdctl"
-COPY_PORT = 32479
+MIRROR_PORT = 32479
 """The mirror's TLS port for agents, on loopback."""
 
-_COPY, _COPY_PEER = "http://127.0.0.1:32480", "http://127.0.0.1:32481"
+_MIRROR_URL, _MIRROR_PEER_URL = "http://127.0.0.1:32480", "http://127.0.0.1:32481"
 """The mirror's client URL for `make-mirror`, and its peer URL."""
 
-_KEEP_COPY = """
+_MIRROR_SCRIPT = """
 import json, signal, subprocess, sys, tempfile
 serve, ready, follow = json.loads(sys.argv[1])
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
@@ -401,20 +401,20 @@ with tempfile.TemporaryDirectory() as folder:
 """
 
 
-def store_shows(region: LabRegion, predicate: Callable[[bytes], bool]) -> Confirm:
+def kvstore_presents(region: LabRegion, predicate: Callable[[bytes], bool]) -> Confirm:
     """Confirm that the kvstore's server certificate (PEM) satisfies a predicate."""
     node = region.nodes[0]
 
     def confirm(control: Control) -> bool:
         root = control.pki / "mesh" / str(region.plan.cluster_name) / "root"
-        args = [str(node.address), str(region.store_port), f"{root}.pem", f"{root}-key.pem"]
-        result = control.run(place(node), [sys.executable, "-I", "-c", _CERTIFICATE, *args], check=False)
+        args = [str(node.address), str(region.kvstore_port), f"{root}.pem", f"{root}-key.pem"]
+        result = control.run(node_location(node), [sys.executable, "-I", "-c", _CERTIFICATE_SCRIPT, *args], check=False)
         return result.code == 0 and predicate(result.out.encode())
 
     return confirm
 
 
-_CERTIFICATE = """
+_CERTIFICATE_SCRIPT = """
 import socket, ssl, sys
 host, port, *pair = sys.argv[1:]
 context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -426,7 +426,7 @@ with socket.create_connection((host, int(port)), 2) as plain, context.wrap_socke
 """Prints a server's certificate. The mTLS handshake fails without a client certificate."""
 
 
-def tunnel(node: LabNode, target: LabNode) -> str:
+def tunnel_route(node: LabNode, target: LabNode) -> str:
     """Return the `ip route` arguments of a tunnel map entry from `node` to `target`."""
     return (
         f"encap ip id {CILIUM_VNI} dst {target.address} via {target.address} dev {TUNNEL_DEVICE} onlink "

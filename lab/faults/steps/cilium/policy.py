@@ -11,8 +11,8 @@ from lab.cilium.isolation import CLUSTER_KEY, NAME, NAMESPACE_KEY, isolation_pol
 from lab.cilium.policy.enforcer import TABLE
 from lab.faults.model import Confirm, Control, Patch
 from lab.faults.steps.cilium.topology import CILIUM, LAB
-from lab.faults.steps.objects import object_says
-from lab.faults.steps.policy import APPLIED, all_of, database_pod, rules_in, says
+from lab.faults.steps.objects import field_equals
+from lab.faults.steps.policy import LAST_APPLIED, all_of, database_pod_path, region_ruleset, table_has
 from lab.topology import LabRegion
 
 POLICIES = f"{CILIUM}/ciliumclusterwidenetworkpolicies"
@@ -23,27 +23,27 @@ TO_DNS, TO_DATABASE = 0, 1
 """Rule indexes in the ingress and egress sections of the lab's initial policy."""
 
 Rules = list[dict[str, Any]]
-Change = Callable[[Rules], None]
+RulesEdit = Callable[[Rules], None]
 
 
-def _spec(region: LabRegion) -> dict[str, Any]:
+def _initial_spec(region: LabRegion) -> dict[str, Any]:
     policy = isolation_policy(LAB, region)
     assert policy is not None, "every lab plan has a policy section"
     spec: dict[str, Any] = policy["spec"]
     return spec
 
 
-def _section(region: LabRegion, section: str, change: Change) -> dict[str, Any]:
-    rules: Rules = deepcopy(_spec(region)[section])
+def _edited_section(region: LabRegion, section: str, change: RulesEdit) -> dict[str, Any]:
+    rules: Rules = deepcopy(_initial_spec(region)[section])
     change(rules)
     return {section: rules}
 
 
-def changed(region: LabRegion, **changes: Change) -> Patch:
+def edit_policy(region: LabRegion, **changes: RulesEdit) -> Patch:
     """Return a step that edits the initial policy. The keywords are `ingress` and `egress`."""
     spec: dict[str, Any] = {}
     for section, change in changes.items():
-        spec |= _section(region, section, change)
+        spec |= _edited_section(region, section, change)
     return Patch(region.name, POLICY, {"spec": spec})
 
 
@@ -59,12 +59,12 @@ def _ports(rules: Rules, index: int) -> list[dict[str, Any]]:
     return ports
 
 
-def with_port(index: int, port: str) -> Change:
+def with_port(index: int, port: str) -> RulesEdit:
     """Return an edit that adds a TCP port to a rule."""
     return lambda rules: _ports(rules, index).append({"port": port, "protocol": "TCP"})
 
 
-def without_port(index: int, port: int) -> Change:
+def without_port(index: int, port: int) -> RulesEdit:
     """Return an edit that removes a port from a rule."""
 
     def change(rules: Rules) -> None:
@@ -73,7 +73,7 @@ def without_port(index: int, port: int) -> Change:
     return change
 
 
-def of_any_protocol(index: int) -> Change:
+def with_any_protocol(index: int) -> RulesEdit:
     """Return an edit that sets the protocol of a rule's ports to ANY."""
 
     def change(rules: Rules) -> None:
@@ -83,7 +83,7 @@ def of_any_protocol(index: int) -> Change:
     return change
 
 
-def without(index: int) -> Change:
+def without_rule(index: int) -> RulesEdit:
     """Return an edit that deletes a rule."""
 
     def change(rules: Rules) -> None:
@@ -92,7 +92,7 @@ def without(index: int) -> Change:
     return change
 
 
-def of_anybody(index: int) -> Change:
+def without_pod_labels(index: int) -> RulesEdit:
     """Return an edit that reduces a rule's peer selector to cluster and namespace."""
 
     def change(rules: Rules) -> None:
@@ -103,14 +103,14 @@ def of_anybody(index: int) -> Change:
     return change
 
 
-def unless(index: int, key: str, *values: str) -> Change:
+def excluding(index: int, key: str, *values: str) -> RulesEdit:
     """Return an edit that adds a NotIn expression to a rule's peer selector."""
     return lambda rules: _peer(rules, index)["matchExpressions"].append(
         {"key": key, "operator": "NotIn", "values": list(values)}
     )
 
 
-def of_no_cluster(rules: Rules) -> None:
+def remove_cluster_label(rules: Rules) -> None:
     """Remove the cluster label from all peer selectors."""
     for index in range(len(rules)):
         peer = _peer(rules, index)
@@ -119,78 +119,78 @@ def of_no_cluster(rules: Rules) -> None:
             peer["matchExpressions"] = [row for row in peer["matchExpressions"] if row["key"] != CLUSTER_KEY]
 
 
-def only_dns(rules: Rules) -> None:
+def keep_only_dns(rules: Rules) -> None:
     """Delete all rules after the DNS rule."""
     del rules[TO_DNS + 1 :]
 
 
-def for_a_scraper(rules: Rules) -> None:
+def add_scraper_rule(rules: Rules) -> None:
     """Append a copy of the client rule for a metrics scraper, with a misspelt label."""
     rule = deepcopy(rules[FROM_CLIENTS])
     _peer([rule], 0)["matchLabels"]["app"] = "prometeus"
     rules.append(rule)
 
 
-def _misspelt(rules: Rules) -> None:
+def _misspell(rules: Rules) -> None:
     rules[FROM_CLIENTS]["fromEndpoint"] = rules[FROM_CLIENTS].pop("fromEndpoints")
 
 
-def misspelt_as_applied(region: LabRegion) -> Patch:
+def apply_misspelt_policy(region: LabRegion) -> Patch:
     """Return the effect of `kubectl apply --validate=false` with a misspelt field: only the annotation retains it."""
-    spec = _spec(region) | _section(region, "ingress", _misspelt)
+    spec = _initial_spec(region) | _edited_section(region, "ingress", _misspell)
     applied = {"apiVersion": "cilium.io/v2", "kind": _KIND, "metadata": {"name": NAME}, "spec": spec}
-    return Patch(region.name, POLICY, {"metadata": {"annotations": {APPLIED: json.dumps(applied)}}, "spec": spec})
+    return Patch(region.name, POLICY, {"metadata": {"annotations": {LAST_APPLIED: json.dumps(applied)}}, "spec": spec})
 
 
-def node_says(region: LabRegion, text: str, *, present: bool = True) -> Confirm:
+def ruleset_has(region: LabRegion, text: str, *, present: bool = True) -> Confirm:
     """Confirm that `text` occurs, or does not occur, in the policy rules of a region's nodes."""
-    return says(region, TABLE, text, present=present)
+    return table_has(region, TABLE, text, present=present)
 
 
-def node_lacks(region: LabRegion, text: str) -> Confirm:
+def ruleset_lacks(region: LabRegion, text: str) -> Confirm:
     """Confirm that a region's nodes enforce policy and that no rule contains `text`."""
-    return all_of(node_says(region, "chain ingress-"), node_says(region, text, present=False))
+    return all_of(ruleset_has(region, "chain ingress-"), ruleset_has(region, text, present=False))
 
 
-def polices_nothing(region: LabRegion) -> Confirm:
+def ruleset_is_empty(region: LabRegion) -> Confirm:
     """Confirm that a region's nodes have no policy rules."""
-    return node_says(region, "chain ", present=False)
+    return ruleset_has(region, "chain ", present=False)
 
 
-def comment(section: str, index: int) -> str:
+def rule_comment(section: str, index: int) -> str:
     """Return the nftables comment that identifies a policy rule."""
     return f'"ccnp/{NAME}/{section}/{index}"'
 
 
-def line_says(region: LabRegion, section: str, index: int, text: str, *, present: bool = True) -> Confirm:
+def rule_has(region: LabRegion, section: str, index: int, text: str, *, present: bool = True) -> Confirm:
     """Confirm that a policy rule is programmed and that its nftables rules contain, or lack, `text`."""
-    mark = comment(section, index)
+    mark = rule_comment(section, index)
 
     def confirm(control: Control) -> bool:
-        lines = [line for line in rules_in(control, region, TABLE).splitlines() if mark in line]
+        lines = [line for line in region_ruleset(control, region, TABLE).splitlines() if mark in line]
         return bool(lines) and any(text in line for line in lines) is present
 
     return confirm
 
 
-def api_has(region: LabRegion, change: Change) -> Confirm:
+def ingress_is_edited(region: LabRegion, change: RulesEdit) -> Confirm:
     """Confirm that the policy object's ingress section reflects an edit."""
-    return object_says(region.name, POLICY, ("spec", "ingress"), _section(region, "ingress", change)["ingress"])
+    return field_equals(region.name, POLICY, ("spec", "ingress"), _edited_section(region, "ingress", change)["ingress"])
 
 
-def a_peer_is_lost(region: LabRegion, remote: LabRegion) -> Confirm:
+def peer_is_unknown(region: LabRegion, remote: LabRegion) -> Confirm:
     """Confirm that a region's policy rules lack the IP of the remote region's first database pod."""
 
     def confirm(control: Control) -> bool:
-        pod = control.get(remote.name, database_pod(LAB, remote)) or {}
+        pod = control.get(remote.name, database_pod_path(LAB, remote)) or {}
         address = (pod.get("status") or {}).get("podIP") or ""
-        ruleset = rules_in(control, region, TABLE)
+        ruleset = region_ruleset(control, region, TABLE)
         return bool(address) and "chain ingress-" in ruleset and f"{address}," not in ruleset.replace(" }", ",")
 
     return confirm
 
 
-def denial(selector: dict[str, Any], denied: LabRegion, port: int, **sections: Any) -> dict[str, Any]:
+def deny_policy(selector: dict[str, Any], denied: LabRegion, port: int, **sections: Any) -> dict[str, Any]:
     """Return a policy manifest that denies a TCP port of the selected pods to all pods of a region."""
     peer = {
         "matchExpressions": [

@@ -15,6 +15,6 @@ CILIUM = "/apis/cilium.io/v2"
 IDENTITIES = f"{CILIUM}/ciliumidentities"
 
 
-def cilium_node(node: LabNode) -> str:
+def cilium_node_path(node: LabNode) -> str:
     """Return the API path of a node's CiliumNode."""
     return f"{CILIUM}/ciliumnodes/{node.name}"

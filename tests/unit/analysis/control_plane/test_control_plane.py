@@ -2,12 +2,12 @@
 
 from dataclasses import replace
 
-from analysis.control_plane.datastore import judge_common_authority, judge_remote_access
+from analysis.control_plane.datastore import judge_ca_trust, judge_remote_access
 from analysis.control_plane.global_services import judge_global_services
 from analysis.control_plane.health import judge_same_datapath
 from analysis.core.plan import DatabasePlan, mesh_name
 from analysis.core.verdict import Outcome
-from analysis.facts import Access, GlobalService
+from analysis.facts import AccessKind, GlobalService
 from tests.unit.analysis.cilium_world import perfect_cilium
 
 WORLD = perfect_cilium()
@@ -16,7 +16,7 @@ FIRST = PLAN.regions[0].name
 
 
 def test_one_writable_endpoint_among_several():
-    write = next(trial for trial in FEDERATION.trials if trial.access is Access.WRITE)
+    write = next(trial for trial in FEDERATION.trials if trial.access is AccessKind.WRITE)
     federation = replace(FEDERATION, trials=(replace(write, allowed=True), *FEDERATION.trials))
     assert judge_remote_access(PLAN, federation).outcome is Outcome.VIOLATED
 
@@ -27,7 +27,7 @@ def test_separate_cas_need_mutual_verification():
     )
     certificates = tuple(item for item in FEDERATION.certificates if item.region != FIRST)
     federation = replace(FEDERATION, settings=settings, certificates=certificates)
-    assert judge_common_authority(PLAN, federation).outcome is Outcome.INCONCLUSIVE
+    assert judge_ca_trust(PLAN, federation).outcome is Outcome.INCONCLUSIVE
 
 
 def test_unversioned_tag_is_inconclusive():

@@ -4,18 +4,18 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.control_plane.global_services import followed_clusters, judge_balance
+from analysis.control_plane.global_services import judge_load_balancing, ready_remotes
 from analysis.core.verdict import Outcome
 from analysis.facts import RemoteCluster
 from tests.unit.analysis.cilium_world import cluster, perfect_cilium
-from tests.unit.analysis.world import gone
+from tests.unit.analysis.world import remove_item
 
 PERFECT = perfect_cilium()
 EAST, WEST, NORTH = "eastus", "westus", "northeurope"
 
 
 def judge(world):
-    return judge_balance(world.plan, world.federation)
+    return judge_load_balancing(world.plan, world.federation)
 
 
 def from_east(**changes):
@@ -34,7 +34,7 @@ def test_all_clusters_reached():
 )
 def test_reports_unreached_cluster_with_cause(known, cause):
     verdict = judge(
-        from_east(known=tuple(map(cluster, known)), answers=((EAST, 20), (NORTH, 20)), unanswered=12, detail="refused")
+        from_east(known=tuple(map(cluster, known)), served_by=((EAST, 20), (NORTH, 20)), failed=12, detail="refused")
     )
     assert verdict.outcome is Outcome.VIOLATED
     (finding,) = verdict.findings
@@ -44,11 +44,11 @@ def test_reports_unreached_cluster_with_cause(known, cause):
 
 
 def test_ignores_unreachable_cluster():
-    assert judge(from_east(direct=(EAST, NORTH), answers=((EAST, 20), (NORTH, 20)))).outcome is Outcome.MET
+    assert judge(from_east(direct=(EAST, NORTH), served_by=((EAST, 20), (NORTH, 20)))).outcome is Outcome.MET
 
 
 def test_ignores_disconnected_cluster():
-    world = from_east(known=(cluster(EAST), cluster(NORTH)), answers=((EAST, 20), (NORTH, 20))).edit(
+    world = from_east(known=(cluster(EAST), cluster(NORTH)), served_by=((EAST, 20), (NORTH, 20))).edit(
         "federation",
         "remotes",
         lambda link: replace(link, ready=False),
@@ -58,18 +58,18 @@ def test_ignores_disconnected_cluster():
 
 
 def test_missing_region_is_inconclusive():
-    world = PERFECT.edit("federation", "balance", gone, lambda trial: trial.region == EAST)
+    world = PERFECT.edit("federation", "balance", remove_item, lambda trial: trial.region == EAST)
     assert judge(world).outcome is Outcome.INCONCLUSIVE
 
 
 def test_not_tested_without_any_backends():
-    world = PERFECT.edit("federation", "balance", lambda trial: replace(trial, known=(), answers=()))
+    world = PERFECT.edit("federation", "balance", lambda trial: replace(trial, known=(), served_by=()))
     assert judge(world).outcome is Outcome.NOT_TESTED
-    assert judge(from_east(known=(), answers=())).outcome is Outcome.VIOLATED, "the other clusters have backends"
+    assert judge(from_east(known=(), served_by=())).outcome is Outcome.VIOLATED, "the other clusters have backends"
 
 
 @pytest.mark.parametrize("links", [{"e1": "west", "e2": "north"}, {None: "west"}], ids=["agents", "cluster"])
 def test_falls_back_to_cluster_wide_connections(links):
     remotes = [RemoteCluster(EAST, node, name, connected=True, ready=True) for node, name in links.items()]
-    assert followed_clusters(remotes, EAST, "e1") == {"west"}
-    assert not followed_clusters(remotes, WEST, "e1")
+    assert ready_remotes(remotes, EAST, "e1") == {"west"}
+    assert not ready_remotes(remotes, WEST, "e1")

@@ -8,10 +8,10 @@ import pytest
 from analysis.core.verdict import Outcome
 from analysis.facts import Gap, RemoteCluster
 from analysis.parsers.cilium import CiliumParseError, parse_remotes
-from analysis.parsers.kvstoremesh import parse_report
+from analysis.parsers.kvstoremesh import parse_troubleshoot
 from tests.unit.analysis.cilium_world import cluster, perfect_cilium
 from tests.unit.analysis.judges import verdicts
-from tests.unit.analysis.world import gone, where
+from tests.unit.analysis.world import remove_item, where
 
 EAST, WEST = "eastus", "westus"
 CACHED = perfect_cilium().edit("federation", "remotes", lambda remote: replace(remote, cached=True))
@@ -94,10 +94,10 @@ def test_disconnected_kvstoremesh_is_violated():
 def test_unobserved_kvstoremesh_is_inconclusive():
     parts = ("remotes", "settings", "certificates", "trials", "connects", "contents")
     world = CACHED.add("federation", "gaps", Gap(EAST, "KVStoreMesh", "unknown command", parts))
-    world = world.edit("federation", "remotes", gone, where(region=EAST, node=None))
+    world = world.edit("federation", "remotes", remove_item, where(region=EAST, node=None))
     for family, source in (("settings", "region"), ("connects", "region"), ("trials", "tried_from")):
-        world = world.edit("federation", family, gone, where(**{source: EAST}))
-    world = world.edit("federation", "certificates", gone, where(seen_from=EAST))
+        world = world.edit("federation", family, remove_item, where(**{source: EAST}))
+    world = world.edit("federation", "certificates", remove_item, where(seen_from=EAST))
     assert outcomes(world, Outcome.VIOLATED) == set()
     assert {"NET-ROUTE-006", "NET-ROUTE-007", "MESH-CP-002", "MESH-CP-004", "MESH-CP-008"} <= outcomes(
         world, Outcome.INCONCLUSIVE
@@ -106,16 +106,16 @@ def test_unobserved_kvstoremesh_is_inconclusive():
 
 
 def test_parses_endpoints_and_serials():
-    north, south, west = parse_report(REPORT)
+    north, south, west = parse_troubleshoot(REPORT)
     url = "https://crdb-cilium-westus.mesh.cilium.io:32380"
     assert west.endpoints == ((url, (IPv4Address("10.2.1.4"), IPv4Address("10.2.1.5"))),)
-    assert (west.remote, west.authorities, west.certificates) == (cluster(WEST), {0x5EB0}, {0xABCDE})
+    assert (west.remote, west.ca_serials, west.client_serials) == (cluster(WEST), {0x5EB0}, {0xABCDE})
     assert north.endpoints == (("https://crdb-cilium-northeurope.mesh.cilium.io:32381", ()),)
-    assert (north.authorities, north.certificates, north.problem) == ({0xC0FFE}, set(), "")
+    assert (north.ca_serials, north.client_serials, north.problem) == ({0xC0FFE}, set(), "")
     assert south.problem.startswith("Cannot parse etcd configuration: open")
 
 
-@pytest.mark.parametrize("parse", [parse_report, parse_remotes])
+@pytest.mark.parametrize("parse", [parse_troubleshoot, parse_remotes])
 def test_rejects_unrecognized_output(parse):
     with pytest.raises(CiliumParseError):
         parse('Error: unknown command "kvstoremesh-dbg" for "clustermesh-apiserver"')

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from analysis.core.cache import once
+from analysis.core.cache import cached_on_facts
 from analysis.facts import Inventory, ReachabilityMatrix
 from storage.serialization import from_json, to_json
-from tests.unit.analysis.world import perfect
+from tests.unit.analysis.world import healthy_world
 
-WORLD = perfect(regions=2, nodes=2)
+WORLD = healthy_world(regions=2, nodes=2)
 
 
 def test_caches_by_arguments() -> None:
     calls = []
 
-    @once
+    @cached_on_facts
     def names(inventory: Inventory, region: str) -> list[str]:
         calls.append(region)
         return [node.name for node in inventory.nodes if node.region == region]
@@ -27,7 +27,7 @@ def test_caches_by_arguments() -> None:
 
 
 def test_cache_is_per_facts_instance() -> None:
-    count = once(lambda inventory: len(inventory.nodes))
+    count = cached_on_facts(lambda inventory: len(inventory.nodes))
     fewer = replace(WORLD.inventory, nodes=WORLD.inventory.nodes[1:])
     assert count(WORLD.inventory) == count(fewer) + 1
 
@@ -35,10 +35,10 @@ def test_cache_is_per_facts_instance() -> None:
 def test_cache_does_not_affect_serialization_or_equality() -> None:
     inventory = replace(WORLD.inventory)
     before = to_json(inventory)
-    once(lambda facts: len(facts.nodes))(inventory)
+    cached_on_facts(lambda facts: len(facts.nodes))(inventory)
     assert to_json(inventory) == before
     assert inventory == WORLD.inventory
 
     matrix = from_json(ReachabilityMatrix, to_json(WORLD.reachability))
-    assert matrix.senders_seen
+    assert matrix.observed_sources
     assert to_json(matrix) == to_json(WORLD.reachability)

@@ -63,7 +63,7 @@ def fleet_of(*capabilities, **changes):
     ],
 )
 def test_absent_component_is_not_applicable(catalogue, requirement, fleet, reason):
-    verdict = catalogue.get(requirement).unavailable(fleet)
+    verdict = catalogue.get(requirement).skip_verdict(fleet)
     assert verdict.outcome is Outcome.NOT_APPLICABLE
     assert reason in verdict.observed
 
@@ -80,13 +80,13 @@ def test_absent_component_is_not_applicable(catalogue, requirement, fleet, reaso
     ],
 )
 def test_a_missing_section_or_flag_is_not_tested(catalogue, requirement, fleet, reason, opt_in):
-    verdict = catalogue.get(requirement).unavailable(fleet)
+    verdict = catalogue.get(requirement).skip_verdict(fleet)
     assert (verdict.outcome, verdict.observed, verdict.opt_in) == (Outcome.NOT_TESTED, reason, opt_in)
 
 
 def test_workloads_and_certificates_are_judged_without_a_login(catalogue):
     fleet = fleet_of(Capability.DATABASE_WORKLOAD)
-    assert sum(item.unavailable(fleet) is None for item in catalogue.select(["DB-FORM", "SEC-TLS"])) >= 19
+    assert sum(item.skip_verdict(fleet) is None for item in catalogue.select(["DB-FORM", "SEC-TLS"])) >= 19
 
 
 def test_every_capability_is_either_design_or_access():

@@ -8,9 +8,9 @@ from itertools import combinations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from analysis.addressing.allocation import spare_block
-from analysis.core.cidr import PrefixTable, overlaps
-from analysis.facts import Addressing, Block
+from analysis.addressing.allocation import find_free_block
+from analysis.core.cidr import PrefixTable, find_overlaps
+from analysis.facts import Addressing, IpamBlock
 from lab.topology import aws_calico
 
 # A small space, so that prefixes really nest and collide.
@@ -37,7 +37,7 @@ def test_longest_match_equals_brute_force(entries, prefix):
 def test_overlaps_equal_brute_force(entries):
     labelled = list(enumerate(entries))
     expected = {frozenset((a, b)) for (a, first), (b, second) in combinations(labelled, 2) if first.overlaps(second)}
-    actual = overlaps((entry, label) for label, entry in labelled)
+    actual = find_overlaps((entry, label) for label, entry in labelled)
     assert {frozenset((a, b)) for (_, a), (_, b) in actual} == expected
     assert all(narrow.subnet_of(wide) for (wide, _), (narrow, _) in actual)
 
@@ -58,10 +58,10 @@ def test_a_prefix_may_have_several_values():
 def test_spare_block_is_unallocated():
     region = aws_calico("demo").plan.regions[0]
     blocks = [
-        Block(region.name, IPv4Network("192.168.63.192/26"), "node-2"),
-        Block(region.name, IPv4Network("192.168.63.144/28"), "node-3"),
-        Block("elsewhere", IPv4Network("192.168.63.0/25"), None),
+        IpamBlock(region.name, IPv4Network("192.168.63.192/26"), "node-2"),
+        IpamBlock(region.name, IPv4Network("192.168.63.144/28"), "node-3"),
+        IpamBlock("elsewhere", IPv4Network("192.168.63.0/25"), None),
     ]
-    assert spare_block(region, Addressing((), ())) == IPv4Network("192.168.63.192/26")
-    assert spare_block(region, Addressing((), tuple(blocks))) == IPv4Network("192.168.62.192/26")
-    assert spare_block(region, Addressing((), (Block(region.name, region.pod_cidr, "node-2"),))) is None
+    assert find_free_block(region, Addressing((), ())) == IPv4Network("192.168.63.192/26")
+    assert find_free_block(region, Addressing((), tuple(blocks))) == IPv4Network("192.168.62.192/26")
+    assert find_free_block(region, Addressing((), (IpamBlock(region.name, region.pod_cidr, "node-2"),))) is None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from analysis.core.formatting import count, listed, name_members, together
+from analysis.core.formatting import describe_members, format_list, group_by_location, pluralize
 
 NODES = [(region, f"{region}-{n}") for region in ("east", "west") for n in (1, 2, 3)]
 
@@ -23,7 +23,7 @@ NODES = [(region, f"{region}-{n}") for region in ("east", "west") for n in (1, 2
     ],
 )
 def test_members_by_region(members, expected):
-    assert name_members(members, NODES, "nodes") == expected
+    assert describe_members(members, NODES, "nodes") == expected
 
 
 @pytest.mark.parametrize(
@@ -37,13 +37,13 @@ def test_members_by_region(members, expected):
     ],
 )
 def test_lists(items, expected):
-    assert listed(items) == expected
+    assert format_list(items) == expected
 
 
 def test_counts():
-    assert (count(1, "node"), count(3, "node")) == ("1 node", "3 nodes")
+    assert (pluralize(1, "node"), pluralize(3, "node")) == ("1 node", "3 nodes")
 
 
 def test_groups_items_with_same_locations():
-    groups = together([("a", 1), ("b", 1), ("a", 2), ("b", 2), ("c", 3)])
+    groups = group_by_location([("a", 1), ("b", 1), ("a", 2), ("b", 2), ("c", 3)])
     assert groups == [(frozenset("ab"), [1, 2]), (frozenset("c"), [3])]

@@ -6,16 +6,16 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.diagnosis.contradictions import Contradiction, Observed, find_contradictions
+from analysis.diagnosis.contradictions import Contradiction, MeshFacts, find_contradictions
 from analysis.facts import ProbeOutcome, ProbeProtocol
 from tests.unit.analysis.cilium_world import perfect_cilium
-from tests.unit.analysis.world import World, gone, perfect
+from tests.unit.analysis.world import World, healthy_world, remove_item
 
 
 def contradictions(world: World) -> tuple[Contradiction, ...]:
     return find_contradictions(
         world.plan,
-        Observed(
+        MeshFacts(
             world.inventory,
             world.addressing,
             world.reachability,
@@ -50,12 +50,12 @@ def drop_probes(world: World, local: str, peer: str, *protocols: ProbeProtocol) 
     )
 
 
-@pytest.mark.parametrize("world", [perfect(), perfect_cilium()], ids=["calico", "cilium"])
+@pytest.mark.parametrize("world", [healthy_world(), perfect_cilium()], ids=["calico", "cilium"])
 def test_healthy_mesh_has_no_contradictions(world: World) -> None:
     assert contradictions(world) == ()
 
 
-@pytest.mark.parametrize("world", [perfect(), perfect_cilium()], ids=["calico", "cilium"])
+@pytest.mark.parametrize("world", [healthy_world(), perfect_cilium()], ids=["calico", "cilium"])
 def test_packet_loss_with_healthy_control_plane(world: World) -> None:
     local, peer = world.plan.regions[0].name, world.plan.regions[1].name
     (result,) = contradictions(drop_probes(world, local, peer))
@@ -66,13 +66,13 @@ def test_packet_loss_with_healthy_control_plane(world: World) -> None:
 
 
 def test_loss_of_one_protocol() -> None:
-    world = perfect()
+    world = healthy_world()
     (result,) = contradictions(drop_probes(world, "us-east-1", "us-west-1", ProbeProtocol.UDP))
     assert result.data == "all UDP probes failed; other protocols work"
 
 
 def test_loss_with_session_down_is_consistent() -> None:
-    world = drop_probes(drop_probes(perfect(), "us-east-1", "us-west-1"), "us-west-1", "us-east-1")
+    world = drop_probes(drop_probes(healthy_world(), "us-east-1", "us-west-1"), "us-west-1", "us-east-1")
     addresses = {node.internal_ip for node in world.inventory.nodes if node.region in ("us-east-1", "us-west-1")}
     world = world.edit(
         "routing",
@@ -84,19 +84,19 @@ def test_loss_with_session_down_is_consistent() -> None:
 
 
 def test_loss_without_route_is_consistent() -> None:
-    world = drop_probes(perfect(), "us-east-1", "us-west-1")
+    world = drop_probes(healthy_world(), "us-east-1", "us-west-1")
     west = world.plan.region("us-west-1").pod_cidr
     world = world.edit(
         "forwarding",
         "routes",
-        gone,
+        remove_item,
         lambda route: route.region == "us-east-1" and route.prefix.subnet_of(west),
     )
     assert contradictions(world) == ()
 
 
 def test_reachability_without_session_indicates_stale_routes() -> None:
-    world = perfect()
+    world = healthy_world()
     addresses = {node.internal_ip: node.region for node in world.inventory.nodes}
     world = world.edit(
         "routing",
@@ -111,7 +111,7 @@ def test_reachability_without_session_indicates_stale_routes() -> None:
 
 
 def test_transit_through_third_region_is_consistent() -> None:
-    world = perfect()
+    world = healthy_world()
     addresses = {node.internal_ip: node.region for node in world.inventory.nodes}
     world = world.edit(
         "routing",
@@ -142,6 +142,6 @@ def test_reachability_without_kvstore() -> None:
 
 
 def test_ignores_unhealthy_probe_agents() -> None:
-    world = drop_probes(perfect(), "us-east-1", "us-west-1")
+    world = drop_probes(healthy_world(), "us-east-1", "us-west-1")
     world = world.edit("reachability", "agents", lambda agent: replace(agent, loopback_ok=False))
     assert contradictions(world) == ()

@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.diagnosis.partition import Cuts, find_cuts
+from analysis.diagnosis.partition import Partitions, find_partitions
 from analysis.facts import ProbeOutcome, ProbeProtocol
-from tests.unit.analysis.world import World, perfect
+from tests.unit.analysis.world import World, healthy_world
 
-WORLD = perfect()
+WORLD = healthy_world()
 EAST, OHIO, WEST = REGIONS = tuple(region.name for region in WORLD.plan.regions)
 
 
@@ -29,24 +29,24 @@ def across(region: str):
     return lambda source, target: source.region != target.region and region in (source.region, target.region)
 
 
-def parts(world: World) -> tuple[tuple[str, ...], ...]:
-    return find_cuts(world.reachability).parts(REGIONS)
+def components(world: World) -> tuple[tuple[str, ...], ...]:
+    return find_partitions(world.reachability).components(REGIONS)
 
 
 def test_healthy_mesh_is_connected():
-    assert find_cuts(WORLD.reachability) == Cuts()
-    assert parts(WORLD) == (REGIONS,)
+    assert find_partitions(WORLD.reachability) == Partitions()
+    assert components(WORLD) == (REGIONS,)
 
 
 def test_isolated_region():
     world = fail_probes(WORLD, across(WEST))
-    assert parts(world) == ((EAST, OHIO), (WEST,))
-    assert find_cuts(world.reachability).between(WEST, EAST)
-    assert not find_cuts(world.reachability).between(EAST, OHIO)
+    assert components(world) == ((EAST, OHIO), (WEST,))
+    assert find_partitions(world.reachability).between(WEST, EAST)
+    assert not find_partitions(world.reachability).between(EAST, OHIO)
 
 
 def test_all_regions_isolated():
-    assert parts(fail_probes(WORLD, lambda source, target: source.region != target.region)) == (
+    assert components(fail_probes(WORLD, lambda source, target: source.region != target.region)) == (
         (EAST,),
         (OHIO,),
         (WEST,),
@@ -55,13 +55,13 @@ def test_all_regions_isolated():
 
 def test_regions_connected_through_third():
     world = fail_probes(WORLD, lambda source, target: {source.region, target.region} == {EAST, WEST})
-    [component] = parts(world)
+    [component] = components(world)
     assert set(component) == set(REGIONS)
 
 
 def test_node_failure_is_not_partition():
     node = f"{WEST}-node-1"
-    assert parts(fail_probes(WORLD, lambda source, target: node in (source.node, target.node))) == (REGIONS,)
+    assert components(fail_probes(WORLD, lambda source, target: node in (source.node, target.node))) == (REGIONS,)
 
 
 def test_dropped_protocol_is_not_partition():
@@ -74,11 +74,11 @@ def test_dropped_protocol_is_not_partition():
             probe.protocol is not ProbeProtocol.UDP and endpoints[probe.source].region != endpoints[probe.target].region
         ),
     )
-    assert parts(world) == (REGIONS,)
+    assert components(world) == (REGIONS,)
 
 
 def test_one_way_loss_is_not_partition():
-    assert parts(fail_probes(WORLD, lambda source, target: source.region == WEST != target.region)) == (REGIONS,)
+    assert components(fail_probes(WORLD, lambda source, target: source.region == WEST != target.region)) == (REGIONS,)
 
 
 @pytest.mark.parametrize("failure", [{"loopback_ok": False}, {"error": "the pod is gone"}])
@@ -90,21 +90,21 @@ def test_ignores_unhealthy_probe_agents(failure):
         lambda agent: replace(agent, **failure),
         lambda agent: endpoints[agent.endpoint].region == WEST,
     )
-    assert parts(world) == (REGIONS,)
+    assert components(world) == (REGIONS,)
 
 
 def test_node_partition_requires_failed_host_probes():
     matrix = fail_probes(WORLD, lambda source, target: across(WEST)(source, target) and not source.on_host).reachability
-    assert find_cuts(matrix).between(EAST, WEST)
-    assert find_cuts(matrix, nodes=True) == Cuts()
+    assert find_partitions(matrix).between(EAST, WEST)
+    assert find_partitions(matrix, nodes=True) == Partitions()
     matrix = fail_probes(WORLD, across(WEST)).reachability
-    assert find_cuts(matrix, nodes=True) == find_cuts(matrix)
+    assert find_partitions(matrix, nodes=True) == find_partitions(matrix)
 
 
 def test_ignores_inconclusive_probes():
-    assert parts(fail_probes(WORLD, across(WEST), ProbeOutcome.INCONCLUSIVE)) == (REGIONS,)
+    assert components(fail_probes(WORLD, across(WEST), ProbeOutcome.INCONCLUSIVE)) == (REGIONS,)
 
 
 def test_four_regions_split_in_two():
-    partitions = Cuts(frozenset(frozenset((left, right)) for left in "ac" for right in "bd"))
-    assert partitions.parts("abcd") == (("a", "c"), ("b", "d"))
+    partitions = Partitions(frozenset(frozenset((left, right)) for left in "ac" for right in "bd"))
+    assert partitions.components("abcd") == (("a", "c"), ("b", "d"))

@@ -4,7 +4,7 @@ from dataclasses import replace
 from ipaddress import IPv4Address
 
 from analysis.diagnosis.policy_disagreements import find_disagreements
-from analysis.facts import FlowTrial, Participant, Party, ProbeOutcome
+from analysis.facts import FlowTrial, Participant, PeerKind, ProbeOutcome
 from tests.unit.analysis.policy.judges.policy_world import (
     CONSOLE,
     EAST,
@@ -15,26 +15,26 @@ from tests.unit.analysis.policy.judges.policy_world import (
     WEST,
     change,
     enforcement,
-    opened,
+    no_role,
     policies,
     policy_object,
     policy_spec,
     role,
-    silenced,
-    stranger,
+    with_dropped,
+    with_passed,
 )
 
 
-def found(enforced, objects=None):
+def disagreements(enforced, objects=None):
     return find_disagreements(PLAN, objects or policies(), enforced)
 
 
 def test_consistent_facts():
-    assert found(enforcement()) == ()
+    assert disagreements(enforcement()) == ()
 
 
 def test_unenforced_policy():
-    (disagreement,) = found(opened(enforcement(), stranger(EAST), role(WEST), SQL))
+    (disagreement,) = disagreements(with_passed(enforcement(), no_role(EAST), role(WEST), SQL))
     assert disagreement.subject == f"pods of {EAST} without a role -> database pods of {WEST}"
     assert "policy denies it" in disagreement.control
     assert f"TCP {SQL} was allowed" in disagreement.data
@@ -42,7 +42,7 @@ def test_unenforced_policy():
 
 
 def test_allowed_flow_is_blocked():
-    (disagreement,) = found(silenced(enforcement(), role(EAST), role(WEST), SQL))
+    (disagreement,) = disagreements(with_dropped(enforcement(), role(EAST), role(WEST), SQL))
     assert "policy allows it" in disagreement.control
     assert "rule gnp/crdb-geography-isolation/egress/2" in disagreement.control
     assert "was blocked" in disagreement.data
@@ -59,13 +59,13 @@ def test_ignores_broken_path():
         outcome=ProbeOutcome.DROPPED,
         received=False,
     )
-    assert found(facts) == ()
+    assert disagreements(facts) == ()
 
 
 def with_api_server(egress):
     """Return facts in which an EAST database pod reaches its API server, with these extra egress rules."""
     facts = enforcement()
-    server = Participant(EAST, Party.API_SERVER, "kubernetes", IPv4Address("10.96.0.1"))
+    server = Participant(EAST, PeerKind.API_SERVER, "kubernetes", IPv4Address("10.96.0.1"))
     passing = FlowTrial(role(EAST), len(facts.participants), "TCP", 443, ProbeOutcome.OPEN)
     spec = policy_spec(EAST)
     spec["egress"] = [*spec["egress"], *egress]
@@ -75,14 +75,14 @@ def with_api_server(egress):
 
 
 def test_api_server_reachable_without_rule():
-    (disagreement,) = found(*with_api_server([]))
+    (disagreement,) = disagreements(*with_api_server([]))
     assert disagreement.subject == f"database pods of {EAST} -> API server of {EAST}"
 
 
 def test_rule_that_may_match_api_server_is_undecided():
     """Policy applies after DNAT, and only the Service's address and port are known."""
     rule = {"action": "Allow", "protocol": "TCP", "destination": {"nets": ["0.0.0.0/0"], "ports": [6443]}}
-    assert found(*with_api_server([rule])) == ()
+    assert disagreements(*with_api_server([rule])) == ()
 
 
 def test_enforced_incorrect_policy_is_consistent():
@@ -91,5 +91,5 @@ def test_enforced_incorrect_policy_is_consistent():
     east["egress"][2]["destination"] = east["egress"][2]["destination"] | {"ports": [SQL, CONSOLE, OTHER_PORT]}
     specs = {WEST: west, EAST: east}
     objects = tuple(policy_object(name, specs.get(name)) for name in REGIONS)
-    facts = opened(enforcement(), role(EAST), role(WEST), OTHER_PORT)
-    assert found(facts, replace(policies(), objects=objects)) == ()
+    facts = with_passed(enforcement(), role(EAST), role(WEST), OTHER_PORT)
+    assert disagreements(facts, replace(policies(), objects=objects)) == ()

@@ -12,9 +12,9 @@ from analysis.core.verdict import Finding, conclude
 from analysis.diagnosis.root_cause import (
     RootCause,
     Violation,
-    follows_from,
+    find_causes,
+    find_root_cause,
     regions_named,
-    root_cause,
 )
 
 
@@ -26,58 +26,58 @@ def violated(*requirements: str) -> list[Violation]:
     return [violation(requirement) for requirement in requirements]
 
 
-def named(*requirements: str) -> tuple[Layer, str] | None:
-    cause = root_cause(violated(*requirements))
+def diagnose(*requirements: str) -> tuple[Layer, str] | None:
+    cause = find_root_cause(violated(*requirements))
     return (cause.layer, cause.requirement) if cause else None
 
 
 def test_lowest_layer_is_root_cause():
-    assert named("NET-ROUTE-005", "NET-ROUTE-008", "NET-POD-001", "NET-POD-014") == (Layer.SESSION, "NET-ROUTE-005")
-    assert named("NET-POD-001", "NET-ROUTE-008") == (Layer.FIB, "NET-ROUTE-008")
-    assert named() is None
+    assert diagnose("NET-ROUTE-005", "NET-ROUTE-008", "NET-POD-001", "NET-POD-014") == (Layer.SESSION, "NET-ROUTE-005")
+    assert diagnose("NET-POD-001", "NET-ROUTE-008") == (Layer.FIB, "NET-ROUTE-008")
+    assert diagnose() is None
 
 
 def test_root_cause_lists_effects():
-    assert root_cause(violated("NET-ROUTE-005", "NET-ROUTE-008", "NET-POD-001", "NET-POD-014")) == RootCause(
+    assert find_root_cause(violated("NET-ROUTE-005", "NET-ROUTE-008", "NET-POD-001", "NET-POD-014")) == RootCause(
         Layer.SESSION, "NET-ROUTE-005", ("NET-ROUTE-008", "NET-POD-001")
     )
 
 
 def test_causes_are_in_lower_layers():
     found = violated("NET-ROUTE-005", "NET-ROUTE-006", "NET-ROUTE-008", "NET-POD-001")
-    assert follows_from(violation("NET-POD-001"), found) == ("NET-ROUTE-005", "NET-ROUTE-006", "NET-ROUTE-008")
-    assert follows_from(violation("NET-ROUTE-008"), found) == ("NET-ROUTE-005", "NET-ROUTE-006")
-    assert follows_from(violation("NET-ROUTE-006"), found) == ()
+    assert find_causes(violation("NET-POD-001"), found) == ("NET-ROUTE-005", "NET-ROUTE-006", "NET-ROUTE-008")
+    assert find_causes(violation("NET-ROUTE-008"), found) == ("NET-ROUTE-005", "NET-ROUTE-006")
+    assert find_causes(violation("NET-ROUTE-006"), found) == ()
 
 
 def test_hygiene_is_independent_of_other_layers():
-    assert follows_from(violation("NET-POD-014"), violated("NET-ADDR-003", "NET-POD-014")) == ()
-    assert named("NET-POD-014", "NET-POD-001") == (Layer.POLICY, "NET-POD-001")
+    assert find_causes(violation("NET-POD-014"), violated("NET-ADDR-003", "NET-POD-014")) == ()
+    assert diagnose("NET-POD-014", "NET-POD-001") == (Layer.POLICY, "NET-POD-001")
 
 
 def test_control_layer_explains_session_loss():
     kvstore_down = ["NET-ROUTE-006", "NET-ROUTE-008", "NET-ROUTE-019", "NET-POD-001", "MESH-CP-002"]
-    assert named(*kvstore_down) == (Layer.SESSION, "NET-ROUTE-006")
-    assert named(*kvstore_down, "MESH-CP-006") == (Layer.CONTROL, "MESH-CP-006")
-    assert named("NET-ROUTE-006", "NET-ROUTE-007", "MESH-CP-012") == (Layer.CONTROL, "NET-ROUTE-007")
+    assert diagnose(*kvstore_down) == (Layer.SESSION, "NET-ROUTE-006")
+    assert diagnose(*kvstore_down, "MESH-CP-006") == (Layer.CONTROL, "MESH-CP-006")
+    assert diagnose("NET-ROUTE-006", "NET-ROUTE-007", "MESH-CP-012") == (Layer.CONTROL, "NET-ROUTE-007")
 
 
 def test_missing_agent_state_explains_missing_routes():
     found = violated("NET-ROUTE-008", "NET-ROUTE-019", "NET-POD-001", "MESH-CP-015")
-    assert named(*(item.requirement.id for item in found)) == (Layer.RIB, "NET-ROUTE-019")
-    assert follows_from(violation("MESH-CP-015"), found) == ("NET-ROUTE-019", "NET-ROUTE-008")
+    assert diagnose(*(item.requirement.id for item in found)) == (Layer.RIB, "NET-ROUTE-019")
+    assert find_causes(violation("MESH-CP-015"), found) == ("NET-ROUTE-019", "NET-ROUTE-008")
 
 
 def test_tunnel_bypass_explains_bgp_routes():
     unencapsulated = violated("NET-ROUTE-009", "NET-ROUTE-010", "NET-ROUTE-016", "NET-POD-001")
-    cause = root_cause(unencapsulated)
+    cause = find_root_cause(unencapsulated)
     assert cause == RootCause(Layer.ENCAPSULATION, "NET-ROUTE-010", ("NET-ROUTE-009", "NET-ROUTE-016", "NET-POD-001"))
-    assert follows_from(violation("NET-ROUTE-010"), unencapsulated) == ()
+    assert find_causes(violation("NET-ROUTE-010"), unencapsulated) == ()
 
 
 def test_judge_can_override_layer():
     withheld = [violation("NET-ROUTE-008", Layer.RIB), violation("NET-POD-001")]
-    assert root_cause(withheld) == RootCause(Layer.RIB, "NET-ROUTE-008", ("NET-POD-001",))
+    assert find_root_cause(withheld) == RootCause(Layer.RIB, "NET-ROUTE-008", ("NET-POD-001",))
 
 
 def test_cause_and_effect_share_region():
@@ -89,11 +89,11 @@ def test_cause_and_effect_share_region():
         violation("NET-POD-002", regions=west),
         violation("NET-POD-003", regions=west),
     ]
-    cause = root_cause(violations)
+    cause = find_root_cause(violations)
     assert cause is not None
     assert (cause.requirement, len(cause.explains)) == ("NET-ROUTE-005", 3), "it explains more than the block's size"
-    assert follows_from(violations[3], violations) == ("NET-ROUTE-005",)
-    assert follows_from(violations[1], violations) == (), "an independent cause"
+    assert find_causes(violations[3], violations) == ("NET-ROUTE-005",)
+    assert find_causes(violations[1], violations) == (), "an independent cause"
 
 
 def test_subject_without_region_matches_any():
@@ -136,18 +136,18 @@ REGION_DOWN = ("DB-FORM-001", "DB-FORM-004", "DB-FORM-010", "DB-FORM-011", "DB-F
 )
 def test_finds_cause_of_database_outage(cause, layer):
     surviving = ("DB-SURV-001", "DB-SURV-004", "DB-SURV-010")
-    found = root_cause(violated(*REGION_DOWN, cause, *surviving))
+    found = find_root_cause(violated(*REGION_DOWN, cause, *surviving))
     assert found == RootCause(layer, cause, (*REGION_DOWN, *surviving))
 
 
 def test_dead_node_precedes_its_symptoms():
-    assert root_cause(violated("DB-FORM-014", *REGION_DOWN)) == RootCause(
+    assert find_root_cause(violated("DB-FORM-014", *REGION_DOWN)) == RootCause(
         Layer.SQL, "DB-FORM-001", ("DB-FORM-014", *REGION_DOWN[1:])
     )
 
 
 def test_pending_pods_explain_dns_and_tls_failures():
-    found = root_cause(
+    found = find_root_cause(
         violated("NET-DNS-006", "NET-DNS-008", "SEC-TLS-002", "DB-FORM-001", "DB-FORM-004", "DB-FORM-017")
     )
     assert found is not None
@@ -155,27 +155,27 @@ def test_pending_pods_explain_dns_and_tls_failures():
 
 
 def test_dns_failure_is_cause_if_pods_run():
-    assert named("NET-DNS-006", "DB-FORM-001", "DB-FORM-010") == (Layer.DNS, "NET-DNS-006")
+    assert diagnose("NET-DNS-006", "DB-FORM-001", "DB-FORM-010") == (Layer.DNS, "NET-DNS-006")
 
 
 def test_wrong_locality_explains_replica_placement():
-    assert named("DB-FORM-014", "DB-FORM-003", "DB-SURV-001", "DB-SURV-005") == (Layer.SQL, "DB-FORM-003")
+    assert diagnose("DB-FORM-014", "DB-FORM-003", "DB-SURV-001", "DB-SURV-005") == (Layer.SQL, "DB-FORM-003")
 
 
 def test_survival_goal_explains_failed_failover():
-    assert named("DB-SURV-001", "DB-SURV-012") == (Layer.SQL, "DB-SURV-012")
+    assert diagnose("DB-SURV-001", "DB-SURV-012") == (Layer.SQL, "DB-SURV-012")
 
 
 @pytest.mark.parametrize("unrelated", ["SEC-TLS-011", "SEC-TLS-008", "DB-FORM-020", "DB-FORM-023", "DB-FORM-015"])
 def test_violation_without_service_impact_explains_nothing(unrelated):
-    cause = root_cause(violated(unrelated, *REGION_DOWN))
+    cause = find_root_cause(violated(unrelated, *REGION_DOWN))
     assert cause is not None
     assert cause.requirement == "DB-FORM-001"
-    assert follows_from(violation("DB-FORM-001"), violated(unrelated, *REGION_DOWN)) == ()
+    assert find_causes(violation("DB-FORM-001"), violated(unrelated, *REGION_DOWN)) == ()
 
 
 def test_expired_certificate_explains_handshake_failures():
-    assert named("SEC-TLS-002", "SEC-TLS-005", "SEC-TLS-012", *REGION_DOWN) == (Layer.TLS, "SEC-TLS-012")
+    assert diagnose("SEC-TLS-002", "SEC-TLS-005", "SEC-TLS-012", *REGION_DOWN) == (Layer.TLS, "SEC-TLS-012")
 
 
 def test_direct_effects_are_acyclic():
@@ -198,20 +198,20 @@ def test_direct_effects_are_acyclic():
     ],
 )
 def test_policy_error_precedes_its_symptoms(effects, cause):
-    assert named(*sorted(effects)) == (Layer.POLICY, cause)
+    assert diagnose(*sorted(effects)) == (Layer.POLICY, cause)
 
 
 def test_unhealthy_database_is_not_attributed_to_policy():
-    assert named("DB-FORM-001", "NET-POL-010", "NET-POL-021") == (Layer.SQL, "DB-FORM-001")
+    assert diagnose("DB-FORM-001", "NET-POL-010", "NET-POL-021") == (Layer.SQL, "DB-FORM-001")
 
 
 def test_missing_route_precedes_policy_symptoms():
-    assert named("NET-POD-002", "NET-POL-001", "NET-POL-005", "NET-ROUTE-008") == (Layer.FIB, "NET-ROUTE-008")
+    assert diagnose("NET-POD-002", "NET-POL-001", "NET-POL-005", "NET-ROUTE-008") == (Layer.FIB, "NET-ROUTE-008")
 
 
 def test_permissive_policy_does_not_explain_outage():
     found = violated("NET-POL-007", "NET-POL-011", "NET-POL-013", "DB-FORM-001")
-    assert follows_from(violation("DB-FORM-001"), found) == ()
+    assert find_causes(violation("DB-FORM-001"), found) == ()
 
 
 @pytest.mark.parametrize(
@@ -219,40 +219,40 @@ def test_permissive_policy_does_not_explain_outage():
 )
 def test_latent_violation_does_not_explain_outage(latent):
     found = violated(latent, "NET-POD-001", "NET-POD-002", "DB-FORM-001")
-    cause = root_cause(found)
+    cause = find_root_cause(found)
     assert cause is not None
     assert cause.requirement == "NET-POD-001"
-    assert latent not in follows_from(violation("DB-FORM-001"), found)
+    assert latent not in find_causes(violation("DB-FORM-001"), found)
 
 
 def test_service_impact_precedes_exposure():
-    assert named("NET-DNS-003", "NET-UNDR-014", "NET-ROUTE-004") == (Layer.DNS, "NET-DNS-003")
-    assert named("NET-UNDR-014", "NET-ROUTE-004") == (Layer.UNDERLAY, "NET-UNDR-014")
-    assert named("NET-MTU-009", "NET-ROUTE-015", "NET-UNDR-014") == (Layer.UNDERLAY, "NET-UNDR-014")
+    assert diagnose("NET-DNS-003", "NET-UNDR-014", "NET-ROUTE-004") == (Layer.DNS, "NET-DNS-003")
+    assert diagnose("NET-UNDR-014", "NET-ROUTE-004") == (Layer.UNDERLAY, "NET-UNDR-014")
+    assert diagnose("NET-MTU-009", "NET-ROUTE-015", "NET-UNDR-014") == (Layer.UNDERLAY, "NET-UNDR-014")
 
 
 def test_node_size_and_clock_offset_do_not_explain_packet_loss():
     small = violated("NET-UNDR-019", "NET-POD-001", "DB-FORM-017")
-    assert follows_from(violation("NET-POD-001"), small) == ()
-    assert "NET-UNDR-019" in follows_from(violation("DB-FORM-017"), small)
+    assert find_causes(violation("NET-POD-001"), small) == ()
+    assert "NET-UNDR-019" in find_causes(violation("DB-FORM-017"), small)
     skewed = violated("NET-UNDR-020", "NET-DNS-006", "SEC-TLS-012")
-    assert follows_from(violation("NET-DNS-006"), skewed) == ()
-    assert "NET-UNDR-020" in follows_from(violation("SEC-TLS-012"), skewed)
+    assert find_causes(violation("NET-DNS-006"), skewed) == ()
+    assert "NET-UNDR-020" in find_causes(violation("SEC-TLS-012"), skewed)
 
 
 def test_packet_loss_does_not_explain_config_error():
     found = violated("NET-POD-001", "NET-DNS-003", "NET-DNS-006")
-    assert follows_from(violation("NET-DNS-003"), found) == ()
-    assert "NET-POD-001" in follows_from(violation("NET-DNS-006"), found)
-    assert named("NET-POD-001", "NET-DNS-003", "NET-DNS-006", "DB-FORM-001") == (Layer.POLICY, "NET-POD-001")
+    assert find_causes(violation("NET-DNS-003"), found) == ()
+    assert "NET-POD-001" in find_causes(violation("NET-DNS-006"), found)
+    assert diagnose("NET-POD-001", "NET-DNS-003", "NET-DNS-006", "DB-FORM-001") == (Layer.POLICY, "NET-POD-001")
 
 
 def test_underlay_fault_explains_unreadable_config():
-    assert follows_from(violation("NET-DNS-003"), violated("NET-UNDR-006")) == ("NET-UNDR-006",)
+    assert find_causes(violation("NET-DNS-003"), violated("NET-UNDR-006")) == ("NET-UNDR-006",)
 
 
 def test_pod_network_does_not_explain_unreadable_api_objects():
     found = violated("NET-ADDR-006", "NET-ROUTE-013", "SEC-TLS-009")
-    assert follows_from(violation("SEC-TLS-004"), found) == ("SEC-TLS-009",)
-    assert follows_from(violation("DB-FORM-023"), found) == ()
-    assert "NET-ROUTE-013" in follows_from(violation("DB-FORM-022"), found)
+    assert find_causes(violation("SEC-TLS-004"), found) == ("SEC-TLS-009",)
+    assert find_causes(violation("DB-FORM-023"), found) == ()
+    assert "NET-ROUTE-013" in find_causes(violation("DB-FORM-022"), found)

@@ -6,22 +6,22 @@ from collections.abc import Callable
 from dataclasses import replace
 from ipaddress import IPv4Address
 
-from analysis.core.fleet import Stand
+from analysis.core.fleet import VantageKind
 from analysis.dns.config import zone_of
 from analysis.facts import (
-    DatabaseMember,
+    DatabasePodDns,
     DatabaseService,
     Dns,
-    DnsAnswer,
     DnsConfiguration,
-    DnsEntrance,
+    DnsFrontend,
+    DnsResponse,
     DnsServer,
-    Door,
-    Endpoint,
-    OutsideKnock,
+    ExternalPortProbe,
+    PortRole,
+    ProbeEndpoint,
     ProbeOutcome,
     ProbeProtocol,
-    Purpose,
+    QueryPurpose,
     Underlay,
 )
 from lab.topology import LabNode, LabRegion, LabTopology
@@ -66,10 +66,10 @@ def replicas(lab: LabTopology) -> int:
 
 def perfect_dns(lab: LabTopology) -> Dns:
     """Return DNS facts that meet every requirement."""
-    responses: list[DnsAnswer] = []
+    responses: list[DnsResponse] = []
     members = [member for region in lab.regions for member in members_of(lab, region)]
     for region in lab.regions:
-        responses += _asked_in(lab, region)
+        responses += _responses_in(lab, region)
     return Dns(
         configurations=tuple(DnsConfiguration(r.name, ((PIECE, corefile(lab, r)),)) for r in lab.regions),
         servers=tuple(
@@ -93,20 +93,20 @@ def perfect_dns(lab: LabTopology) -> Dns:
     )
 
 
-def operator_gets_in(
+def admin_ssh_control(
     lab: LabTopology, at: Callable[[LabNode], IPv4Address] = lambda node: node.public_address
 ) -> Underlay:
     """Return successful SSH probes from the administrator, the positive control for closed ports."""
     return Underlay(
         outside=tuple(
-            OutsideKnock(Stand.OPERATOR, r.name, n.name, str(at(n)), Door.SSH, TCP, 22, OPEN)
+            ExternalPortProbe(VantageKind.ADMIN, r.name, n.name, str(at(n)), PortRole.SSH, TCP, 22, OPEN)
             for r in lab.regions
             for n in r.nodes
         )
     )
 
 
-def members_of(lab: LabTopology, region: LabRegion) -> list[DatabaseMember]:
+def members_of(lab: LabTopology, region: LabRegion) -> list[DatabasePodDns]:
     """Return the database pods of a region, each resolving the join list correctly."""
     join = tuple(
         (f"cockroachdb-{number}.cockroachdb.{other.name}", other.nodes[number].block[7])
@@ -114,7 +114,7 @@ def members_of(lab: LabTopology, region: LabRegion) -> list[DatabaseMember]:
         for number in range(replicas(lab))
     )
     return [
-        DatabaseMember(
+        DatabasePodDns(
             region.name,
             f"cockroachdb-{number}",
             region.name,
@@ -144,25 +144,25 @@ def rewrite(dns: Dns, region: str, edit) -> Dns:
     return change(dns, "configurations", lambda each: each.region == region, files=((name, edit(text)),))
 
 
-def _frontends(lab: LabTopology, region: LabRegion) -> list[DnsEntrance]:
+def _frontends(lab: LabTopology, region: LabRegion) -> list[DnsFrontend]:
     frontends = [
-        DnsEntrance(region.name, "kube-dns", region.plan.dns_address, 53, protocol, True) for protocol in (UDP, TCP)
+        DnsFrontend(region.name, "kube-dns", region.plan.dns_address, 53, protocol, True) for protocol in (UDP, TCP)
     ]
     if not lab.plan.services_routed:
         frontends += [
-            DnsEntrance(region.name, "kube-dns-lb", node.address, region.dns_port, protocol, False)
+            DnsFrontend(region.name, "kube-dns-lb", node.address, region.dns_port, protocol, False)
             for node in region.nodes
             for protocol in (UDP, TCP)
         ]
     return frontends
 
 
-def _asked_in(lab: LabTopology, region: LabRegion) -> list[DnsAnswer]:
-    source = Endpoint(region.name, region.nodes[-1].name, "probe", region.nodes[-1].block[20])
+def _responses_in(lab: LabTopology, region: LabRegion) -> list[DnsResponse]:
+    source = ProbeEndpoint(region.name, region.nodes[-1].name, "probe", region.nodes[-1].block[20])
     resolver = region.plan.dns_address
 
-    def response(purpose, name, owner, *, kind="A", protocol=UDP, code="NOERROR", **fields) -> DnsAnswer:
-        return DnsAnswer(
+    def response(purpose, name, owner, *, kind="A", protocol=UDP, code="NOERROR", **fields) -> DnsResponse:
+        return DnsResponse(
             source,
             resolver,
             region.name,
@@ -180,8 +180,8 @@ def _asked_in(lab: LabTopology, region: LabRegion) -> list[DnsAnswer]:
 
     local = (region.plan.service_cidr[1],)
     responses = [
-        response(Purpose.LOCAL, "kubernetes.default.svc.cluster.local", region.name, addresses=local),
-        response(Purpose.EXTERNAL, "www.example.net", "", addresses=(IPv4Address("198.51.100.10"),)),
+        response(QueryPurpose.LOCAL, "kubernetes.default.svc.cluster.local", region.name, addresses=local),
+        response(QueryPurpose.EXTERNAL, "www.example.net", "", addresses=(IPv4Address("198.51.100.10"),)),
     ]
     for other in lab.regions:
         zone, pods = f"cockroachdb.{zone_of(lab.plan, other.name)}", members_of(lab, other)
@@ -189,17 +189,17 @@ def _asked_in(lab: LabTopology, region: LabRegion) -> list[DnsAnswer]:
         hosts = tuple((f"{pod.pod}.{zone}", 26257) for pod in pods)
         public = f"cockroachdb-public.{zone_of(lab.plan, other.name)}"
         names = [
-            *(response(Purpose.DATABASE_POD, f"{p.pod}.{zone}", other.name, addresses=(p.address,)) for p in pods),
-            response(Purpose.DATABASE_MEMBERS, zone, other.name, addresses=pod_ips),
+            *(response(QueryPurpose.DATABASE_POD, f"{p.pod}.{zone}", other.name, addresses=(p.address,)) for p in pods),
+            response(QueryPurpose.DATABASE_MEMBERS, zone, other.name, addresses=pod_ips),
             response(
-                Purpose.DATABASE_PORTS,
+                QueryPurpose.DATABASE_PORTS,
                 f"_grpc._tcp.{zone}",
                 other.name,
                 kind="SRV",
                 addresses=pod_ips,
                 targets=hosts,
             ),
-            response(Purpose.DATABASE_PUBLIC, public, other.name, addresses=(other.plan.service_cidr[99],)),
+            response(QueryPurpose.DATABASE_PUBLIC, public, other.name, addresses=(other.plan.service_cidr[99],)),
         ]
         responses += [*names, *(replace(each, protocol=TCP) for each in names)]
         if other is region:
@@ -207,16 +207,16 @@ def _asked_in(lab: LabTopology, region: LabRegion) -> list[DnsAnswer]:
         for protocol in (UDP, TCP):
             responses.append(
                 response(
-                    Purpose.ABSENT,
+                    QueryPurpose.ABSENT,
                     f"absent.{zone_of(lab.plan, other.name)}",
                     other.name,
                     protocol=protocol,
                     code="NXDOMAIN",
                 )
             )
-        responses.append(response(Purpose.PRIVATE, "host.kube-dns.kube-system", other.name, code="NXDOMAIN"))
+        responses.append(response(QueryPurpose.PRIVATE, "host.kube-dns.kube-system", other.name, code="NXDOMAIN"))
         for address, port in targets_of(lab, other):
-            direct = response(Purpose.ABSENT, "absent", other.name, code="NXDOMAIN")
+            direct = response(QueryPurpose.ABSENT, "absent", other.name, code="NXDOMAIN")
             direct = replace(direct, server=address, port=port, direct=True, server_region=other.name)
             responses += [direct, replace(direct, protocol=TCP)]
     return responses

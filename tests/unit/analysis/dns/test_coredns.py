@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from analysis.dns.coredns import handling, kept_for, load, own_ttl, zone_forwards
+from analysis.dns.coredns import kubernetes_ttl, load_corefile, max_cache_seconds, trace_query, zone_forwards
 
 COREFILE = """
 .:53 {
@@ -33,7 +33,7 @@ STOCK = Path(__file__).parent / "corefiles"
 
 
 def read(text):
-    return load([("coredns/Corefile", text)])
+    return load_corefile([("coredns/Corefile", text)])
 
 
 def test_lists_ipv4_upstreams_by_zone():
@@ -65,7 +65,7 @@ def test_corefile_without_forwards():
     ],
 )
 def test_longest_zone_matches(name, zone, authority, forwarded):
-    result = handling(read(COREFILE), name)
+    result = trace_query(read(COREFILE), name)
     assert (result.zone, result.authority and result.authority.name, result.forward is not None) == (
         zone,
         authority,
@@ -74,26 +74,26 @@ def test_longest_zone_matches(name, zone, authority, forwarded):
 
 
 def test_unmatched_name_is_refused():
-    assert handling(read("example.org {\n    whoami\n}\n"), "example.net").zone is None
+    assert trace_query(read("example.org {\n    whoami\n}\n"), "example.net").zone is None
 
 
 def test_hosts_shadows_forward():
     hosts = "west.org {\n    forward . 10.0.0.1\n    hosts /etc/coredns/NodeHosts {\n        ttl 60\n    }\n}\n"
-    assert handling(read(hosts), "a.west.org").forward is None
-    assert handling(read(hosts.replace("ttl 60", "fallthrough")), "a.west.org").forward is not None
+    assert trace_query(read(hosts), "a.west.org").forward is None
+    assert trace_query(read(hosts.replace("ttl 60", "fallthrough")), "a.west.org").forward is not None
 
 
 def test_template_serves_matching_names():
     text = '. {\n    template IN A internal.cloud {\n        match "^private[.]"\n    }\n    forward . 10.0.0.1\n}\n'
-    assert handling(read(text), "private.internal.cloud").forward is None
-    assert handling(read(text), "other.internal.cloud").forward is not None
-    assert handling(read(text), "private.elsewhere").forward is not None
+    assert trace_query(read(text), "private.internal.cloud").forward is None
+    assert trace_query(read(text), "other.internal.cloud").forward is not None
+    assert trace_query(read(text), "private.elsewhere").forward is not None
 
 
 def test_except_is_not_forwarded():
     text = ". {\n    forward . 10.0.0.1 {\n        except cluster.local\n    }\n}\n"
-    assert handling(read(text), "a.cluster.local").forward is None
-    assert handling(read(text), "example.net").forward is not None
+    assert trace_query(read(text), "a.cluster.local").forward is None
+    assert trace_query(read(text), "example.net").forward is not None
 
 
 @pytest.mark.parametrize(
@@ -116,28 +116,28 @@ def test_except_is_not_forwarded():
     ],
 )
 def test_cache_lifetime(lines, ttl, expected):
-    assert kept_for(read(f". {{\n    {lines}\n}}\n").blocks[0], ttl, "a.west.org") == expected
+    assert max_cache_seconds(read(f". {{\n    {lines}\n}}\n").blocks[0], ttl, "a.west.org") == expected
 
 
 @pytest.mark.parametrize(("distribution", "ttl"), [("k3s", 5), ("kubeadm", 30), ("aks", 30), ("eks", 5)])
 def test_stock_corefile_forwards_only_external_names(distribution, ttl):
     corefile = read((STOCK / distribution).read_text(encoding="utf-8"))
-    local = handling(corefile, "cockroachdb-0.cockroachdb.eastus.svc.cluster.local")
+    local = trace_query(corefile, "cockroachdb-0.cockroachdb.eastus.svc.cluster.local")
     assert (local.authority.name, local.forward) == ("kubernetes", None)
-    assert own_ttl(corefile, "a.b.svc.cluster.local") == ttl
-    assert handling(corefile, "www.example.net").forward
+    assert kubernetes_ttl(corefile, "a.b.svc.cluster.local") == ttl
+    assert trace_query(corefile, "www.example.net").forward
     assert not any(problem.fatal for problem in corefile.problems)
 
 
 def test_aaaa_template_ignores_a_queries():
     text = ". {\n    template IN AAAA {\n        rcode NOERROR\n    }\n    forward . 10.0.0.1\n}\n"
-    assert handling(read(text), "a.west.org").forward
-    assert not handling(read(text.replace("AAAA", "ANY")), "a.west.org").forward
+    assert trace_query(read(text), "a.west.org").forward
+    assert not trace_query(read(text.replace("AAAA", "ANY")), "a.west.org").forward
 
 
 def test_kubernetes_ttl():
-    assert own_ttl(read(COREFILE), "a.b.svc.cluster.local") == 5
-    assert own_ttl(read(COREFILE.replace("fallthrough", "ttl 30\n fallthrough")), "a.b.svc.cluster.local") == 30
+    assert kubernetes_ttl(read(COREFILE), "a.b.svc.cluster.local") == 5
+    assert kubernetes_ttl(read(COREFILE.replace("fallthrough", "ttl 30\n fallthrough")), "a.b.svc.cluster.local") == 30
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import pytest
 
 from analysis.core.verdict import Outcome
 from analysis.dns.config import judge_servers
-from analysis.dns.coredns import load
+from analysis.dns.coredns import load_corefile
 from analysis.dns.coredns_plugins import parse_version
 from lab.topology import aws_calico
 from tests.unit.analysis.dns.dns_world import change, perfect_dns, rewrite
@@ -31,7 +31,9 @@ from tests.unit.analysis.dns.dns_world import change, perfect_dns, rewrite
     ],
 )
 def test_validates_server_block(lines, tag, error):
-    errors = load([("coredns/Corefile", f".:53 {{;{lines};}}".replace(";", "\n"))], [parse_version(tag)]).errors
+    errors = load_corefile(
+        [("coredns/Corefile", f".:53 {{;{lines};}}".replace(";", "\n"))], [parse_version(tag)]
+    ).errors
     assert [error in each.text for each in errors] == ([True] if error else [])
 
 

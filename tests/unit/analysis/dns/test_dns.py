@@ -8,29 +8,29 @@ import pytest
 from analysis.core.plan import Budgets
 from analysis.core.verdict import Outcome
 from analysis.dns import config, resolution
-from analysis.facts import Dns, DnsEntrance, Gap, ProbeOutcome, ProbeProtocol, Purpose, Underlay
+from analysis.facts import Dns, DnsFrontend, Gap, ProbeOutcome, ProbeProtocol, QueryPurpose, Underlay
 from lab.topology import aws_calico, azure_cilium
-from tests.unit.analysis.dns.dns_world import change, corefile, operator_gets_in, perfect_dns, rewrite, targets_of
+from tests.unit.analysis.dns.dns_world import admin_ssh_control, change, corefile, perfect_dns, rewrite, targets_of
 
 MET, VIOLATED, INCONCLUSIVE = Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE
 JUDGES = {
-    "NET-DNS-001": config.judge_zones,
+    "NET-DNS-001": config.judge_forwarded_zones,
     "NET-DNS-002": config.judge_own_zone,
-    "NET-DNS-003": config.judge_spelling,
+    "NET-DNS-003": config.judge_zone_names,
     "NET-DNS-004": config.judge_servers,
-    "NET-DNS-005": config.judge_targets,
-    "NET-DNS-006": resolution.judge_members,
+    "NET-DNS-005": config.judge_upstreams,
+    "NET-DNS-006": resolution.judge_pod_records,
     "NET-DNS-007": resolution.judge_short_names,
-    "NET-DNS-008": resolution.judge_lists,
-    "NET-DNS-009": resolution.judge_before_ready,
-    "NET-DNS-010": resolution.judge_absent,
-    "NET-DNS-011": config.judge_caches,
-    "NET-DNS-012": resolution.judge_usual_names,
-    "NET-DNS-013": resolution.judge_tcp,
-    "NET-DNS-014": config.judge_spare_upstreams,
-    "NET-DNS-016": config.judge_lasting,
-    "NET-DNS-018": resolution.judge_private,
-    "NET-DNS-019": resolution.judge_full_names,
+    "NET-DNS-008": resolution.judge_service_records,
+    "NET-DNS-009": resolution.judge_not_ready_addresses,
+    "NET-DNS-010": resolution.judge_nxdomain,
+    "NET-DNS-011": config.judge_cache_ttls,
+    "NET-DNS-012": resolution.judge_local_and_external_names,
+    "NET-DNS-013": resolution.judge_dns_over_tcp,
+    "NET-DNS-014": config.judge_dns_redundancy,
+    "NET-DNS-016": config.judge_forward_persistence,
+    "NET-DNS-018": resolution.judge_private_names,
+    "NET-DNS-019": resolution.judge_pod_fqdns,
 }
 
 
@@ -76,7 +76,7 @@ def regions(lab):
 def test_missing_zone(lab, plan, dns):
     a, _, c = regions(lab)
     broken = rewrite(dns, a, lambda text: text[: text.index(f"{c}.svc")])
-    verdict = config.judge_zones(plan, broken)
+    verdict = config.judge_forwarded_zones(plan, broken)
     assert verdict.outcome is VIOLATED
     assert findings(verdict) == [f"cluster {a}: zone {c}.svc.cluster.local: no server block"]
     assert "kubernetes plugin of server block '.' serves the zone locally" in verdict.cause
@@ -87,20 +87,20 @@ def test_leaked_zone_reports_line(lab, plan, dns):
     broken = rewrite(
         dns, a, lambda text: text[: text.index(f"{c}.svc")].replace("fallthrough in-addr.arpa", "fallthrough")
     )
-    assert "queries leak to /etc/resolv.conf" in config.judge_zones(plan, broken).cause
-    assert "coredns/Corefile:7" in config.judge_zones(plan, broken).cause
+    assert "queries leak to /etc/resolv.conf" in config.judge_forwarded_zones(plan, broken).cause
+    assert "coredns/Corefile:7" in config.judge_forwarded_zones(plan, broken).cause
 
 
 def test_missing_zone_with_unread_import_is_inconclusive(lab, plan, dns):
     a, _, c = regions(lab)
     broken = rewrite(dns, a, lambda text: text[: text.index(f"{c}.svc")] + "import /etc/coredns/conf.d/*.server\n")
-    assert config.judge_zones(plan, broken).outcome is INCONCLUSIVE
+    assert config.judge_forwarded_zones(plan, broken).outcome is INCONCLUSIVE
 
 
 def test_k3s_config_map_is_not_persistent(lab, plan, dns):
     a, b, c = regions(lab)
     managed = change(dns, "configurations", lambda each: each.region == a, reconciler="k3s")
-    verdict = config.judge_lasting(plan, managed)
+    verdict = config.judge_forward_persistence(plan, managed)
     assert verdict.outcome is VIOLATED
     assert [finding.subject.partition(" (")[0] for finding in verdict.findings] == [
         f"cluster {a}: zone {other}.svc.cluster.local" for other in (b, c)
@@ -115,7 +115,7 @@ def test_custom_config_map_is_persistent(lab, plan, dns):
     at = text.index(f"{lab.regions[1].name}.svc")
     files = (("coredns/Corefile", text[:at] + "import custom/*.server\n"), ("coredns-custom/a.server", text[at:]))
     managed = change(dns, "configurations", lambda each: each.region == region, reconciler="k3s", files=files)
-    assert config.judge_lasting(plan, managed).outcome is MET
+    assert config.judge_forward_persistence(plan, managed).outcome is MET
     assert not config.judge_servers(plan, managed).warnings
 
 
@@ -123,8 +123,8 @@ def test_unplanned_zone(lab, plan, dns):
     a, b, _ = regions(lab)
     block = "kube-system.svc.cluster.local {\n forward . 10.0.0.1\n}\n"
     broken = rewrite(dns, a, lambda text: text + block)
-    assert config.judge_zones(plan, broken).outcome is VIOLATED
-    assert config.judge_zones(plan, rewrite(dns, b, lambda text: text + "# a remark\n")).outcome is MET
+    assert config.judge_forwarded_zones(plan, broken).outcome is VIOLATED
+    assert config.judge_forwarded_zones(plan, rewrite(dns, b, lambda text: text + "# a remark\n")).outcome is MET
 
 
 def test_forwarded_own_zone_reports_loop(lab, plan, dns):
@@ -159,7 +159,7 @@ def test_loop_between_clusters(lab, plan, dns):
     verdict = config.judge_own_zone(plan, broken)
     assert verdict.outcome is VIOLATED
     assert c.name in verdict.findings[0].subject
-    assert config.judge_targets(plan, broken).outcome is VIOLATED
+    assert config.judge_upstreams(plan, broken).outcome is VIOLATED
 
 
 def test_loop_to_own_dns(lab, plan, dns):
@@ -174,7 +174,7 @@ def test_misspelled_zone_gets_suggestion(lab, plan, dns):
     a, _, c = regions(lab)
     typo = c.replace("ope", "poe") if "ope" in c else c.replace("west", "wset")
     broken = rewrite(dns, a, lambda text: text.replace(f"{c}.svc", f"{typo}.svc"))
-    verdict = config.judge_spelling(plan, broken)
+    verdict = config.judge_zone_names(plan, broken)
     line = corefile(lab, lab.regions[0]).splitlines().index(f"{c}.svc.cluster.local:53 {{") + 1
     assert findings(verdict) == [
         f"cluster {a}: zone {typo}.svc.cluster.local (coredns/Corefile:{line}): "
@@ -184,8 +184,8 @@ def test_misspelled_zone_gets_suggestion(lab, plan, dns):
 
 def test_missing_namespace(lab, plan, dns):
     broken = replace(dns, namespaces=tuple((region, ()) for region, _ in dns.namespaces))
-    assert config.judge_spelling(plan, broken).outcome is VIOLATED
-    assert config.judge_spelling(plan, replace(dns, namespaces=())).outcome is INCONCLUSIVE
+    assert config.judge_zone_names(plan, broken).outcome is VIOLATED
+    assert config.judge_zone_names(plan, replace(dns, namespaces=())).outcome is INCONCLUSIVE
 
 
 def test_extra_brace_reports_line(lab, plan, dns):
@@ -195,7 +195,7 @@ def test_extra_brace_reports_line(lab, plan, dns):
     assert verdict.outcome is VIOLATED
     assert "unmatched closing brace" in verdict.findings[0].observed
     assert "coredns/Corefile:" in verdict.findings[0].subject
-    assert config.judge_zones(plan, broken).outcome is MET
+    assert config.judge_forwarded_zones(plan, broken).outcome is MET
 
 
 def test_unhealthy_servers(lab, plan, dns):
@@ -211,7 +211,7 @@ def test_stale_upstream(lab, plan, dns):
     a, _, c = lab.regions
     address, port = targets_of(lab, c)[0]
     broken = rewrite(dns, a.name, lambda text: text.replace(f"{address}:{port}", f"{address}:{port + 7}"))
-    verdict = config.judge_targets(plan, broken)
+    verdict = config.judge_upstreams(plan, broken)
     assert (
         f"DNS is served on port {port}, not {port + 7}" in findings(verdict)[0]
         or "not a DNS address" in findings(verdict)[0]
@@ -224,7 +224,7 @@ def test_unrouted_cluster_ip_is_invalid_upstream(dns):
     a, _, c = lab.regions
     targets = " ".join(f"{address}:{port}" for address, port in targets_of(lab, c))
     broken = rewrite(perfect_dns(lab), a.name, lambda text: text.replace(targets, "10.43.0.10"))
-    assert config.judge_targets(lab.plan, broken).outcome is VIOLATED
+    assert config.judge_upstreams(lab.plan, broken).outcome is VIOLATED
 
 
 BALANCER = IPv4Address("10.9.0.53")
@@ -248,20 +248,20 @@ def balanced(lab, dns):
     )
 
 
-def judged_by_targets(plan, dns):
-    judges = (config.judge_own_zone, config.judge_targets, config.judge_spare_upstreams)
+def upstream_outcomes(plan, dns):
+    judges = (config.judge_own_zone, config.judge_upstreams, config.judge_dns_redundancy)
     return {judge(plan, dns).outcome for judge in judges}
 
 
 def test_load_balancer_is_redundant_upstream(lab, plan, balanced):
-    balancer = DnsEntrance(lab.regions[2].name, "kube-dns-lb", BALANCER, 53, ProbeProtocol.UDP, False, balancer=True)
-    assert judged_by_targets(plan, replace(balanced, frontends=(*balanced.frontends, balancer))) == {MET}
+    balancer = DnsFrontend(lab.regions[2].name, "kube-dns-lb", BALANCER, 53, ProbeProtocol.UDP, False, balancer=True)
+    assert upstream_outcomes(plan, replace(balanced, frontends=(*balanced.frontends, balancer))) == {MET}
 
 
 def test_unresolved_load_balancer_is_inconclusive(lab, plan, dns, balanced):
-    assert config.judge_targets(plan, balanced).outcome is VIOLATED
+    assert config.judge_upstreams(plan, balanced).outcome is VIOLATED
     gap = Gap(lab.regions[2].name, "address of load balancer dns.elb.example", "not resolved", ("frontends",))
-    assert judged_by_targets(plan, replace(balanced, gaps=(gap,))) == {INCONCLUSIVE}
+    assert upstream_outcomes(plan, replace(balanced, gaps=(gap,))) == {INCONCLUSIVE}
 
 
 def test_wrong_cluster_violates_despite_unresolved_load_balancer(lab, plan, dns):
@@ -271,7 +271,7 @@ def test_wrong_cluster_violates_despite_unresolved_load_balancer(lab, plan, dns)
         dns, a.name, lambda text: text.replace(f"{address}:{port}", "{}:{}".format(*targets_of(lab, b)[0]))
     )
     gap = Gap(c.name, "address of load balancer dns.elb.example", "not resolved", ("frontends",))
-    assert config.judge_targets(plan, replace(broken, gaps=(gap,))).outcome is VIOLATED
+    assert config.judge_upstreams(plan, replace(broken, gaps=(gap,))).outcome is VIOLATED
 
 
 @pytest.mark.parametrize("values", [{"outcome": ProbeOutcome.DROPPED, "code": ""}, {"code": "SERVFAIL"}])
@@ -289,7 +289,7 @@ def test_failing_upstream(lab, plan, dns, values):
         ),
         **values,
     )
-    verdict = config.judge_targets(plan, broken)
+    verdict = config.judge_upstreams(plan, broken)
     assert verdict.outcome is VIOLATED
     assert len(verdict.findings) == 1
     assert f"{target[0]}:{target[1]}" in verdict.findings[0].subject
@@ -301,7 +301,7 @@ def test_single_node_port_is_not_redundant():
     first, *rest = targets_of(lab, c)
     removed = "".join(f" {address}:{port}" for address, port in rest)
     broken = rewrite(perfect_dns(lab), a.name, lambda text: text.replace(removed, ""))
-    verdict = config.judge_spare_upstreams(lab.plan, broken)
+    verdict = config.judge_dns_redundancy(lab.plan, broken)
     assert verdict.outcome is VIOLATED
     assert str(first[0]) in verdict.findings[0].observed
 
@@ -309,7 +309,7 @@ def test_single_node_port_is_not_redundant():
 def test_servers_on_one_node_are_not_redundant(lab, plan, dns):
     c = lab.regions[2].name
     broken = change(dns, "servers", lambda server: server.region == c, node=lab.regions[2].nodes[0].name)
-    verdict = config.judge_spare_upstreams(plan, broken)
+    verdict = config.judge_dns_redundancy(plan, broken)
     assert findings(verdict) == [f"cluster {c}: Ready DNS servers only on {lab.regions[2].nodes[0].name}"]
 
 
@@ -317,59 +317,61 @@ def test_unrelated_gap_does_not_hide_missing_redundancy(lab, plan, dns):
     c = lab.regions[2]
     broken = change(dns, "servers", lambda server: server.region == c.name, node=c.nodes[0].name)
     broken = replace(broken, gaps=(Gap(c.name, "a database pod", "exec failed", ("members",)),))
-    assert config.judge_spare_upstreams(plan, broken).outcome is Outcome.VIOLATED
+    assert config.judge_dns_redundancy(plan, broken).outcome is Outcome.VIOLATED
 
 
 def test_cache_lifetime_over_budget(lab, plan, dns):
     a, _, c = regions(lab)
     broken = rewrite(dns, a, lambda text: text.replace("ttl 30", "ttl 3600").replace("    cache 30\n", ""))
     broken = rewrite(broken, c, lambda text: text.replace("cache 10", "cache 3600"))
-    verdict = config.judge_caches(plan, broken)
+    verdict = config.judge_cache_ttls(plan, broken)
     assert any(f"up to 0 s in {a} plus 3600 s in {c}" in line for line in findings(verdict))
 
 
 def test_chained_caches_use_remaining_ttl(lab, plan, dns):
     dns = rewrite(dns, regions(lab)[0], lambda text: text.replace("cache 10", "cache 30"))
-    verdict = config.judge_caches(plan, dns)
+    verdict = config.judge_cache_ttls(plan, dns)
     assert verdict.outcome is MET
     assert "cached for at most 35 s, budget 40 s" in verdict.observed
     stale = rewrite(dns, regions(lab)[1], lambda text: text.replace("cache 10", "cache 10 {\n serve_stale\n }"))
-    assert "plus 3605 s" in findings(config.judge_caches(plan, stale))[0]
+    assert "plus 3605 s" in findings(config.judge_cache_ttls(plan, stale))[0]
 
 
 # Resolution
 
 
-def pod_answer(lab):
+def is_remote_pod_query(lab):
     a, _, c = regions(lab)
     return lambda response: (
-        response.purpose is Purpose.DATABASE_POD and response.source.region == a and response.region == c
+        response.purpose is QueryPurpose.DATABASE_POD and response.source.region == a and response.region == c
     )
 
 
 def test_stale_pod_record(lab, plan, dns):
     a, _, c = regions(lab)
-    broken = change(dns, "responses", pod_answer(lab), addresses=(IPv4Address("10.99.99.99"),))
-    verdict = resolution.judge_members(plan, broken)
+    broken = change(dns, "responses", is_remote_pod_query(lab), addresses=(IPv4Address("10.99.99.99"),))
+    verdict = resolution.judge_pod_records(plan, broken)
     assert verdict.outcome is VIOLATED
     assert findings(verdict) == [f"database pod names of {c}, queried from {a}: NOERROR 10.99.99.99"]
 
 
 def test_distinguishes_nxdomain_from_timeout(lab, plan, dns):
-    absent = change(dns, "responses", pod_answer(lab), addresses=(), code="NXDOMAIN")
-    assert "NXDOMAIN" in resolution.judge_members(plan, absent).observed
-    dropped = change(dns, "responses", pod_answer(lab), addresses=(), code="", outcome=ProbeOutcome.DROPPED)
-    assert "no response" in resolution.judge_members(plan, dropped).observed
+    absent = change(dns, "responses", is_remote_pod_query(lab), addresses=(), code="NXDOMAIN")
+    assert "NXDOMAIN" in resolution.judge_pod_records(plan, absent).observed
+    dropped = change(dns, "responses", is_remote_pod_query(lab), addresses=(), code="", outcome=ProbeOutcome.DROPPED)
+    assert "no response" in resolution.judge_pod_records(plan, dropped).observed
 
 
 def test_probe_error_is_inconclusive(lab, plan, dns):
-    failed = change(dns, "responses", pod_answer(lab), outcome=ProbeOutcome.INCONCLUSIVE, code="", addresses=())
-    assert resolution.judge_members(plan, failed).outcome is INCONCLUSIVE
+    failed = change(
+        dns, "responses", is_remote_pod_query(lab), outcome=ProbeOutcome.INCONCLUSIVE, code="", addresses=()
+    )
+    assert resolution.judge_pod_records(plan, failed).outcome is INCONCLUSIVE
 
 
 def test_missing_or_extra_headless_address(lab, plan, dns):
     def is_headless(response):
-        return response.purpose is Purpose.DATABASE_MEMBERS
+        return response.purpose is QueryPurpose.DATABASE_MEMBERS
 
     few = replace(
         dns, responses=tuple(replace(a, addresses=a.addresses[1:]) if is_headless(a) else a for a in dns.responses)
@@ -381,8 +383,8 @@ def test_missing_or_extra_headless_address(lab, plan, dns):
             for a in dns.responses
         ),
     )
-    assert resolution.judge_lists(plan, few).outcome is VIOLATED
-    assert resolution.judge_lists(plan, many).outcome is VIOLATED
+    assert resolution.judge_service_records(plan, few).outcome is VIOLATED
+    assert resolution.judge_service_records(plan, many).outcome is VIOLATED
 
 
 @pytest.mark.parametrize(
@@ -396,17 +398,17 @@ def test_missing_or_extra_headless_address(lab, plan, dns):
 )
 def test_wrong_srv_records(lab, plan, dns, values):
     broken = change(dns, "responses", lambda response: response.kind == "SRV", **values)
-    assert resolution.judge_lists(plan, broken).outcome is VIOLATED
+    assert resolution.judge_service_records(plan, broken).outcome is VIOLATED
 
 
-def is_public(answer):
-    return answer.purpose is Purpose.DATABASE_PUBLIC
+def is_public(response):
+    return response.purpose is QueryPurpose.DATABASE_PUBLIC
 
 
 def test_public_service_must_resolve(lab, plan, dns):
     c = regions(lab)[2]
     broken = change(dns, "responses", lambda a: is_public(a) and a.region == c, addresses=(), code="NXDOMAIN")
-    verdict = resolution.judge_lists(plan, broken)
+    verdict = resolution.judge_service_records(plan, broken)
     assert verdict.outcome is VIOLATED
     assert "cockroachdb-public" in verdict.findings[0].expected
 
@@ -415,42 +417,46 @@ def test_missing_public_service(lab, plan, dns):
     c = regions(lab)[2]
     services = tuple(each for each in dns.services if (each.region, each.headless) != (c, False))
     without = change(dns, "responses", lambda a: is_public(a) and a.region == c, addresses=(), code="NXDOMAIN")
-    verdict = resolution.judge_lists(plan, replace(without, services=services))
+    verdict = resolution.judge_service_records(plan, replace(without, services=services))
     assert verdict.outcome is VIOLATED
     assert f"cluster {c}: Service cockroachdb-public not found" in verdict.observed
 
 
 def test_wrong_address_over_tcp_only(lab, plan, dns):
-    chosen = pod_answer(lab)
+    chosen = is_remote_pod_query(lab)
     broken = change(
         dns,
         "responses",
         lambda response: chosen(response) and response.protocol is ProbeProtocol.TCP,
         addresses=(IPv4Address("10.99.99.99"),),
     )
-    assert resolution.judge_members(plan, broken).outcome is VIOLATED
+    assert resolution.judge_pod_records(plan, broken).outcome is VIOLATED
 
 
 def test_tcp_timeout_violates_only_tcp_requirement(lab, plan, dns):
     dropped = change(
         dns,
         "responses",
-        lambda response: response.protocol is ProbeProtocol.TCP and response.purpose is not Purpose.ABSENT,
+        lambda response: response.protocol is ProbeProtocol.TCP and response.purpose is not QueryPurpose.ABSENT,
         outcome=ProbeOutcome.DROPPED,
         code="",
         addresses=(),
         targets=(),
     )
-    outcomes = {judge(plan, dropped).outcome for judge in (resolution.judge_members, resolution.judge_lists)}
-    assert (outcomes, resolution.judge_tcp(plan, dropped).outcome) == ({MET}, VIOLATED)
+    outcomes = {
+        judge(plan, dropped).outcome for judge in (resolution.judge_pod_records, resolution.judge_service_records)
+    }
+    assert (outcomes, resolution.judge_dns_over_tcp(plan, dropped).outcome) == ({MET}, VIOLATED)
 
 
 def test_tcp_response_replaces_truncated_udp(lab, plan, dns):
     def is_udp_headless(response):
-        return response.purpose is Purpose.DATABASE_MEMBERS and response.protocol is ProbeProtocol.UDP
+        return response.purpose is QueryPurpose.DATABASE_MEMBERS and response.protocol is ProbeProtocol.UDP
 
     assert (
-        resolution.judge_lists(plan, change(dns, "responses", is_udp_headless, truncated=True, addresses=())).outcome
+        resolution.judge_service_records(
+            plan, change(dns, "responses", is_udp_headless, truncated=True, addresses=())
+        ).outcome
         is MET
     )
 
@@ -472,17 +478,17 @@ def test_low_ndots_warns(lab, plan, dns):
 
 def test_pods_must_be_published_before_they_are_ready(lab, plan, dns):
     broken = change(dns, "services", lambda service: service.headless, publish_not_ready=False)
-    assert resolution.judge_before_ready(plan, broken).outcome is VIOLATED
+    assert resolution.judge_not_ready_addresses(plan, broken).outcome is VIOLATED
     broken = change(dns, "services", lambda service: service.headless, headless=False)
-    assert resolution.judge_before_ready(plan, broken).outcome is VIOLATED
+    assert resolution.judge_not_ready_addresses(plan, broken).outcome is VIOLATED
 
 
 def test_unready_pod_must_resolve(lab, plan, dns):
     c = regions(lab)[2]
     unready = change(dns, "members", lambda member: member.region == c, ready=False)
-    assert resolution.judge_before_ready(plan, unready).outcome is MET
-    nameless = change(unready, "responses", pod_answer(lab), addresses=(), code="NXDOMAIN")
-    assert resolution.judge_before_ready(plan, nameless).outcome is VIOLATED
+    assert resolution.judge_not_ready_addresses(plan, unready).outcome is MET
+    nameless = change(unready, "responses", is_remote_pod_query(lab), addresses=(), code="NXDOMAIN")
+    assert resolution.judge_not_ready_addresses(plan, nameless).outcome is VIOLATED
 
 
 @pytest.mark.parametrize(
@@ -490,19 +496,21 @@ def test_unready_pod_must_resolve(lab, plan, dns):
 )
 def test_requires_timely_nxdomain(lab, plan, dns, values):
     def absent(response):
-        return response.purpose is Purpose.ABSENT and not response.direct and response.protocol is ProbeProtocol.UDP
+        return (
+            response.purpose is QueryPurpose.ABSENT and not response.direct and response.protocol is ProbeProtocol.UDP
+        )
 
-    assert resolution.judge_absent(plan, change(dns, "responses", absent, **values)).outcome is VIOLATED
+    assert resolution.judge_nxdomain(plan, change(dns, "responses", absent, **values)).outcome is VIOLATED
 
 
-@pytest.mark.parametrize("purpose", [Purpose.LOCAL, Purpose.EXTERNAL])
+@pytest.mark.parametrize("purpose", [QueryPurpose.LOCAL, QueryPurpose.EXTERNAL])
 def test_local_or_external_name_fails(lab, plan, dns, purpose):
     broken = change(dns, "responses", lambda response: response.purpose is purpose, addresses=(), code="SERVFAIL")
-    assert resolution.judge_usual_names(plan, broken).outcome is VIOLATED
+    assert resolution.judge_local_and_external_names(plan, broken).outcome is VIOLATED
 
 
 def test_unset_external_name_warns(plan, dns):
-    verdict = resolution.judge_usual_names(replace(plan, external_name=None), dns)
+    verdict = resolution.judge_local_and_external_names(replace(plan, external_name=None), dns)
     assert verdict.outcome is MET
     assert "dns.external_name" in verdict.warnings[0]
 
@@ -524,35 +532,38 @@ def test_tcp_timeout_reports_udp_only_service(plan):
         outcome=ProbeOutcome.DROPPED,
         code="",
     )
-    verdict = resolution.judge_tcp(lab.plan, dropped)
+    verdict = resolution.judge_dns_over_tcp(lab.plan, dropped)
     assert verdict.outcome is VIOLATED
     assert verdict.cause == f"kube-dns-lb of {c} publishes UDP only"
 
 
 def test_internet_exposure_needs_positive_control(lab, dns):
-    assert resolution.judge_closed(dns, operator_gets_in(lab)).outcome is MET
-    assert resolution.judge_closed(dns, Underlay()).outcome is INCONCLUSIVE
+    assert resolution.judge_dns_exposure(dns, admin_ssh_control(lab)).outcome is MET
+    assert resolution.judge_dns_exposure(dns, Underlay()).outcome is INCONCLUSIVE
     region, address, port, _ = dns.outside[0]
     exposed = replace(dns, outside=((region, address, port, ProbeOutcome.OPEN), *dns.outside[1:]))
-    verdict = resolution.judge_closed(exposed, operator_gets_in(lab))
+    verdict = resolution.judge_dns_exposure(exposed, admin_ssh_control(lab))
     assert verdict.outcome is VIOLATED
     assert str(address) in verdict.findings[0].subject
 
 
 def test_private_names_must_not_resolve(lab, plan, dns):
     private = change(
-        dns, "responses", lambda response: response.purpose is Purpose.PRIVATE, addresses=(IPv4Address("10.1.1.1"),)
+        dns,
+        "responses",
+        lambda response: response.purpose is QueryPurpose.PRIVATE,
+        addresses=(IPv4Address("10.1.1.1"),),
     )
-    assert resolution.judge_private(plan, private).outcome is VIOLATED
-    broken = change(dns, "responses", lambda response: response.purpose is Purpose.PRIVATE, code="SERVFAIL")
-    assert resolution.judge_private(plan, broken).outcome is INCONCLUSIVE
+    assert resolution.judge_private_names(plan, private).outcome is VIOLATED
+    broken = change(dns, "responses", lambda response: response.purpose is QueryPurpose.PRIVATE, code="SERVFAIL")
+    assert resolution.judge_private_names(plan, broken).outcome is INCONCLUSIVE
 
 
 def test_wrong_fqdn(lab, plan, dns):
     broken = change(dns, "members", lambda member: member == dns.members[0], full_name="cockroachdb-0")
-    assert resolution.judge_full_names(plan, broken).outcome is VIOLATED
+    assert resolution.judge_pod_fqdns(plan, broken).outcome is VIOLATED
     unread = change(dns, "members", lambda member: member == dns.members[0], full_name="")
-    assert resolution.judge_full_names(plan, unread).outcome is INCONCLUSIVE
+    assert resolution.judge_pod_fqdns(plan, unread).outcome is INCONCLUSIVE
 
 
 @pytest.mark.parametrize("requirement", ["NET-DNS-001", "NET-DNS-002", "NET-DNS-003", "NET-DNS-004"])
@@ -563,15 +574,16 @@ def test_unread_import_is_inconclusive(plan, dns, requirement):
 
 def test_single_node_cluster_is_not_redundant(plan, dns):
     plan = replace(plan, regions=tuple(replace(region, node_count=1) for region in plan.regions))
-    assert config.judge_spare_upstreams(plan, change(dns, "servers", bool, node="only")).outcome is VIOLATED
+    assert config.judge_dns_redundancy(plan, change(dns, "servers", bool, node="only")).outcome is VIOLATED
 
 
 def test_unknown_upstreams_are_not_redundant(plan, dns):
-    assert config.judge_spare_upstreams(plan, replace(dns, frontends=())).outcome is INCONCLUSIVE
+    assert config.judge_dns_redundancy(plan, replace(dns, frontends=())).outcome is INCONCLUSIVE
 
 
 @pytest.mark.parametrize(
-    ("purpose", "requirement"), [(Purpose.DATABASE_POD, "NET-DNS-006"), (Purpose.DATABASE_PUBLIC, "NET-DNS-008")]
+    ("purpose", "requirement"),
+    [(QueryPurpose.DATABASE_POD, "NET-DNS-006"), (QueryPurpose.DATABASE_PUBLIC, "NET-DNS-008")],
 )
 def test_a_single_failed_query_is_a_gap(plan, dns, purpose, requirement):
     first = next(response for response in dns.responses if response.purpose is purpose)

@@ -11,24 +11,24 @@ from analysis.core.plan import Plan
 from analysis.facts import (
     COCKROACHDB,
     POSTGRESQL,
-    Binding,
-    Crossing,
+    BindingSubject,
+    CrossRegionRead,
     Database,
     DatabaseNode,
     DatabasePod,
     DisruptionBudget,
     Gateway,
-    HealthAnswer,
-    InitTrial,
+    HealthResponse,
+    InitAttempt,
+    NodeCapacity,
     NodeLink,
     NodeRole,
-    NodeRoom,
     Placement,
     Replica,
     ReplicationCount,
+    RoleBinding,
     StatefulSet,
     StorageClass,
-    Subject,
     SurvivalGoal,
     VolumeClaim,
     Workloads,
@@ -125,12 +125,12 @@ def cockroachdb(plan: Plan) -> Database:
             SurvivalGoal("defaultdb", None),
         ),
         counts=tuple(ReplicationCount(name, 0, 0) for name in names),
-        cross_region_reads=_crossings(plan),
+        cross_region_reads=_cross_region_reads(plan),
         large_rows=_large_rows(plan),
         health=_health(plan, "/health", "/health?ready=1"),
-        init=(InitTrial(regions[0], "cockroachdb-0", refused=True, detail="already initialized"),),
+        init=(InitAttempt(regions[0], "cockroachdb-0", refused=True, detail="already initialized"),),
         maximum_offset=0.5,
-        accepts_region=True,
+        accepts_region_goal=True,
     )
 
 
@@ -172,7 +172,7 @@ def postgresql(plan: Plan) -> Database:
             ),
         ),
         goals=(SurvivalGoal("meshproof", "region", tuple(region.name for region in plan.regions), members[0].region),),
-        cross_region_reads=_crossings(plan),
+        cross_region_reads=_cross_region_reads(plan),
         large_rows=_large_rows(plan),
         health=_health(plan, "/liveness", "/readiness"),
         synchronous=True,
@@ -195,20 +195,20 @@ def _gateways(plan: Plan, nodes: dict[str, str]) -> tuple[Gateway, ...]:
     )
 
 
-def _crossings(plan: Plan) -> tuple[Crossing, ...]:
-    return tuple(Crossing(a.name, b.name, seen=True, after=0.04) for a, b in plan.ordered_pairs())
+def _cross_region_reads(plan: Plan) -> tuple[CrossRegionRead, ...]:
+    return tuple(CrossRegionRead(a.name, b.name, seen=True, latency=0.04) for a, b in plan.ordered_pairs())
 
 
-def _large_rows(plan: Plan) -> tuple[Crossing, ...]:
+def _large_rows(plan: Plan) -> tuple[CrossRegionRead, ...]:
     names = [region.name for region in plan.regions]
     return tuple(
-        Crossing(name, names[(number + 1) % len(names)], seen=True, after=0.4, size=4 << 20)
+        CrossRegionRead(name, names[(number + 1) % len(names)], seen=True, latency=0.4, size=4 << 20)
         for number, name in enumerate(names)
     )
 
 
-def _health(plan: Plan, *paths: str) -> tuple[HealthAnswer, ...]:
-    return tuple(HealthAnswer(m.region, m.pod, path, 200) for m in planned_members(plan) for path in paths)
+def _health(plan: Plan, *paths: str) -> tuple[HealthResponse, ...]:
+    return tuple(HealthResponse(m.region, m.pod, path, 200) for m in planned_members(plan) for path in paths)
 
 
 def workloads(plan: Plan) -> Workloads:
@@ -221,7 +221,7 @@ def workloads(plan: Plan) -> Workloads:
                 region,
                 region,
                 "cockroachdb",
-                wanted=database.replicas,
+                replicas=database.replicas,
                 ready=database.replicas,
                 image=IMAGE,
                 command=command(join_list(plan), region),
@@ -269,14 +269,20 @@ def workloads(plan: Plan) -> Workloads:
             for region in regions
         ),
         bindings=tuple(
-            Binding(
-                region, namespace, "cockroachdb", "cockroachdb", (Subject("ServiceAccount", region, "cockroachdb"),)
+            RoleBinding(
+                region,
+                namespace,
+                "cockroachdb",
+                "cockroachdb",
+                (BindingSubject("ServiceAccount", region, "cockroachdb"),),
             )
             for region in regions
             for namespace in (region, "")
         ),
         capacities=tuple(
-            NodeRoom(region, f"{region}-node-{number}", cpu=4000, memory=16 * GIB, cpu_taken=250, memory_taken=GIB)
+            NodeCapacity(
+                region, f"{region}-node-{number}", cpu=4000, memory=16 * GIB, cpu_requested=250, memory_requested=GIB
+            )
             for region in regions
             for number in range(1, 4)
         ),

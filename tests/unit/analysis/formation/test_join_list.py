@@ -6,8 +6,8 @@ import pytest
 
 from analysis.core.verdict import Outcome
 from analysis.facts import COCKROACHDB
-from analysis.formation.join_list import join_variables, judge_join_lists, read_start, store_volumes
-from analysis.parsers.shell import commands
+from analysis.formation.join_list import join_variables, judge_join_lists, parse_start_command, store_volumes
+from analysis.parsers.shell import split_commands
 from lab.topology import aws_calico
 from tests.unit.analysis.formation.database_world import at, change, cockroachdb, command, join_list, workloads
 
@@ -35,7 +35,7 @@ def judge(plan, words, region="us-east-2"):
     ],
 )
 def test_parses_start_command_variants(words):
-    start = read_start(words)
+    start = parse_start_command(words)
     assert start.verb == "start"
     assert start.values("--join") == ["a,b", "c"]
     assert start.values("--insecure") == [""]
@@ -45,7 +45,7 @@ def test_preserves_substitutions():
     script = (
         "cockroach start --advertise-host $(hostname -f) --cache $(expr $(free) / 4)MiB --locality region=${R:-a b}"
     )
-    start = read_start(["/bin/sh", "-c", f"{script} --attrs `date +%s`"])
+    start = parse_start_command(["/bin/sh", "-c", f"{script} --attrs `date +%s`"])
     assert start.flags == (
         ("--advertise-host", "$(hostname -f)"),
         ("--cache", "$(expr $(free) / 4)MiB"),
@@ -56,18 +56,18 @@ def test_preserves_substitutions():
 
 @pytest.mark.parametrize("words", [[], ["sleep", "infinity"], ["/bin/sh", "-c"], ["sh", "-c", "echo cockroach"]])
 def test_ignores_other_commands(words):
-    assert read_start(words) is None
+    assert parse_start_command(words) is None
 
 
 @pytest.mark.parametrize("script", ["echo $(date", "echo `date", "echo ${x", "echo 'x"])
 def test_rejects_unterminated_script(plan, script):
     with pytest.raises(ValueError):
-        commands(["sh", "-c", script])
+        split_commands(["sh", "-c", script])
     assert judge(plan, ["sh", "-c", script]).outcome is Outcome.INCONCLUSIVE
 
 
 def test_parses_escaped_quote():
-    assert commands(["sh", "-c", r"echo it\'s \$x; echo y"]) == [["echo", "it's", "$x"], ["echo", "y"]]
+    assert split_commands(["sh", "-c", r"echo it\'s \$x; echo y"]) == [["echo", "it's", "$x"], ["echo", "y"]]
 
 
 @pytest.mark.parametrize("suffix", ["", ":26257", ".svc.cluster.local", ".svc.cluster.local:26257", ".svc"])

@@ -25,14 +25,14 @@ JUDGES = {
     "DB-FORM-008": lambda plan, db, objects: membership.judge_advertised_names(plan, db),
     "DB-FORM-009": lambda plan, db, objects: versions.judge_versions(plan, db, objects),
     "DB-FORM-010": lambda plan, db, objects: membership.judge_links(plan, db),
-    "DB-FORM-011": lambda plan, db, objects: client_access.judge_crossings(plan, db),
+    "DB-FORM-011": lambda plan, db, objects: client_access.judge_read_after_write(plan, db),
     "DB-FORM-012": lambda plan, db, objects: client_access.judge_reads_and_writes(plan, db),
-    "DB-FORM-013": lambda plan, db, objects: placement.judge_counts(db),
-    "DB-FORM-014": lambda plan, db, objects: placement.judge_spread(plan, db),
-    "DB-FORM-015": lambda plan, db, objects: scheduling.judge_pods_apart(plan, objects),
+    "DB-FORM-013": lambda plan, db, objects: placement.judge_range_health(db),
+    "DB-FORM-014": lambda plan, db, objects: placement.judge_replica_placement(plan, db),
+    "DB-FORM-015": lambda plan, db, objects: scheduling.judge_anti_affinity(plan, objects),
     "DB-FORM-016": lambda plan, db, objects: scheduling.judge_volumes(plan, objects),
-    "DB-FORM-017": lambda plan, db, objects: scheduling.judge_room(plan, objects),
-    "DB-FORM-018": lambda plan, db, objects: client_access.judge_entrances(plan, db),
+    "DB-FORM-017": lambda plan, db, objects: scheduling.judge_node_capacity(plan, objects),
+    "DB-FORM-018": lambda plan, db, objects: client_access.judge_sql_endpoints(plan, db),
     "DB-FORM-019": lambda plan, db, objects: client_access.judge_health(plan, db),
     "DB-FORM-020": lambda plan, db, objects: scheduling.judge_disruption_budget(plan, objects),
     "DB-FORM-021": lambda plan, db, objects: namespaces.judge_namespaces(plan, objects),
@@ -329,13 +329,13 @@ def test_reports_unreachable_sql_endpoint(plan, database, first):
     broken = change(
         database, "gateways", lambda gateway: replace(gateway, node="", detail="connection refused"), at(first)
     )
-    verdict = client_access.judge_entrances(plan, broken)
+    verdict = client_access.judge_sql_endpoints(plan, broken)
     assert findings(verdict) == [f"{first}: cockroachdb-public.{first}.svc.cluster.local:26257: connection refused"]
 
 
 def test_unprobed_region_is_inconclusive(plan, database, first):
     broken = change(database, "gateways", lambda gateway: None, at(first))
-    assert client_access.judge_entrances(plan, broken).outcome is INCONCLUSIVE
+    assert client_access.judge_sql_endpoints(plan, broken).outcome is INCONCLUSIVE
     assert client_access.judge_reads_and_writes(plan, broken).outcome is INCONCLUSIVE
 
 
@@ -352,7 +352,7 @@ def test_reports_stale_or_failed_read(plan, database, first, seen, outcome):
     broken = change(
         database, "cross_region_reads", lambda read: replace(read, seen=seen), lambda item: item.written_in == first
     )
-    verdict = client_access.judge_crossings(plan, broken)
+    verdict = client_access.judge_read_after_write(plan, broken)
     assert (verdict.outcome, len(verdict.findings)) == (outcome, 2)
 
 

@@ -8,7 +8,13 @@ from hypothesis import strategies as st
 
 from analysis.core.verdict import Outcome
 from analysis.facts import COCKROACHDB, Gap, Placement, Replica, ReplicationCount
-from analysis.formation.placement import fatal_regions, judge_counts, judge_spread, judge_zone_goals, shape_of
+from analysis.formation.placement import (
+    critical_regions,
+    judge_range_health,
+    judge_replica_placement,
+    judge_zone_goals,
+    replica_layout,
+)
 from lab.topology import aws_calico
 from tests.unit.analysis.formation.database_world import change, cockroachdb, postgresql
 
@@ -58,14 +64,14 @@ def observed(verdict):
     ],
 )
 def test_raft_needs_surviving_majority(voters, critical):
-    assert fatal_regions(shape_of(unit(*voters)), primary=False) == critical
+    assert critical_regions(replica_layout(unit(*voters)), primary=False) == critical
 
 
 @pytest.mark.parametrize(
     ("voters", "critical"), [((A, B), ()), ((A, A), (A,)), ((A,), (A,)), ((A, ""), (A,)), ((), (C,))]
 )
 def test_primary_standby_needs_one_surviving_voter(voters, critical):
-    assert fatal_regions(shape_of(unit(*voters, others=(C,))), primary=True) == critical
+    assert critical_regions(replica_layout(unit(*voters, others=(C,))), primary=True) == critical
 
 
 REGIONS = st.sampled_from([A, B, C, "eu", "ap"])
@@ -80,7 +86,7 @@ def test_matches_brute_force_model(voters, others, primary):
         serves = bool(left) if primary else 2 * len(left) > len(voters)
         if not serves:
             naive.append(lost)
-    found = fatal_regions(shape_of(placement), primary=primary)
+    found = critical_regions(replica_layout(placement), primary=primary)
     assert list(found) == (naive if placement.replicas else [""])
 
 
@@ -89,20 +95,22 @@ def test_a_voter_of_unknown_region_never_makes_a_unit_safer(voters, data):
     index = data.draw(st.integers(0, len(voters) - 1))
     unknown = [*voters[:index], "", *voters[index + 1 :]]
     known = {region for region in voters if region in unknown}
-    before = set(fatal_regions(shape_of(unit(*voters)), primary=False))
-    assert before & known <= set(fatal_regions(shape_of(unit(*unknown)), primary=False))
+    before = set(critical_regions(replica_layout(unit(*voters)), primary=False))
+    assert before & known <= set(critical_regions(replica_layout(unit(*unknown)), primary=False))
 
 
 @given(st.permutations([A, A, B, B, C]))
 def test_order_and_names_of_replicas_do_not_matter(voters):
-    assert shape_of(unit(*voters)) == shape_of(unit(A, A, B, B, C))
+    assert replica_layout(unit(*voters)) == replica_layout(unit(A, A, B, B, C))
 
 
 # --- DB-FORM-014 --------------------------------------------------------------------------------------------------
 
 
 def test_groups_ranges_with_same_layout(plan, database):
-    verdict = judge_spread(plan, with_units(database, *(unit(A, A, B, name=f"range {n}") for n in range(90, 96))))
+    verdict = judge_replica_placement(
+        plan, with_units(database, *(unit(A, A, B, name=f"range {n}") for n in range(90, 96)))
+    )
     assert verdict.outcome is VIOLATED
     assert observed(verdict) == [
         f"meshproof.ledger (range 90, range 91, range 92 and 3 more) in {A} and {B}: voters: 2 in {A}, 1 in {B}"
@@ -110,32 +118,34 @@ def test_groups_ranges_with_same_layout(plan, database):
 
 
 def test_reports_majority_in_one_region(plan, database):
-    verdict = judge_spread(plan, with_units(database, unit(A, A, A, B, C)))
+    verdict = judge_replica_placement(plan, with_units(database, unit(A, A, A, B, C)))
     assert observed(verdict) == [f"meshproof.ledger (range 99) in {A}: voters: 3 in {A}, 1 in {B}, 1 in {C}"]
     assert verdict.findings[0].expected == f"to survive the loss of {A}"
 
 
 def test_reports_system_ranges_first(plan, database):
-    verdict = judge_spread(plan, with_units(database, unit(A, A, B), unit(A, A, A, B, C, owner="system", system=True)))
+    verdict = judge_replica_placement(
+        plan, with_units(database, unit(A, A, B), unit(A, A, A, B, C, owner="system", system=True))
+    )
     assert verdict.findings[0].subject == f"system (range 99) in {A}"
     assert verdict.cause == "the entire cluster depends on this system data"
 
 
 def test_zone_goal_is_exempt_from_region_quorum(plan, database):
     zonal = with_units(database, unit(A, A, A, others=(B, C), owner="reports.more"))
-    assert judge_spread(plan, zonal).outcome is MET
+    assert judge_replica_placement(plan, zonal).outcome is MET
     unknown = replace(zonal, gaps=(Gap(A, "survival goals", "permission denied", ("goals",)),))
-    assert judge_spread(plan, unknown).outcome is INCONCLUSIVE
+    assert judge_replica_placement(plan, unknown).outcome is INCONCLUSIVE
 
 
 def test_rebalancing_is_inconclusive(plan, database):
-    verdict = judge_spread(plan, with_units(database, unit(A, A, B, moving=True)))
+    verdict = judge_replica_placement(plan, with_units(database, unit(A, A, B, moving=True)))
     assert verdict.outcome is INCONCLUSIVE
     assert "rebalancing in progress" in verdict.observed
 
 
 def test_cause_names_missing_region_tier(plan, database):
-    verdict = judge_spread(plan, with_units(database, unit(A, B, "")))
+    verdict = judge_replica_placement(plan, with_units(database, unit(A, B, "")))
     assert verdict.outcome is VIOLATED
     assert verdict.cause == "a node's locality has no region tier"
 
@@ -155,20 +165,20 @@ def test_the_stand_in_needs_a_synchronous_standby_elsewhere(stand_in):
             placement, replicas=tuple(replace(item, voter=item.node == placement.leader) for item in placement.replicas)
         ),
     )
-    verdict = judge_spread(plan, single_voter)
+    verdict = judge_replica_placement(plan, single_voter)
     assert observed(verdict) == [f"all databases (instance) in {A}: voters: 1 in {A}; non-voters in {B} and {C}"]
 
 
 def test_the_stand_in_must_wait_for_its_standby(stand_in):
     plan, database = stand_in
-    verdict = judge_spread(plan, replace(database, synchronous=False))
+    verdict = judge_replica_placement(plan, replace(database, synchronous=False))
     assert observed(verdict) == ["synchronous replication: commits do not require a standby"]
 
 
 def test_lost_member_leaves_too_few_regions(stand_in):
     plan, database = stand_in
     two = change(database, "placement", lambda placement: replace(placement, replicas=placement.replicas[:2]))
-    assert judge_spread(plan, two).outcome is VIOLATED
+    assert judge_replica_placement(plan, two).outcome is VIOLATED
 
 
 # --- DB-FORM-013 --------------------------------------------------------------------------------------------------
@@ -185,21 +195,21 @@ def test_lost_member_leaves_too_few_regions(stand_in):
 )
 def test_reports_unhealthy_range_counts(database, count, outcome):
     broken = change(database, "counts", lambda _: count, lambda item: item.node == "4")
-    verdict = judge_counts(broken)
+    verdict = judge_range_health(broken)
     assert verdict.outcome is outcome
     assert verdict.findings[0].subject == f"{B}: node 4"
 
 
 def test_missing_metrics_are_inconclusive(database):
     broken = change(database, "counts", lambda _: None, lambda item: item.node == "4")
-    assert judge_counts(broken).outcome is INCONCLUSIVE
+    assert judge_range_health(broken).outcome is INCONCLUSIVE
 
 
 @pytest.mark.parametrize(("unavailable", "outcome"), [(0, INCONCLUSIVE), (1, VIOLATED)])
 def test_only_unavailable_ranges_violate_during_rebalancing(database, unavailable, outcome):
     moving = with_units(database, unit(A, B, moving=True))
     broken = change(moving, "counts", lambda item: replace(item, underreplicated=2, unavailable=unavailable))
-    assert judge_counts(broken).outcome is outcome
+    assert judge_range_health(broken).outcome is outcome
 
 
 # --- survival goals -----------------------------------------------------------------------------------------------

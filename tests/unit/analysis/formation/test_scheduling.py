@@ -5,14 +5,14 @@ from dataclasses import replace
 import pytest
 
 from analysis.core.verdict import Outcome
-from analysis.facts import COCKROACHDB, Binding, DisruptionBudget, Gap, NodeRoom, StorageClass, Subject
+from analysis.facts import COCKROACHDB, BindingSubject, DisruptionBudget, Gap, NodeCapacity, RoleBinding, StorageClass
 from analysis.formation.namespaces import judge_bindings, judge_namespaces
 from analysis.formation.scheduling import (
     allowed_disruptions,
+    judge_anti_affinity,
     judge_disruption_budget,
-    judge_pods_apart,
+    judge_node_capacity,
     judge_pods_ready,
-    judge_room,
     judge_volumes,
 )
 from lab.topology import aws_calico
@@ -46,10 +46,10 @@ def with_gap(objects, collection, region=B):
     ("judge", "collection"),
     [
         (judge_pods_ready, "stateful_sets"),
-        (judge_pods_apart, "pods"),
+        (judge_anti_affinity, "pods"),
         (judge_volumes, "claims"),
         (judge_volumes, "storage_classes"),
-        (judge_room, "capacities"),
+        (judge_node_capacity, "capacities"),
         (judge_disruption_budget, "budgets"),
         (judge_bindings, "bindings"),
     ],
@@ -71,7 +71,7 @@ def test_reports_unready_pod_with_phase(plan, objects):
 
 
 def test_reports_scaled_stateful_set(plan, objects):
-    broken = change(objects, "stateful_sets", lambda sts: replace(sts, wanted=2, ready=2), at(B))
+    broken = change(objects, "stateful_sets", lambda sts: replace(sts, replicas=2, ready=2), at(B))
     assert judge_pods_ready(plan, broken).cause == "the StatefulSet was scaled"
 
 
@@ -84,12 +84,12 @@ def test_reports_colocated_pods(plan, objects):
     broken = change(
         objects, "pods", lambda pod: replace(pod, node="n1"), lambda pod: at(C)(pod) and pod.name[-1] != "2"
     )
-    assert findings(judge_pods_apart(plan, broken)) == [f"{C}: node n1: cockroachdb-0 and cockroachdb-1"]
+    assert findings(judge_anti_affinity(plan, broken)) == [f"{C}: node n1: cockroachdb-0 and cockroachdb-1"]
 
 
 def test_ignores_unscheduled_pods(plan, objects):
     broken = change(objects, "pods", lambda pod: replace(pod, node=""), lambda pod: at(C)(pod) and pod.name[-1] != "2")
-    assert judge_pods_apart(plan, broken).outcome is MET
+    assert judge_anti_affinity(plan, broken).outcome is MET
 
 
 # --- volumes ------------------------------------------------------------------------------------------------------
@@ -126,7 +126,7 @@ def test_a_volume_has_its_planned_size(plan, objects, requested, size, outcome):
     broken = change(
         objects,
         "claims",
-        lambda claim: replace(claim, wanted=int(requested * planned), size=int(size * planned)),
+        lambda claim: replace(claim, requested=int(requested * planned), size=int(size * planned)),
         at(B),
     )
     assert judge_volumes(plan, broken).outcome is outcome
@@ -147,36 +147,36 @@ def requesting(objects, cpu, memory=8 * GIB):
 def test_reports_undersized_nodes(plan, objects):
     small = change(requesting(objects, 4000), "capacities", lambda node: replace(node, cpu=2000, memory=7 * GIB), at(B))
     small = change(small, "capacities", lambda node: replace(node, cpu=8000), lambda node: node.region != B)
-    verdict = judge_room(plan, small)
+    verdict = judge_node_capacity(plan, small)
     assert findings(verdict) == [f"nodes of {B}: capacity for 0 pods; {B}-node-1 has 1.75 CPU and 6 GiB left"]
     assert verdict.findings[0].expected == "capacity for 3 pods of 4 CPU and 8 GiB"
     assert verdict.cause == "the nodes are too small for the requests"
 
 
 def test_reports_capacity_reserved_by_other_pods(plan, objects):
-    reserved = change(requesting(objects, 2000), "capacities", lambda node: replace(node, cpu_taken=3000), at(B))
-    verdict = judge_room(plan, reserved)
+    reserved = change(requesting(objects, 2000), "capacities", lambda node: replace(node, cpu_requested=3000), at(B))
+    verdict = judge_node_capacity(plan, reserved)
     assert verdict.outcome is VIOLATED
     assert verdict.cause == "other pods have reserved the capacity"
 
 
 def test_uses_planned_requests_without_pods(plan, objects):
     without = change(objects, "pods", lambda pod: None, at(B))
-    assert judge_room(plan, without).outcome is MET
-    full = change(without, "capacities", lambda node: replace(node, cpu_taken=node.cpu), at(B))
-    assert judge_room(plan, full).outcome is VIOLATED
+    assert judge_node_capacity(plan, without).outcome is MET
+    full = change(without, "capacities", lambda node: replace(node, cpu_requested=node.cpu), at(B))
+    assert judge_node_capacity(plan, full).outcome is VIOLATED
 
 
 def test_a_large_node_holds_several_pods(plan, objects):
     single_node = change(requesting(objects, 4000), "capacities", lambda node: None, lambda node: node.node[-1] != "1")
-    large = change(single_node, "capacities", lambda node: NodeRoom(node.region, node.node, 13_000, 25 * GIB))
-    assert judge_room(plan, large).outcome is MET
+    large = change(single_node, "capacities", lambda node: NodeCapacity(node.region, node.node, 13_000, 25 * GIB))
+    assert judge_node_capacity(plan, large).outcome is MET
 
 
 def test_missing_requests_are_a_warning(plan, objects):
     database = replace(plan.database, cpu=None, memory=None)
     bare = requesting(objects, None, None)
-    verdict = judge_room(replace(plan, database=database), bare)
+    verdict = judge_node_capacity(replace(plan, database=database), bare)
     assert (verdict.outcome, len(verdict.warnings)) == (MET, 3)
 
 
@@ -251,7 +251,7 @@ def test_custom_namespace_is_a_warning(plan, objects):
 
 
 def test_reports_subject_in_other_namespace(plan, objects):
-    other = (Subject("ServiceAccount", "default", "cockroachdb"),)
+    other = (BindingSubject("ServiceAccount", "default", "cockroachdb"),)
     broken = change(objects, "bindings", lambda binding: replace(binding, subjects=other), at(B))
     assert findings(judge_bindings(plan, broken)) == [
         f"{B}: RoleBinding cockroachdb: default",
@@ -260,8 +260,12 @@ def test_reports_subject_in_other_namespace(plan, objects):
 
 
 def test_ignores_unrelated_bindings(plan, objects):
-    others = Binding(
-        B, B, "reader", "reader", (Subject("ServiceAccount", "meshproof", "verifier"), Subject("User", "", "x"))
+    others = RoleBinding(
+        B,
+        B,
+        "reader",
+        "reader",
+        (BindingSubject("ServiceAccount", "meshproof", "verifier"), BindingSubject("User", "", "x")),
     )
     assert judge_bindings(plan, replace(objects, bindings=(*objects.bindings, others))).outcome is MET
     assert judge_bindings(plan, replace(objects, bindings=(others,))).outcome is INCONCLUSIVE

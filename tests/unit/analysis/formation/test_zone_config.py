@@ -3,7 +3,7 @@
 import pytest
 
 from analysis.facts import ZoneConfiguration
-from analysis.formation.zone_config import narrowed_by
+from analysis.formation.zone_config import find_restricting_zone
 
 DEFAULT = """ALTER RANGE default CONFIGURE ZONE USING
 \trange_min_bytes = 134217728,
@@ -29,4 +29,4 @@ EVERYWHERE = "constraints = '{+region=a: 1, +region=b: 1, +region=c: 1}'"
 )
 def test_most_specific_setting_applies(settings, target):
     zones = [ZoneConfiguration(name, statement) for name, statement in ({"RANGE default": DEFAULT} | settings).items()]
-    assert narrowed_by("shop.orders", 3, zones) == target
+    assert find_restricting_zone("shop.orders", 3, zones) == target

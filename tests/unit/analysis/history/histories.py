@@ -6,16 +6,16 @@ from dataclasses import replace
 
 from hypothesis import strategies as st
 
-from analysis.history.anomaly import Kind
-from analysis.history.bank import OPENING
-from analysis.history.check import check
-from analysis.history.operation import BANK_ACCOUNTS, Act, Operation, Result
+from analysis.history.anomaly import AnomalyKind
+from analysis.history.bank import INITIAL_BALANCES
+from analysis.history.check import check_history
+from analysis.history.operation import BANK_ACCOUNTS, Operation, OperationResult, OperationType
 
-OK, FAILED, UNKNOWN = Result.OK, Result.FAILED, Result.UNKNOWN
+OK, FAILED, UNKNOWN = OperationResult.OK, OperationResult.FAILED, OperationResult.UNKNOWN
 EAST, WEST, SOUTH = "us-east-1", "us-west-1", "us-east-2"
 
 
-class Script:
+class HistoryBuilder:
     """Builds a history of sequential one-second operations, unless times are given."""
 
     def __init__(self, key: str = "k") -> None:
@@ -42,77 +42,77 @@ class Script:
 
 
 def kinds(operations, finals=()):
-    return [anomaly.kind for anomaly in check(operations, finals)]
+    return [anomaly.kind for anomaly in check_history(operations, finals)]
 
 
-def certain(anomalies):
-    return [anomaly for anomaly in anomalies if anomaly.kind is not Kind.NOT_DECIDED]
+def definite_anomalies(anomalies):
+    return [anomaly for anomaly in anomalies if anomaly.kind is not AnomalyKind.UNDECIDED]
 
 
-class CorrectStore:
+class SequentialModel:
     """A sequential model of all four workloads."""
 
     def __init__(self) -> None:
         self.ledger: list[int] = []
-        self.balances = list(OPENING)
+        self.balances = list(INITIAL_BALANCES)
         self.registers: dict[str, int] = {}
         self.counter = 0
 
     def do(self, operation: Operation) -> tuple[bool, tuple[int, ...]]:
         """Apply an operation and return (precondition held, output)."""
         match operation.op_type, operation.value:
-            case Act.APPEND, (entry,):
+            case OperationType.APPEND, (entry,):
                 self.ledger.append(entry)
-            case Act.READ_LEDGER, _:
+            case OperationType.READ_LEDGER, _:
                 return True, tuple(self.ledger)
-            case Act.TRANSFER, (source, target, amount):
+            case OperationType.TRANSFER, (source, target, amount):
                 if self.balances[source] < amount:
                     return False, ()
                 self.balances[source] -= amount
                 self.balances[target] += amount
-            case Act.READ_BANK, _:
+            case OperationType.READ_BANK, _:
                 return True, tuple(self.balances)
-            case Act.WRITE, (value,):
+            case OperationType.WRITE, (value,):
                 self.registers[operation.key] = value
-            case Act.READ, _:
+            case OperationType.READ, _:
                 return True, (self.registers[operation.key],) if operation.key in self.registers else ()
-            case Act.COMPARE_AND_SET, (old, new):
+            case OperationType.COMPARE_AND_SET, (old, new):
                 if self.registers.get(operation.key) != old:
                     return False, ()
                 self.registers[operation.key] = new
-            case Act.INCREMENT, _:
+            case OperationType.INCREMENT, _:
                 self.counter += 1
                 return True, (self.counter,)
-            case Act.READ_COUNTER, _:
+            case OperationType.READ_COUNTER, _:
                 return True, (self.counter,)
         return True, ()
 
 
 KEYS = {
-    Act.APPEND: ["ledger"],
-    Act.READ_LEDGER: ["ledger"],
-    Act.TRANSFER: ["bank"],
-    Act.READ_BANK: ["bank"],
-    Act.READ: ["r1", "r2"],
-    Act.WRITE: ["r1", "r2"],
-    Act.COMPARE_AND_SET: ["r1", "r2"],
-    Act.INCREMENT: ["counter"],
-    Act.READ_COUNTER: ["counter"],
+    OperationType.APPEND: ["ledger"],
+    OperationType.READ_LEDGER: ["ledger"],
+    OperationType.TRANSFER: ["bank"],
+    OperationType.READ_BANK: ["bank"],
+    OperationType.READ: ["r1", "r2"],
+    OperationType.WRITE: ["r1", "r2"],
+    OperationType.COMPARE_AND_SET: ["r1", "r2"],
+    OperationType.INCREMENT: ["counter"],
+    OperationType.READ_COUNTER: ["counter"],
 }
 
 
-def _values(op_type: Act, number: int) -> st.SearchStrategy[tuple[int, ...]]:
+def _values(op_type: OperationType, number: int) -> st.SearchStrategy[tuple[int, ...]]:
     account, small = st.integers(0, BANK_ACCOUNTS - 1), st.integers(0, 3)
     return {
-        Act.APPEND: st.just((number,)),
-        Act.TRANSFER: st.tuples(account, account, st.integers(1, 120)),
-        Act.WRITE: st.tuples(small),
-        Act.COMPARE_AND_SET: st.tuples(small, small),
+        OperationType.APPEND: st.just((number,)),
+        OperationType.TRANSFER: st.tuples(account, account, st.integers(1, 120)),
+        OperationType.WRITE: st.tuples(small),
+        OperationType.COMPARE_AND_SET: st.tuples(small, small),
     }.get(op_type, st.just(()))
 
 
 @st.composite
-def correct_histories(draw, op_types=tuple(Act), size=24, late=True):
+def correct_histories(draw, op_types=tuple(OperationType), size=24, late=True):
     """Generate valid (operations, final reads).
 
     Args:
@@ -163,11 +163,11 @@ def correct_histories(draw, op_types=tuple(Act), size=24, late=True):
             client[slot] += 3
     end = max(clock)
     reads = [
-        (Act.READ_LEDGER, "ledger"),
-        (Act.READ_BANK, "bank"),
-        (Act.READ, "r1"),
-        (Act.READ, "r2"),
-        (Act.READ_COUNTER, "counter"),
+        (OperationType.READ_LEDGER, "ledger"),
+        (OperationType.READ_BANK, "bank"),
+        (OperationType.READ, "r1"),
+        (OperationType.READ, "r2"),
+        (OperationType.READ_COUNTER, "counter"),
     ]
     finals = []
     for region in (EAST, WEST, SOUTH) * draw(st.integers(1, 2)):
@@ -189,7 +189,7 @@ def correct_histories(draw, op_types=tuple(Act), size=24, late=True):
                 )
             )
     history = [*operations, *finals]
-    model = CorrectStore()
+    model = SequentialModel()
     for _, number in sorted(effects):
         applied, output = model.do(history[number])
         operation = history[number]

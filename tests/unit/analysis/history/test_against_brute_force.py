@@ -8,13 +8,13 @@ from itertools import chain, combinations, permutations
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from analysis.history.anomaly import Kind
-from analysis.history.check import check
-from analysis.history.linearizable import first_unexplained, observed
-from analysis.history.operation import Act, Operation
+from analysis.history.anomaly import AnomalyKind
+from analysis.history.check import check_history
+from analysis.history.linearizable import first_nonlinearizable, observed_value
+from analysis.history.operation import Operation, OperationType
 from analysis.history.register import check_register
-from analysis.history.transfers import apply, reachable
-from tests.unit.analysis.history.histories import EAST, FAILED, OK, UNKNOWN, certain, correct_histories
+from analysis.history.transfers import apply_transfers, is_reachable
+from tests.unit.analysis.history.histories import EAST, FAILED, OK, UNKNOWN, correct_histories, definite_anomalies
 
 FEW_EXAMPLES = settings(max_examples=30, deadline=None)
 
@@ -25,11 +25,18 @@ def register_histories(draw):
     value = st.integers(0, 2)
     operations = []
     for number in range(draw(st.integers(2, 5))):
-        op_type = draw(st.sampled_from([Act.READ, Act.READ, Act.WRITE, Act.COMPARE_AND_SET]))
+        op_type = draw(
+            st.sampled_from(
+                [OperationType.READ, OperationType.READ, OperationType.WRITE, OperationType.COMPARE_AND_SET]
+            )
+        )
         invoked = draw(st.integers(0, 12))
-        result = OK if op_type is Act.READ else draw(st.sampled_from([OK, OK, UNKNOWN]))
-        arguments = {Act.WRITE: (draw(value),), Act.COMPARE_AND_SET: (draw(value), draw(value))}.get(op_type, ())
-        output = draw(st.sampled_from([(), (0,), (1,), (2,)])) if op_type is Act.READ else ()
+        result = OK if op_type is OperationType.READ else draw(st.sampled_from([OK, OK, UNKNOWN]))
+        arguments = {
+            OperationType.WRITE: (draw(value),),
+            OperationType.COMPARE_AND_SET: (draw(value), draw(value)),
+        }.get(op_type, ())
+        output = draw(st.sampled_from([(), (0,), (1,), (2,)])) if op_type is OperationType.READ else ()
         until = invoked + draw(st.integers(1, 8)) - 0.5
         operations.append(Operation(number, number, EAST, op_type, "r", arguments, output, invoked, until, result))
     return operations
@@ -38,7 +45,7 @@ def register_histories(draw):
 def is_linearizable(operations, required=None, value=None):
     """Try every order of the `required` operations (default: all acknowledged) with every subset of other writes."""
     mandatory = [op for op in operations if op.result is OK] if required is None else required
-    optional = [op for op in operations if op not in mandatory and op.op_type is not Act.READ]
+    optional = [op for op in operations if op not in mandatory and op.op_type is not OperationType.READ]
     subsets = chain.from_iterable(combinations(optional, size) for size in range(len(optional) + 1))
     return any(_holds(order, value) for chosen in subsets for order in permutations([*mandatory, *chosen]))
 
@@ -47,7 +54,7 @@ def _holds(order, value):
     for index, operation in enumerate(order):
         if any(later.result is OK and later.completed < operation.invoked for later in order[index + 1 :]):
             return False
-        if observed(operation) not in ((), (value,)):
+        if observed_value(operation) not in ((), (value,)):
             return False
         value = operation.value[-1] if operation.value else value
     return True
@@ -56,7 +63,7 @@ def _holds(order, value):
 @given(register_histories())
 @settings(max_examples=150, deadline=None)
 def test_linearizability_matches_brute_force(operations):
-    assert (first_unexplained(operations) is None) == is_linearizable(operations)
+    assert (first_nonlinearizable(operations) is None) == is_linearizable(operations)
 
 
 @given(register_histories())
@@ -75,10 +82,15 @@ def test_counterexample_is_not_linearizable(operations):
 @FEW_EXAMPLES
 def test_subset_search_matches_brute_force(transfers, committed, off):
     end = tuple(
-        a + b for a, b in zip(apply((9,) * 4, [t for n, t in enumerate(transfers) if n in committed]), off, strict=True)
+        a + b
+        for a, b in zip(
+            apply_transfers((9,) * 4, [t for n, t in enumerate(transfers) if n in committed]), off, strict=True
+        )
     )
     candidates = chain.from_iterable(combinations(transfers, size) for size in range(len(transfers) + 1))
-    assert reachable((9,) * 4, end, transfers) == any(apply((9,) * 4, chosen) == end for chosen in candidates)
+    assert is_reachable((9,) * 4, end, transfers) == any(
+        apply_transfers((9,) * 4, chosen) == end for chosen in candidates
+    )
 
 
 @given(
@@ -87,80 +99,89 @@ def test_subset_search_matches_brute_force(transfers, committed, off):
 )
 @FEW_EXAMPLES
 def test_truncated_search_has_no_false_negative(transfers, committed):
-    end = apply((9,) * 4, [transfer for n, transfer in enumerate(transfers) if n in committed])
-    assert reachable((9,) * 4, end, transfers, limit=2) is not False
+    end = apply_transfers((9,) * 4, [transfer for n, transfer in enumerate(transfers) if n in committed])
+    assert is_reachable((9,) * 4, end, transfers, limit=2) is not False
 
 
 class TestSeededAnomalies:
     """One anomaly in an otherwise valid history."""
 
-    @given(correct_histories(op_types=(Act.APPEND, Act.READ_LEDGER)), st.data())
+    @given(correct_histories(op_types=(OperationType.APPEND, OperationType.READ_LEDGER)), st.data())
     @FEW_EXAMPLES
     def test_lost_append(self, history, data):
         operations, finals = history
-        acknowledged = [o.value[0] for o in operations if o.op_type is Act.APPEND and o.result is OK]
+        acknowledged = [o.value[0] for o in operations if o.op_type is OperationType.APPEND and o.result is OK]
         assume(acknowledged)
         lost = data.draw(st.sampled_from(acknowledged))
         finals = [replace(final, output=tuple(e for e in final.output if e != lost)) for final in finals]
-        assert Kind.LOST in {anomaly.kind for anomaly in check(operations, finals)}
+        assert AnomalyKind.LOST_WRITE in {anomaly.kind for anomaly in check_history(operations, finals)}
 
-    @given(correct_histories(op_types=(Act.APPEND, Act.READ_LEDGER)), st.data())
+    @given(correct_histories(op_types=(OperationType.APPEND, OperationType.READ_LEDGER)), st.data())
     @FEW_EXAMPLES
     def test_aborted_read(self, history, data):
         operations, finals = history
-        appends = [o for o in operations if o.op_type is Act.APPEND and o.result is not FAILED]
+        appends = [o for o in operations if o.op_type is OperationType.APPEND and o.result is not FAILED]
         present = [o for o in appends if o.value[0] in finals[0].output]
         assume(present)
         chosen = data.draw(st.sampled_from(present))
         operations = [replace(o, result=FAILED) if o is chosen else o for o in operations]
-        assert Kind.REVIVED in {anomaly.kind for anomaly in check(operations, finals)}
+        assert AnomalyKind.ABORTED_READ in {anomaly.kind for anomaly in check_history(operations, finals)}
 
-    @given(correct_histories(op_types=(Act.APPEND, Act.READ_LEDGER)), st.data())
+    @given(correct_histories(op_types=(OperationType.APPEND, OperationType.READ_LEDGER)), st.data())
     @FEW_EXAMPLES
     def test_duplicate_element(self, history, data):
         operations, finals = history
         index = data.draw(
-            st.sampled_from([n for n, f in enumerate(finals) if f.op_type is Act.READ_LEDGER and f.output] or [None])
+            st.sampled_from(
+                [n for n, f in enumerate(finals) if f.op_type is OperationType.READ_LEDGER and f.output] or [None]
+            )
         )
         assume(index is not None)
         finals[index] = replace(finals[index], output=finals[index].output + finals[index].output[:1])
-        assert Kind.DUPLICATE in {anomaly.kind for anomaly in check(operations, finals)}
+        assert AnomalyKind.DUPLICATE in {anomaly.kind for anomaly in check_history(operations, finals)}
 
-    @given(correct_histories(op_types=(Act.TRANSFER, Act.READ_BANK), late=False, size=12), st.data())
+    @given(
+        correct_histories(op_types=(OperationType.TRANSFER, OperationType.READ_BANK), late=False, size=12), st.data()
+    )
     @FEW_EXAMPLES
     def test_lost_transfer(self, history, data):
         operations, finals = history
-        committed = [o for o in operations if o.op_type is Act.TRANSFER and o.result is OK and o.value[0] != o.value[1]]
+        committed = [
+            o for o in operations if o.op_type is OperationType.TRANSFER and o.result is OK and o.value[0] != o.value[1]
+        ]
         assume(committed)
         source, target, amount = data.draw(st.sampled_from(committed)).value
         finals = [
-            replace(final, output=apply(final.output, [(target, source, amount)]))
+            replace(final, output=apply_transfers(final.output, [(target, source, amount)]))
             for final in finals
-            if final.op_type is Act.READ_BANK
+            if final.op_type is OperationType.READ_BANK
         ]
-        candidates = [o.value for o in operations if o.op_type is Act.TRANSFER and o.result is UNKNOWN]
-        mandatory = [o.value for o in operations if o.op_type is Act.TRANSFER and o.result is OK]
+        candidates = [o.value for o in operations if o.op_type is OperationType.TRANSFER and o.result is UNKNOWN]
+        mandatory = [o.value for o in operations if o.op_type is OperationType.TRANSFER and o.result is OK]
         choices = chain.from_iterable(combinations(candidates, size) for size in range(len(candidates) + 1))
-        valid = any(apply((100,) * 8, [*mandatory, *chosen]) == finals[0].output for chosen in choices)
+        valid = any(apply_transfers((100,) * 8, [*mandatory, *chosen]) == finals[0].output for chosen in choices)
         negative = any(balance < 0 for balance in finals[0].output)
-        assert bool(certain(check(operations, finals))) == (not valid or negative)
+        assert bool(definite_anomalies(check_history(operations, finals))) == (not valid or negative)
 
-    @given(correct_histories(op_types=(Act.INCREMENT, Act.READ_COUNTER)), st.data())
+    @given(correct_histories(op_types=(OperationType.INCREMENT, OperationType.READ_COUNTER)), st.data())
     @FEW_EXAMPLES
     def test_lost_increment(self, history, data):
         operations, finals = history
-        committed = [o for o in operations if o.op_type is Act.INCREMENT and o.result is OK]
+        committed = [o for o in operations if o.op_type is OperationType.INCREMENT and o.result is OK]
         assume(len(committed) > 1)
         chosen, other = data.draw(st.permutations(committed))[:2]
         operations = [replace(o, output=other.output) if o is chosen else o for o in operations]
-        assert Kind.LOST_UPDATE in {anomaly.kind for anomaly in check(operations, finals)}
+        assert AnomalyKind.LOST_UPDATE in {anomaly.kind for anomaly in check_history(operations, finals)}
 
-    @given(correct_histories(op_types=(Act.READ, Act.WRITE, Act.COMPARE_AND_SET), size=12), st.data())
+    @given(
+        correct_histories(op_types=(OperationType.READ, OperationType.WRITE, OperationType.COMPARE_AND_SET), size=12),
+        st.data(),
+    )
     @FEW_EXAMPLES
     def test_unexpected_register_value(self, history, data):
         operations, finals = history
-        reads = [o for o in operations if o.op_type is Act.READ and o.result is OK]
+        reads = [o for o in operations if o.op_type is OperationType.READ and o.result is OK]
         assume(reads)
         chosen = data.draw(st.sampled_from(reads))
         operations = [replace(o, output=(99,)) if o is chosen else o for o in operations]
-        assert [anomaly.kind for anomaly in check(operations, finals)] == [Kind.PHANTOM]
+        assert [anomaly.kind for anomaly in check_history(operations, finals)] == [AnomalyKind.UNEXPECTED_VALUE]

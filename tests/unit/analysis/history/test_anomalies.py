@@ -6,15 +6,20 @@ from itertools import chain
 
 import pytest
 
-from analysis.history.anomaly import Kind
-from analysis.history.bank import OPENING
-from analysis.history.check import check
-from analysis.history.operation import Act
-from tests.unit.analysis.history.histories import EAST, FAILED, OK, SOUTH, UNKNOWN, WEST, Script, kinds
+from analysis.history.anomaly import AnomalyKind
+from analysis.history.bank import INITIAL_BALANCES
+from analysis.history.check import check_history
+from analysis.history.operation import OperationType
+from tests.unit.analysis.history.histories import EAST, FAILED, OK, SOUTH, UNKNOWN, WEST, HistoryBuilder, kinds
 
-APPEND, READ_LEDGER, TRANSFER, READ_BANK = Act.APPEND, Act.READ_LEDGER, Act.TRANSFER, Act.READ_BANK
-READ, WRITE, CAS = Act.READ, Act.WRITE, Act.COMPARE_AND_SET
-INCREMENT, READ_COUNTER = Act.INCREMENT, Act.READ_COUNTER
+APPEND, READ_LEDGER, TRANSFER, READ_BANK = (
+    OperationType.APPEND,
+    OperationType.READ_LEDGER,
+    OperationType.TRANSFER,
+    OperationType.READ_BANK,
+)
+READ, WRITE, CAS = OperationType.READ, OperationType.WRITE, OperationType.COMPARE_AND_SET
+INCREMENT, READ_COUNTER = OperationType.INCREMENT, OperationType.READ_COUNTER
 
 
 def anomaly_kinds(script, finals=1):
@@ -23,7 +28,7 @@ def anomaly_kinds(script, finals=1):
 
 
 def balances(*changes):
-    changed = list(OPENING)
+    changed = list(INITIAL_BALANCES)
     for account, amount in changes:
         changed[account] += amount
     return tuple(changed)
@@ -31,7 +36,7 @@ def balances(*changes):
 
 class TestLedger:
     def appended(self, *results):
-        history = Script("ledger")
+        history = HistoryBuilder("ledger")
         for entry, result in enumerate(results):
             history(APPEND, (entry,), result=result)
         return history
@@ -40,13 +45,13 @@ class TestLedger:
         ("results", "last", "expected"),
         [
             ([OK, OK], (0, 1), []),
-            ([OK, OK], (1,), [Kind.LOST]),
+            ([OK, OK], (1,), [AnomalyKind.LOST_WRITE]),
             ([OK, UNKNOWN], (0,), []),
             ([OK, UNKNOWN], (0, 1), []),
             ([OK, FAILED], (0,), []),
-            ([OK, FAILED], (0, 1), [Kind.REVIVED]),
-            ([OK], (0, 7), [Kind.PHANTOM]),
-            ([OK, OK], (0, 1, 1), [Kind.DUPLICATE]),
+            ([OK, FAILED], (0, 1), [AnomalyKind.ABORTED_READ]),
+            ([OK], (0, 7), [AnomalyKind.UNEXPECTED_VALUE]),
+            ([OK, OK], (0, 1, 1), [AnomalyKind.DUPLICATE]),
         ],
     )
     def test_final_read(self, results, last, expected):
@@ -57,7 +62,7 @@ class TestLedger:
     def test_lost_write_explanation(self):
         history = self.appended(OK, OK)
         history(READ_LEDGER, output=(0,), region=WEST)
-        (anomaly,) = check(history.operations[:-1], history.operations[-1:])
+        (anomaly,) = check_history(history.operations[:-1], history.operations[-1:])
         assert anomaly.operations == (1, 2)
         assert anomaly.times == (2.0, 5.0)
         assert anomaly.explanation == ("ledger: final read in us-west-1 omits 1 acknowledged element (operation 1)")
@@ -66,7 +71,7 @@ class TestLedger:
         history = self.appended(OK)
         history(READ_LEDGER, output=())
         history(READ_LEDGER, output=(0,))
-        assert anomaly_kinds(history) == [Kind.STALE_READ]
+        assert anomaly_kinds(history) == [AnomalyKind.STALE_READ]
 
     def test_allows_deliberately_stale_read(self):
         history = self.appended(OK)
@@ -75,7 +80,7 @@ class TestLedger:
         assert anomaly_kinds(history) == []
 
     def test_concurrent_append_is_optional(self):
-        history = Script()
+        history = HistoryBuilder()
         history(APPEND, (0,), at=0, until=10)
         history(READ_LEDGER, output=(), at=1, until=2)
         history(READ_LEDGER, output=(0,), at=3, until=4)
@@ -86,20 +91,20 @@ class TestLedger:
         history = self.appended(OK, UNKNOWN)
         history(READ_LEDGER, output=(0, 1))
         history(READ_LEDGER, output=(0,))
-        assert anomaly_kinds(history) == [Kind.VANISHED]
+        assert anomaly_kinds(history) == [AnomalyKind.DIRTY_READ]
 
     def test_read_before_append(self):
-        history = Script()
+        history = HistoryBuilder()
         history(READ_LEDGER, output=(0,))
         history(APPEND, (0,))
         history(READ_LEDGER, output=(0,))
-        assert anomaly_kinds(history) == [Kind.PHANTOM]
+        assert anomaly_kinds(history) == [AnomalyKind.UNEXPECTED_VALUE]
 
     def test_retry_applied_twice(self):
         history = self.appended(UNKNOWN)
         history(APPEND, (0,), retry_of=0, attempt=2)
         history(READ_LEDGER, output=(0, 0))
-        assert anomaly_kinds(history) == [Kind.APPLIED_TWICE]
+        assert anomaly_kinds(history) == [AnomalyKind.APPLIED_TWICE]
 
     def test_retry_applied_once(self):
         history = self.appended(FAILED)
@@ -111,19 +116,19 @@ class TestLedger:
         history = self.appended(OK, UNKNOWN)
         history(READ_LEDGER, output=(0, 1), region=EAST)
         history(READ_LEDGER, output=(0,), region=WEST)
-        assert set(anomaly_kinds(history, finals=2)) == {Kind.VANISHED, Kind.DIVERGENT}
+        assert set(anomaly_kinds(history, finals=2)) == {AnomalyKind.DIRTY_READ, AnomalyKind.DIVERGENT}
 
     def test_possible_late_commit_is_undecided(self):
         history = self.appended(OK, UNKNOWN)
         history(READ_LEDGER, output=(0,), region=EAST)
         history(READ_LEDGER, output=(0, 1), region=WEST)
-        assert anomaly_kinds(history, finals=2) == [Kind.NOT_DECIDED]
+        assert anomaly_kinds(history, finals=2) == [AnomalyKind.UNDECIDED]
 
     def test_second_round_confirms_divergence(self):
         history = self.appended(OK, UNKNOWN)
         for region, output in [(EAST, (0,)), (WEST, (0, 1)), (EAST, (0,)), (WEST, (0, 1))]:
             history(READ_LEDGER, output=output, region=region)
-        assert set(anomaly_kinds(history, finals=4)) == {Kind.VANISHED, Kind.DIVERGENT}
+        assert set(anomaly_kinds(history, finals=4)) == {AnomalyKind.DIRTY_READ, AnomalyKind.DIVERGENT}
 
     def test_second_round_confirms_late_commit(self):
         history = self.appended(OK, UNKNOWN)
@@ -132,7 +137,7 @@ class TestLedger:
         assert anomaly_kinds(history, finals=4) == []
 
     def test_no_final_read(self):
-        assert kinds(self.appended(OK).operations) == [Kind.NOT_DECIDED]
+        assert kinds(self.appended(OK).operations) == [AnomalyKind.UNDECIDED]
         assert kinds(self.appended(UNKNOWN).operations) == []
 
 
@@ -141,91 +146,95 @@ class TestBank:
         ("results", "last", "expected"),
         [
             ([OK, OK], balances((0, -15), (1, 10), (2, 5)), []),
-            ([OK, OK], balances((0, -10), (1, 10)), [Kind.LOST]),
+            ([OK, OK], balances((0, -10), (1, 10)), [AnomalyKind.LOST_WRITE]),
             ([OK, UNKNOWN], balances((0, -10), (1, 10)), []),
             ([OK, UNKNOWN], balances((0, -15), (1, 10), (2, 5)), []),
-            ([OK, FAILED], balances((0, -15), (1, 10), (2, 5)), [Kind.REVIVED]),
-            ([OK, UNKNOWN], balances((0, -20), (1, 10), (2, 10)), [Kind.UNREACHABLE]),
-            ([OK, OK], balances((0, -15), (1, 10)), [Kind.TORN]),
-            ([OK, OK], balances((0, -15), (1, 10), (2, 5))[:-1], [Kind.TORN]),
-            ([OK, OK], balances((0, -115), (1, 110), (2, 5)), [Kind.NEGATIVE, Kind.UNREACHABLE]),
+            ([OK, FAILED], balances((0, -15), (1, 10), (2, 5)), [AnomalyKind.ABORTED_READ]),
+            ([OK, UNKNOWN], balances((0, -20), (1, 10), (2, 10)), [AnomalyKind.UNEXPLAINED_BALANCES]),
+            ([OK, OK], balances((0, -15), (1, 10)), [AnomalyKind.WRONG_TOTAL]),
+            ([OK, OK], balances((0, -15), (1, 10), (2, 5))[:-1], [AnomalyKind.WRONG_TOTAL]),
+            (
+                [OK, OK],
+                balances((0, -115), (1, 110), (2, 5)),
+                [AnomalyKind.NEGATIVE_BALANCE, AnomalyKind.UNEXPLAINED_BALANCES],
+            ),
         ],
     )
     def test_final_read(self, results, last, expected):
-        history = Script("bank")
+        history = HistoryBuilder("bank")
         for value, result in zip([(0, 1, 10), (0, 2, 5)], results, strict=True):
             history(TRANSFER, value, result=result)
         history(READ_BANK, output=last)
         assert anomaly_kinds(history) == expected
 
     def test_read_skew(self):
-        history = Script("bank")
+        history = HistoryBuilder("bank")
         history(TRANSFER, (0, 1, 10), at=0, until=5)
         history(READ_BANK, output=balances((0, -10)), at=1, until=2)
         history(READ_BANK, output=balances((0, -10), (1, 10)), at=9)
-        assert anomaly_kinds(history) == [Kind.TORN]
+        assert anomaly_kinds(history) == [AnomalyKind.WRONG_TOTAL]
 
     def test_stale_read(self):
-        history = Script("bank")
+        history = HistoryBuilder("bank")
         history(TRANSFER, (0, 1, 10))
-        history(READ_BANK, output=OPENING)
+        history(READ_BANK, output=INITIAL_BALANCES)
         history(READ_BANK, output=balances((0, -10), (1, 10)))
-        assert anomaly_kinds(history) == [Kind.STALE_READ]
+        assert anomaly_kinds(history) == [AnomalyKind.STALE_READ]
 
     def test_retry_applied_twice(self):
-        history = Script("bank")
+        history = HistoryBuilder("bank")
         history(TRANSFER, (0, 1, 10), result=UNKNOWN)
         history(TRANSFER, (0, 1, 10), retry_of=0, attempt=2)
         history(READ_BANK, output=balances((0, -20), (1, 20)))
-        assert anomaly_kinds(history) == [Kind.APPLIED_TWICE]
+        assert anomaly_kinds(history) == [AnomalyKind.APPLIED_TWICE]
 
     def test_divergent_regions(self):
-        history = Script("bank")
+        history = HistoryBuilder("bank")
         history(TRANSFER, (0, 1, 10))
         history(READ_BANK, output=balances((0, -10), (1, 10)), region=EAST)
-        history(READ_BANK, output=OPENING, region=WEST)
-        assert Kind.DIVERGENT in anomaly_kinds(history, finals=2)
+        history(READ_BANK, output=INITIAL_BALANCES, region=WEST)
+        assert AnomalyKind.DIVERGENT in anomaly_kinds(history, finals=2)
 
     @pytest.mark.parametrize(
         ("second_round", "expected"),
         [
             ((True, True), []),
-            ((False, True), [Kind.DIVERGENT]),
-            ((None, None), [Kind.NOT_DECIDED]),
+            ((False, True), [AnomalyKind.DIVERGENT]),
+            ((None, None), [AnomalyKind.UNDECIDED]),
         ],
     )
     def test_second_round_decides(self, second_round, expected):
         """An indeterminate transfer that only the later read observes is a late commit or a divergence."""
-        history = Script("bank")
+        history = HistoryBuilder("bank")
         history(TRANSFER, (0, 1, 10), result=UNKNOWN)
         rounds = [(False, True), *([second_round] if None not in second_round else [])]
         for region, visible in zip((EAST, WEST) * len(rounds), chain.from_iterable(rounds), strict=True):
-            history(READ_BANK, output=balances((0, -10), (1, 10)) if visible else OPENING, region=region)
+            history(READ_BANK, output=balances((0, -10), (1, 10)) if visible else INITIAL_BALANCES, region=region)
         assert anomaly_kinds(history, finals=2 * len(rounds)) == expected
 
     def test_search_limit(self):
-        history = Script("bank")
+        history = HistoryBuilder("bank")
         for n in range(60):
             history(TRANSFER, (n % 8, (n * 3 + 1) % 8, 1 + n * n % 89), result=UNKNOWN)
         history(READ_BANK, output=balances((0, -1), (1, 1)))
-        assert anomaly_kinds(history) in ([], [Kind.NOT_DECIDED])
+        assert anomaly_kinds(history) in ([], [AnomalyKind.UNDECIDED])
 
 
 class TestRegister:
     def test_stale_read(self):
-        history = Script("r")
+        history = HistoryBuilder("r")
         history(WRITE, (1,))
         history(WRITE, (2,), region=WEST)
         history(READ, output=(2,))
         history(READ, output=(1,))
-        (anomaly,) = check(history.operations, ())
-        assert anomaly.kind is Kind.STALE_READ
+        (anomaly,) = check_history(history.operations, ())
+        assert anomaly.kind is AnomalyKind.STALE_READ
         assert 3 in anomaly.operations
         assert 0 not in anomaly.operations, "the counterexample is minimal"
         assert "operation 3 in us-east-1 read 1 (6.000-7.000 s)" in anomaly.explanation
 
     def test_allows_deliberately_stale_read(self):
-        history = Script("r")
+        history = HistoryBuilder("r")
         history(WRITE, (1,))
         history(WRITE, (2,))
         history(READ, output=(1,), stale=True)
@@ -233,29 +242,29 @@ class TestRegister:
 
     def test_concurrent_writes_allow_either_order(self):
         for output in (1, 2):
-            history = Script("r")
+            history = HistoryBuilder("r")
             history(WRITE, (1,), at=0, until=5)
             history(WRITE, (2,), at=1, until=4)
             history(READ, output=(output,), at=6)
             assert kinds(history.operations) == []
 
     def test_reads_must_agree_on_write_order(self):
-        history = Script("r")
+        history = HistoryBuilder("r")
         history(WRITE, (1,), at=0, until=5)
         history(WRITE, (2,), at=1, until=4)
         history(READ, output=(1,), at=6)
         history(READ, output=(2,), at=8)
-        assert kinds(history.operations) == [Kind.STALE_READ]
+        assert kinds(history.operations) == [AnomalyKind.STALE_READ]
 
     def test_lost_update(self):
-        history = Script("r")
+        history = HistoryBuilder("r")
         history(WRITE, (1,))
         history(CAS, (1, 2))
         history(CAS, (1, 3))
-        assert kinds(history.operations) == [Kind.LOST_UPDATE]
+        assert kinds(history.operations) == [AnomalyKind.LOST_UPDATE]
 
     def test_indeterminate_write_may_apply_late(self):
-        history = Script("r")
+        history = HistoryBuilder("r")
         history(WRITE, (1,))
         history(WRITE, (2,), result=UNKNOWN)
         history(READ, output=(1,))
@@ -264,57 +273,57 @@ class TestRegister:
         assert kinds(history.operations) == []
 
     def test_indeterminate_write_applies_at_most_once(self):
-        history = Script("r")
+        history = HistoryBuilder("r")
         history(WRITE, (2,), result=UNKNOWN)
         history(READ, output=(2,))
         history(WRITE, (1,))
         history(READ, output=(1,))
         history(READ, output=(2,))
-        assert kinds(history.operations) == [Kind.STALE_READ]
+        assert kinds(history.operations) == [AnomalyKind.STALE_READ]
 
     def test_indeterminate_write_cannot_precede_invocation(self):
-        history = Script("r")
+        history = HistoryBuilder("r")
         history(READ, output=(2,))
         history(WRITE, (2,), result=UNKNOWN)
-        assert kinds(history.operations) == [Kind.PHANTOM]
+        assert kinds(history.operations) == [AnomalyKind.UNEXPECTED_VALUE]
 
     def test_aborted_read(self):
-        history = Script("r")
+        history = HistoryBuilder("r")
         history(WRITE, (2,), result=FAILED)
         history(READ, output=(2,))
-        assert kinds(history.operations) == [Kind.REVIVED]
+        assert kinds(history.operations) == [AnomalyKind.ABORTED_READ]
 
     def test_lost_write(self):
-        history = Script("r")
+        history = HistoryBuilder("r")
         history(WRITE, (1,))
         history(WRITE, (2,))
         history(READ, output=(1,))
-        assert anomaly_kinds(history) == [Kind.LOST]
+        assert anomaly_kinds(history) == [AnomalyKind.LOST_WRITE]
 
     def test_stale_read_of_initial_state(self):
-        history = Script("r")
+        history = HistoryBuilder("r")
         history(READ, output=())
         history(WRITE, (1,))
         history(READ, output=())
-        assert kinds(history.operations) == [Kind.STALE_READ]
+        assert kinds(history.operations) == [AnomalyKind.STALE_READ]
 
     def test_keys_are_independent(self):
-        first, second = Script("a"), Script("b")
+        first, second = HistoryBuilder("a"), HistoryBuilder("b")
         first(WRITE, (1,))
         second(WRITE, (2,))
         second(READ, output=(2,))
-        assert kinds([*first.operations, *(o for o in second.operations if o.number)]) == [Kind.PHANTOM]
+        assert kinds([*first.operations, *(o for o in second.operations if o.number)]) == [AnomalyKind.UNEXPECTED_VALUE]
 
     def test_search_limit(self):
-        history = Script("r")
+        history = HistoryBuilder("r")
         for n in range(40):
             history(WRITE, (n,), at=0, until=100)
         for n in range(40):
             history(READ, output=(n,), at=0, until=101)
-        assert kinds(history.operations) == [Kind.NOT_DECIDED]
+        assert kinds(history.operations) == [AnomalyKind.UNDECIDED]
 
     def test_prunes_unobserved_indeterminate_writes(self):
-        history = Script("r")
+        history = HistoryBuilder("r")
         for n in range(300):
             history(WRITE, (n,), result=UNKNOWN if n % 2 else OK)
             history(READ, output=(n - n % 2,))
@@ -328,64 +337,64 @@ class TestCounter:
             ([OK, OK], 2, []),
             ([OK, UNKNOWN], 2, []),
             ([OK, UNKNOWN], 1, []),
-            ([OK, FAILED], 2, [Kind.REVIVED]),
-            ([UNKNOWN, UNKNOWN], 3, [Kind.PHANTOM]),
+            ([OK, FAILED], 2, [AnomalyKind.ABORTED_READ]),
+            ([UNKNOWN, UNKNOWN], 3, [AnomalyKind.UNEXPECTED_VALUE]),
         ],
     )
     def test_bounds(self, results, last, expected):
-        history = Script("counter")
+        history = HistoryBuilder("counter")
         for n, result in enumerate(results, 1):
             history(INCREMENT, output=(n,) if result is OK else (), result=result)
         history(READ_COUNTER, output=(last,))
         assert anomaly_kinds(history) == expected
 
     def test_lost_increment(self):
-        history = Script("counter")
+        history = HistoryBuilder("counter")
         history(INCREMENT, output=(1,))
         history(INCREMENT, output=(2,))
         history(READ_COUNTER, output=(1,))
-        assert set(anomaly_kinds(history)) == {Kind.LOST, Kind.BACKWARDS}
+        assert set(anomaly_kinds(history)) == {AnomalyKind.LOST_WRITE, AnomalyKind.NON_MONOTONIC}
 
     def test_lost_update(self):
-        history = Script("counter")
+        history = HistoryBuilder("counter")
         history(INCREMENT, output=(1,), at=0, until=5)
         history(INCREMENT, output=(1,), at=1, until=4)
         history(READ_COUNTER, output=(1,), at=9)
-        assert Kind.LOST_UPDATE in anomaly_kinds(history)
+        assert AnomalyKind.LOST_UPDATE in anomaly_kinds(history)
 
     def test_non_monotonic_read(self):
-        history = Script("counter")
+        history = HistoryBuilder("counter")
         history(INCREMENT, result=UNKNOWN)
         history(READ_COUNTER, output=(1,))
         history(READ_COUNTER, output=(0,), region=SOUTH)
-        (anomaly,) = check(history.operations, ())
-        assert anomaly.kind is Kind.BACKWARDS
+        (anomaly,) = check_history(history.operations, ())
+        assert anomaly.kind is AnomalyKind.NON_MONOTONIC
         assert anomaly.explanation == (
             "counter: operation 2 in us-east-2 returned 0, 1.000 s after operation 1 returned 1"
         )
 
     def test_allows_deliberately_stale_read(self):
-        history = Script("counter")
+        history = HistoryBuilder("counter")
         history(INCREMENT, output=(1,))
         history(READ_COUNTER, output=(0,), stale=True)
         history(READ_COUNTER, output=(1,))
         assert anomaly_kinds(history) == []
 
     def test_retry_applied_twice(self):
-        history = Script("counter")
+        history = HistoryBuilder("counter")
         history(INCREMENT, result=UNKNOWN)
         history(INCREMENT, output=(2,), retry_of=0, attempt=2)
         history(READ_COUNTER, output=(2,))
-        assert anomaly_kinds(history) == [Kind.APPLIED_TWICE]
+        assert anomaly_kinds(history) == [AnomalyKind.APPLIED_TWICE]
 
     def test_unset_counter(self):
-        history = Script("counter")
+        history = HistoryBuilder("counter")
         history(READ_COUNTER, output=())
         assert kinds(history.operations) == []
 
 
 def test_rejects_duplicate_operation_numbers():
-    history = Script()
+    history = HistoryBuilder()
     history(APPEND, (0,))
     with pytest.raises(ValueError, match="different numbers"):
-        check(history.operations * 2, ())
+        check_history(history.operations * 2, ())

@@ -2,10 +2,10 @@
 
 import pytest
 
-from analysis.history.operation import Result
-from analysis.history.outcome import Phase, Problem, result_of
+from analysis.history.operation import OperationResult
+from analysis.history.outcome import SqlFailure, TransactionPhase, classify_result
 
-OK, FAILED, UNKNOWN = Result.OK, Result.FAILED, Result.UNKNOWN
+OK, FAILED, UNKNOWN = OperationResult.OK, OperationResult.FAILED, OperationResult.UNKNOWN
 
 # SQLSTATE, message, result at commit, result before commit
 ERRORS = [
@@ -43,15 +43,15 @@ ERRORS = [
 
 @pytest.mark.parametrize(("code", "message", "at_commit", "before"), ERRORS)
 def test_write_error(code, message, at_commit, before):
-    error = Problem(code, message)
-    assert result_of(Phase.COMMIT, error) is at_commit
-    assert result_of(Phase.BEFORE_COMMIT, error) is before
+    error = SqlFailure(code, message)
+    assert classify_result(TransactionPhase.COMMIT, error) is at_commit
+    assert classify_result(TransactionPhase.BEFORE_COMMIT, error) is before
 
 
 @pytest.mark.parametrize(("code", "message", "_at_commit", "_before"), ERRORS)
-@pytest.mark.parametrize("phase", list(Phase))
+@pytest.mark.parametrize("phase", list(TransactionPhase))
 def test_read_error_is_definite(phase, code, message, _at_commit, _before):
-    assert result_of(phase, Problem(code, message), read=True) is FAILED
+    assert classify_result(phase, SqlFailure(code, message), read=True) is FAILED
 
 
 @pytest.mark.parametrize(
@@ -68,12 +68,12 @@ def test_read_error_is_definite(phase, code, message, _at_commit, _before):
     ],
 )
 def test_connect_error_is_definite(code, message):
-    assert result_of(Phase.CONNECTING, Problem(code, message)) is FAILED
+    assert classify_result(TransactionPhase.CONNECTING, SqlFailure(code, message)) is FAILED
 
 
 def test_commit_without_error_is_ok():
-    assert result_of(Phase.COMMIT) is OK
-    assert result_of(Phase.COMMIT, notices=("there is no transaction in progress",)) is OK
+    assert classify_result(TransactionPhase.COMMIT) is OK
+    assert classify_result(TransactionPhase.COMMIT, notices=("there is no transaction in progress",)) is OK
 
 
 @pytest.mark.parametrize(
@@ -85,6 +85,9 @@ def test_commit_without_error_is_ok():
     ],
 )
 def test_unreplicated_commit_is_indeterminate(notice):
-    assert result_of(Phase.COMMIT, notices=(notice,)) is UNKNOWN
-    assert result_of(Phase.COMMIT, Problem("57P01", "terminating connection"), notices=(notice,)) is UNKNOWN
-    assert result_of(Phase.COMMIT, notices=(notice,), read=True) is OK
+    assert classify_result(TransactionPhase.COMMIT, notices=(notice,)) is UNKNOWN
+    assert (
+        classify_result(TransactionPhase.COMMIT, SqlFailure("57P01", "terminating connection"), notices=(notice,))
+        is UNKNOWN
+    )
+    assert classify_result(TransactionPhase.COMMIT, notices=(notice,), read=True) is OK

@@ -14,36 +14,36 @@ from analysis.facts import (
     Addressing,
     Capture,
     CapturedPacket,
-    Endpoint,
+    CraftedTunnelPacket,
+    EncapsulationFacts,
     Gap,
-    HandMadePacket,
     Inventory,
     Node,
-    OnTheWire,
-    Sender,
-    TunnelEnd,
+    PacketOrigin,
+    ProbeEndpoint,
+    TunnelInterface,
     Underlay,
 )
 from analysis.mtu.encapsulation import (
     judge_encapsulated,
-    judge_no_bare_pods,
-    judge_strangers_refused,
+    judge_external_tunnel_packets,
+    judge_no_pod_address_leak,
     judge_tunnel_passes,
     judge_tunnels_closed,
     pcap_files,
 )
 from lab.topology import aws_calico
-from tests.unit.analysis.dns.dns_world import operator_gets_in
+from tests.unit.analysis.dns.dns_world import admin_ssh_control
 
 LAB = aws_calico("wire", regions=2, nodes=2)
 PLAN = LAB.plan
 A, B = LAB.regions[0].nodes[1], LAB.regions[1].nodes[1]
-STRANGER = "the internet"
+EXTERNAL_HOST = "the internet"
 HEADER = bytes(24)
 
 
 def pod(node):
-    return Endpoint(node.region, node.name, f"probe-{node.alias}", node.block[3])
+    return ProbeEndpoint(node.region, node.name, f"probe-{node.alias}", node.block[3])
 
 
 def inventory():
@@ -52,7 +52,7 @@ def inventory():
     )
 
 
-def seen(source, target, **changes):
+def vxlan_packet(source, target, **changes):
     """Build a marked VXLAN packet between the pods of two nodes."""
     packet = CapturedPacket(
         outer_source=source.address,
@@ -68,18 +68,24 @@ def seen(source, target, **changes):
     return replace(packet, **changes)
 
 
-def bare(source, target, **changes):
+def plain_packet(source, target, **changes):
     """Build a marked packet without encapsulation."""
     addresses = {"outer_source": pod(source).address, "outer_destination": pod(target).address}
-    return seen(source, target, **addresses, port=20257, vni=None, inner_source=None, inner_destination=None, **changes)
+    return vxlan_packet(
+        source, target, **addresses, port=20257, vni=None, inner_source=None, inner_destination=None, **changes
+    )
 
 
-def captured(node, source=A, target=B, *, there=None, back=None, answered=True, extra=()):
+def captured(node, source=A, target=B, *, request=None, reply=None, answered=True, extra=()):
     """Build one node's capture of a probe and its reply."""
-    marked = [packet for packet in (there or seen(source, target), back or seen(target, source)) if packet != "lost"]
+    marked = [
+        packet
+        for packet in (request or vxlan_packet(source, target), reply or vxlan_packet(target, source))
+        if packet != "lost"
+    ]
     return Capture(
         region=node.region,
-        place=node.name,
+        host=node.name,
         interface="eth0",
         source=pod(source),
         target=pod(target),
@@ -90,12 +96,12 @@ def captured(node, source=A, target=B, *, there=None, back=None, answered=True, 
     )
 
 
-def thrown(sender, node, arrived=True, reached=True, address=None):
-    mesh = sender != STRANGER
-    return HandMadePacket(
-        sender=Sender.MESH_NODE if mesh else Sender.STRANGER,
+def crafted_packet(sender, node, arrived=True, reached=True, address=None):
+    mesh = sender != EXTERNAL_HOST
+    return CraftedTunnelPacket(
+        sender=PacketOrigin.MESH_NODE if mesh else PacketOrigin.EXTERNAL,
         from_region=sender.region if mesh else "",
-        from_place=sender.name if mesh else sender,
+        from_host=sender.name if mesh else sender,
         from_address=str(sender.address) if mesh else "198.51.100.66",
         region=node.region,
         node=node.name,
@@ -105,19 +111,19 @@ def thrown(sender, node, arrived=True, reached=True, address=None):
     )
 
 
-def wire(**changes):
+def build_facts(**changes):
     """Build conforming facts, with `changes` applied."""
-    facts = OnTheWire(
+    facts = EncapsulationFacts(
         tunnels=tuple(
-            TunnelEnd(node.region, node.name, "vxlan.calico", "vxlan", 4789, 4096, node.tunnel_mac)
+            TunnelInterface(node.region, node.name, "vxlan.calico", "vxlan", 4789, 4096, node.tunnel_mac)
             for node in LAB.nodes
         ),
         captures=(captured(A), captured(B)),
         crafted=(
-            *(thrown(a, b) for a in LAB.nodes for b in LAB.nodes if a != b),
-            *(thrown(STRANGER, node, False, False, node.public_address) for node in LAB.nodes),
+            *(crafted_packet(a, b) for a in LAB.nodes for b in LAB.nodes if a != b),
+            *(crafted_packet(EXTERNAL_HOST, node, False, False, node.public_address) for node in LAB.nodes),
         ),
-        external_hosts=(STRANGER,),
+        external_hosts=(EXTERNAL_HOST,),
     )
     return replace(facts, **changes)
 
@@ -125,8 +131,8 @@ def wire(**changes):
 def verdicts(facts, plan=PLAN, underlay=None):
     return {
         "NET-MTU-004": judge_encapsulated(plan, inventory(), facts),
-        "NET-MTU-005": judge_no_bare_pods(plan, Addressing((), ()), facts),
-        "NET-MTU-009": judge_strangers_refused(plan, facts, underlay or operator_gets_in(LAB)),
+        "NET-MTU-005": judge_no_pod_address_leak(plan, Addressing((), ()), facts),
+        "NET-MTU-009": judge_external_tunnel_packets(plan, facts, underlay or admin_ssh_control(LAB)),
         "NET-UNDR-010": judge_tunnel_passes(plan, inventory(), facts),
     }
 
@@ -135,7 +141,7 @@ def outcomes(facts, plan=PLAN):
     return {requirement: verdict.outcome for requirement, verdict in verdicts(facts, plan).items()}
 
 
-def turned(facts, outcome):
+def with_outcome(facts, outcome):
     """Return the requirements with this outcome, and assert that all others are met."""
     results = outcomes(facts)
     assert set(results.values()) <= {outcome, Outcome.MET}
@@ -143,24 +149,24 @@ def turned(facts, outcome):
 
 
 def violated(facts):
-    return turned(facts, Outcome.VIOLATED)
+    return with_outcome(facts, Outcome.VIOLATED)
 
 
 def inconclusive(facts):
-    return turned(facts, Outcome.INCONCLUSIVE)
+    return with_outcome(facts, Outcome.INCONCLUSIVE)
 
 
 def test_conforming_facts_are_met():
-    assert set(outcomes(wire()).values()) == {Outcome.MET}
+    assert set(outcomes(build_facts()).values()) == {Outcome.MET}
 
 
 def test_not_applicable_without_encapsulation():
     plan = replace(PLAN, encapsulation=Encapsulation.NONE)
-    assert set(outcomes(OnTheWire(), plan).values()) == {Outcome.NOT_APPLICABLE}
+    assert set(outcomes(EncapsulationFacts(), plan).values()) == {Outcome.NOT_APPLICABLE}
 
 
 def test_not_tested_without_raw_sockets():
-    results = outcomes(wire(crafted=(), skip_reason="no raw sockets"))
+    results = outcomes(build_facts(crafted=(), skip_reason="no raw sockets"))
     assert {name for name, outcome in results.items() if outcome is Outcome.NOT_TESTED} == {
         "NET-MTU-009",
         "NET-UNDR-010",
@@ -168,14 +174,14 @@ def test_not_tested_without_raw_sockets():
 
 
 def test_empty_facts_are_inconclusive():
-    assert set(outcomes(OnTheWire()).values()) == {Outcome.INCONCLUSIVE}
+    assert set(outcomes(EncapsulationFacts()).values()) == {Outcome.INCONCLUSIVE}
 
 
 # Captures
 
 
 def test_unencapsulated_probe_names_direction():
-    facts = wire(captures=(captured(A, there=bare(A, B)), captured(B, there=bare(A, B))))
+    facts = build_facts(captures=(captured(A, request=plain_packet(A, B)), captured(B, request=plain_packet(A, B))))
     assert violated(facts) == {"NET-MTU-004", "NET-MTU-005"}
     (finding,) = verdicts(facts)["NET-MTU-004"].findings
     assert finding.subject == f"{A.name} -> {B.name}"
@@ -183,8 +189,8 @@ def test_unencapsulated_probe_names_direction():
 
 
 def test_unmarked_leak_violates_only_leak_requirement():
-    stray = bare(B, A, protocol=6, marked=False)
-    facts = wire(captures=(captured(A, extra=(stray,)), captured(B)))
+    stray = plain_packet(B, A, protocol=6, marked=False)
+    facts = build_facts(captures=(captured(A, extra=(stray,)), captured(B)))
     assert violated(facts) == {"NET-MTU-005"}
     (finding,) = verdicts(facts)["NET-MTU-005"].findings
     assert finding.subject == A.name
@@ -201,54 +207,56 @@ def test_unmarked_leak_violates_only_leak_requirement():
     ],
 )
 def test_detects_header_mismatch(change, message):
-    facts = wire(captures=(captured(A, there=seen(A, B, **change)), captured(B)))
+    facts = build_facts(captures=(captured(A, request=vxlan_packet(A, B, **change)), captured(B)))
     assert violated(facts) == {"NET-MTU-004"}
     (finding,) = verdicts(facts)["NET-MTU-004"].findings
     assert message in finding.observed
 
 
 def test_warns_about_outer_df_bit():
-    facts = wire(captures=(captured(A, there=seen(A, B, dont_fragment=True)), captured(B)))
+    facts = build_facts(captures=(captured(A, request=vxlan_packet(A, B, dont_fragment=True)), captured(B)))
     assert not violated(facts)
     (warning,) = verdicts(facts)["NET-MTU-004"].warnings
     assert warning.startswith(f"{A.name} -> {B.name}")
 
 
 def test_wildcard_device_accepts_any_vni():
-    facts = wire()
+    facts = build_facts()
     devices = tuple(replace(device, vni=None) for device in facts.tunnels)
-    captures = (captured(A, there=seen(A, B, vni=7)), captured(B))
+    captures = (captured(A, request=vxlan_packet(A, B, vni=7)), captured(B))
     assert not violated(replace(facts, tunnels=devices, captures=captures))
 
 
 def test_ipip_needs_no_port_or_vni():
     plan = replace(PLAN, encapsulation=Encapsulation.IPIP)
     header = {"protocol": 4, "port": None, "vni": None, "dont_fragment": True}  # DF is copied from the inner header
-    devices = tuple(replace(device, kind="ipip", port=None, vni=None) for device in wire().tunnels)
-    captures = tuple(captured(node, there=seen(A, B, **header), back=seen(B, A, **header)) for node in (A, B))
-    verdict = judge_encapsulated(plan, inventory(), wire(tunnels=devices, captures=captures))
+    devices = tuple(replace(device, kind="ipip", port=None, vni=None) for device in build_facts().tunnels)
+    captures = tuple(
+        captured(node, request=vxlan_packet(A, B, **header), reply=vxlan_packet(B, A, **header)) for node in (A, B)
+    )
+    verdict = judge_encapsulated(plan, inventory(), build_facts(tunnels=devices, captures=captures))
     assert (verdict.outcome, verdict.warnings) == (Outcome.MET, ())
 
 
 def test_uncaptured_successful_probe_is_inconclusive():
-    facts = wire(captures=(captured(A, there="lost", back="lost"), captured(B)))
+    facts = build_facts(captures=(captured(A, request="lost", reply="lost"), captured(B)))
     assert inconclusive(facts) == {"NET-MTU-004", "NET-MTU-005"}
 
 
 def test_ignores_lost_probe_in_covered_direction():
-    lost = captured(A, there="lost", back="lost", answered=False)
-    assert not inconclusive(wire(captures=(*wire().captures, lost)))
+    lost = captured(A, request="lost", reply="lost", answered=False)
+    assert not inconclusive(build_facts(captures=(*build_facts().captures, lost)))
 
 
 def test_uncaptured_direction_is_inconclusive():
-    facts = wire(captures=(captured(A, back="lost"),))
+    facts = build_facts(captures=(captured(A, reply="lost"),))
     assert inconclusive(facts) == {"NET-MTU-004", "NET-MTU-005"}
     assert verdicts(facts)["NET-MTU-005"].findings[0].subject == f"{B.region} -> {A.region}"
 
 
 def test_capture_gap_affects_only_capture_requirements():
     gap = Gap(A.region, f"node {A.name}: capture", "Operation not permitted", ("captures",))
-    assert inconclusive(wire(gaps=(gap,))) == {"NET-MTU-004", "NET-MTU-005"}
+    assert inconclusive(build_facts(gaps=(gap,))) == {"NET-MTU-004", "NET-MTU-005"}
 
 
 def test_merges_pcap_files_per_host():
@@ -262,123 +270,133 @@ def test_merges_pcap_files_per_host():
 # Crafted packets
 
 
-def with_throw(changed):
+def with_crafted_packet(changed):
     kept = [
         packet
-        for packet in wire().crafted
-        if (packet.from_place, packet.node, packet.address) != (changed.from_place, changed.node, changed.address)
+        for packet in build_facts().crafted
+        if (packet.from_host, packet.node, packet.address) != (changed.from_host, changed.node, changed.address)
     ]
-    return wire(crafted=(*kept, changed))
+    return build_facts(crafted=(*kept, changed))
 
 
 def test_lost_packet_names_both_nodes():
-    facts = with_throw(thrown(A, B, False, False))
+    facts = with_crafted_packet(crafted_packet(A, B, False, False))
     assert violated(facts) == {"NET-UNDR-010"}
     (finding,) = verdicts(facts)["NET-UNDR-010"].findings
     assert finding.subject == f"{A.name} -> {B.name}"
 
 
 def test_drop_on_receiver_is_warning():
-    facts = with_throw(thrown(A, B, False, True))
+    facts = with_crafted_packet(crafted_packet(A, B, False, True))
     assert not violated(facts)
     assert f"{A.name} -> {B.name}" in verdicts(facts)["NET-UNDR-010"].warnings[0]
 
 
 def test_undelivered_packet_without_capture_is_violation():
-    assert violated(with_throw(thrown(A, B, False, None))) == {"NET-UNDR-010"}
+    assert violated(with_crafted_packet(crafted_packet(A, B, False, None))) == {"NET-UNDR-010"}
 
 
 def test_unknown_delivery_is_inconclusive():
-    assert inconclusive(with_throw(thrown(A, B, None, None))) == {"NET-UNDR-010"}
+    assert inconclusive(with_crafted_packet(crafted_packet(A, B, None, None))) == {"NET-UNDR-010"}
 
 
 def test_total_loss_is_inconclusive():
-    facts = wire(crafted=tuple(replace(packet, arrived=False, reached=False) for packet in wire().crafted))
+    facts = build_facts(
+        crafted=tuple(replace(packet, arrived=False, reached=False) for packet in build_facts().crafted)
+    )
     assert inconclusive(facts) == {"NET-MTU-009", "NET-UNDR-010"}
 
 
 def test_unprobed_node_is_inconclusive():
-    facts = wire(crafted=tuple(packet for packet in wire().crafted if B.name not in (packet.node, packet.from_place)))
+    facts = build_facts(
+        crafted=tuple(packet for packet in build_facts().crafted if B.name not in (packet.node, packet.from_host))
+    )
     assert inconclusive(facts) == {"NET-UNDR-010"}
 
 
 def test_unprobed_pair_is_inconclusive():
     pair = {A.name, B.name}
-    facts = wire(crafted=tuple(packet for packet in wire().crafted if {packet.from_place, packet.node} != pair))
+    facts = build_facts(
+        crafted=tuple(packet for packet in build_facts().crafted if {packet.from_host, packet.node} != pair)
+    )
     assert inconclusive(facts) == {"NET-UNDR-010"}
     subjects = {finding.subject for finding in verdicts(facts)["NET-UNDR-010"].findings}
     assert subjects == {f"{A.name} -> {B.name}", f"{B.name} -> {A.name}"}
 
 
 def test_delivered_external_packet_names_address():
-    facts = with_throw(thrown(STRANGER, B, True, True, B.public_address))
+    facts = with_crafted_packet(crafted_packet(EXTERNAL_HOST, B, True, True, B.public_address))
     assert violated(facts) == {"NET-MTU-009"}
     (finding,) = verdicts(facts)["NET-MTU-009"].findings
     assert str(B.public_address) in finding.observed
 
 
-def let_in(facts):
-    return judge_tunnels_closed(PLAN, facts, operator_gets_in(LAB))
+def exposure(facts):
+    return judge_tunnels_closed(PLAN, facts, admin_ssh_control(LAB))
 
 
 def test_external_packet_dropped_by_node_is_exposure():
-    facts = with_throw(thrown(STRANGER, B, False, True, B.public_address))
+    facts = with_crafted_packet(crafted_packet(EXTERNAL_HOST, B, False, True, B.public_address))
     assert not violated(facts)
-    assert let_in(facts).outcome is Outcome.VIOLATED
-    assert B.name in let_in(facts).findings[0].subject
+    assert exposure(facts).outcome is Outcome.VIOLATED
+    assert B.name in exposure(facts).findings[0].subject
 
 
 def test_closed_tunnel_needs_captured_control():
-    assert let_in(wire()).outcome is Outcome.MET
-    uncaptured = tuple(replace(packet, reached=None) for packet in wire().crafted)
-    assert let_in(wire(crafted=uncaptured)).outcome is Outcome.INCONCLUSIVE
+    assert exposure(build_facts()).outcome is Outcome.MET
+    uncaptured = tuple(replace(packet, reached=None) for packet in build_facts().crafted)
+    assert exposure(build_facts(crafted=uncaptured)).outcome is Outcome.INCONCLUSIVE
 
 
 def test_exposure_needs_capture_on_every_node():
-    uncaptured = tuple(replace(packet, reached=None) if packet.node == B.name else packet for packet in wire().crafted)
-    verdict = let_in(wire(crafted=uncaptured))
+    uncaptured = tuple(
+        replace(packet, reached=None) if packet.node == B.name else packet for packet in build_facts().crafted
+    )
+    verdict = exposure(build_facts(crafted=uncaptured))
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert B.name in verdict.observed
 
 
 def test_exposure_is_inconclusive_if_sender_fails():
-    assert let_in(OnTheWire()).outcome is Outcome.NOT_TESTED
+    assert exposure(EncapsulationFacts()).outcome is Outcome.NOT_TESTED
     gap = Gap("", "the internet: crafted packets", "python3 not found", ("external_hosts",))
-    assert let_in(OnTheWire(gaps=(gap,))).outcome is Outcome.INCONCLUSIVE
+    assert exposure(EncapsulationFacts(gaps=(gap,))).outcome is Outcome.INCONCLUSIVE
 
 
 def test_external_drop_needs_delivered_control():
     failed_controls = tuple(
-        replace(packet, arrived=False) if packet.sender is Sender.MESH_NODE and packet.node == B.name else packet
-        for packet in wire().crafted
+        replace(packet, arrived=False) if packet.sender is PacketOrigin.MESH_NODE and packet.node == B.name else packet
+        for packet in build_facts().crafted
     )
-    assert "NET-MTU-009" in inconclusive(wire(crafted=failed_controls))
+    assert "NET-MTU-009" in inconclusive(build_facts(crafted=failed_controls))
 
 
 def test_missing_external_packets_are_inconclusive():
-    facts = wire(crafted=tuple(packet for packet in wire().crafted if packet.sender is Sender.MESH_NODE))
+    facts = build_facts(
+        crafted=tuple(packet for packet in build_facts().crafted if packet.sender is PacketOrigin.MESH_NODE)
+    )
     assert inconclusive(facts) == {"NET-MTU-009"}
 
 
 def test_external_drop_needs_confirmed_public_address():
-    private = wire(
+    private = build_facts(
         crafted=tuple(
             replace(packet, address=next(node.address for node in LAB.nodes if node.name == packet.node))
-            for packet in wire().crafted
+            for packet in build_facts().crafted
         )
     )
-    by_vpn = operator_gets_in(LAB, lambda node: node.address)
-    for facts, underlay in ((private, operator_gets_in(LAB)), (private, by_vpn), (wire(), Underlay())):
+    by_vpn = admin_ssh_control(LAB, lambda node: node.address)
+    for facts, underlay in ((private, admin_ssh_control(LAB)), (private, by_vpn), (build_facts(), Underlay())):
         verdict = verdicts(facts, underlay=underlay)["NET-MTU-009"]
         assert verdict.outcome is Outcome.INCONCLUSIVE
         assert len(verdict.findings) == len(LAB.nodes)
 
 
 def test_one_confirmed_address_per_node_suffices():
-    more = tuple(thrown(STRANGER, node, False, False) for node in LAB.nodes)
-    assert not inconclusive(wire(crafted=(*wire().crafted, *more)))
+    more = tuple(crafted_packet(EXTERNAL_HOST, node, False, False) for node in LAB.nodes)
+    assert not inconclusive(build_facts(crafted=(*build_facts().crafted, *more)))
 
 
 def test_external_sender_gap_does_not_affect_node_pairs():
     gap = Gap("", "the internet: crafted packets", "python3 not found", ("external_hosts",))
-    assert inconclusive(wire(gaps=(gap,))) == {"NET-MTU-009"}
+    assert inconclusive(build_facts(gaps=(gap,))) == {"NET-MTU-009"}

@@ -9,39 +9,39 @@ import pytest
 
 from analysis.core.plan import Encapsulation, UnderlayPlan
 from analysis.core.verdict import Outcome
-from analysis.facts import BulkTransfer, Endpoint, Gap, Mtu, PathMtu, Pool, Refusal
+from analysis.facts import AddressPool, BulkTransfer, Gap, Mtu, OversizeFailure, PathMtu, ProbeEndpoint
 from analysis.mtu.path_mtu import (
     judge_bulk_transfers,
     judge_equal_mtu,
-    judge_exact_size,
+    judge_mtu_headroom,
     judge_no_flannel,
     judge_no_ipip,
-    judge_room_for_header,
+    judge_pod_pmtu,
     judge_same_encapsulation,
 )
-from tests.unit.analysis.world import gone, perfect
+from tests.unit.analysis.world import healthy_world, remove_item
 
-WORLD = perfect()
+WORLD = healthy_world()
 PLAN, INVENTORY = WORLD.plan, WORLD.inventory
-ENDS = [end for end in WORLD.reachability.endpoints if end.region != "us-west-1"]
-TWO = replace(PLAN, regions=PLAN.regions[:2])
+ENDPOINTS = [end for end in WORLD.reachability.endpoints if end.region != "us-west-1"]
+TWO_REGIONS = replace(PLAN, regions=PLAN.regions[:2])
 
 
-def path(source: Endpoint, target: Endpoint) -> PathMtu:
+def path(source: ProbeEndpoint, target: ProbeEndpoint) -> PathMtu:
     size = 1500 if source.on_host else 1450
-    return PathMtu(source, target, size, None, size, size + 1, Refusal.LOCAL, reported=size, segment=size - 52)
+    return PathMtu(source, target, size, None, size, size + 1, OversizeFailure.LOCAL, reported=size, mss=size - 52)
 
 
-def transfer(source: Endpoint, target: Endpoint) -> BulkTransfer:
+def transfer(source: ProbeEndpoint, target: ProbeEndpoint) -> BulkTransfer:
     return BulkTransfer(source, target, PLAN.bulk_bytes, PLAN.bulk_bytes, 0.4, 0.02, 0)
 
 
-def sizes(change=lambda pmtu: pmtu, where=lambda pmtu: True) -> Mtu:
+def mtu_facts(change=lambda pmtu: pmtu, where=lambda pmtu: True) -> Mtu:
     """Build facts for two regions, applying `change` to the paths that `where` selects."""
-    paths = [path(a, b) for a in ENDS for b in ENDS if a.region != b.region and a.on_host == b.on_host]
+    paths = [path(a, b) for a in ENDPOINTS for b in ENDPOINTS if a.region != b.region and a.on_host == b.on_host]
     assert any(map(where, paths))
     changed = [change(pmtu) if where(pmtu) else pmtu for pmtu in paths]
-    pods = {end.region: end for end in ENDS if not end.on_host}
+    pods = {end.region: end for end in ENDPOINTS if not end.on_host}
     transfers = [transfer(a, b) for a in pods.values() for b in pods.values() if a != b]
     return Mtu(tuple(pmtu for pmtu in changed if pmtu is not None), tuple(transfers))
 
@@ -58,30 +58,34 @@ def east_to_ohio(pmtu):
     return pmtu.source.region == "us-east-1"
 
 
-def narrowed(size, refusal=Refusal.FRAGMENTATION_NEEDED):
-    icmp_error = {"refused_by": IPv4Address("10.0.1.1"), "reported": size} if refusal is not Refusal.SILENCE else {}
+def with_pmtu(size, refusal=OversizeFailure.FRAGMENTATION_NEEDED):
+    icmp_error = (
+        {"refused_by": IPv4Address("10.0.1.1"), "reported": size} if refusal is not OversizeFailure.SILENT_DROP else {}
+    )
     return lambda pmtu: replace(pmtu, largest=size, refused=size + 1, refusal=refusal, **icmp_error)
 
 
-def gone_by(size):
+def with_mtu(size):
     """Return a change that sets both the interface MTU and the PMTU."""
     return lambda pmtu: replace(pmtu, interface_mtu=size, largest=size, refused=size + 1)
 
 
-def on(cloud, path_mtu):
-    return replace(TWO, underlay=UnderlayPlan(cloud=cloud, path_mtu=path_mtu))
+def plan_for(cloud, path_mtu):
+    return replace(TWO_REGIONS, underlay=UnderlayPlan(cloud=cloud, path_mtu=path_mtu))
 
 
 # --- NET-MTU-001 ----------------------------------------------------------------------------------------------------
 
 
 def test_sufficient_headroom_is_met():
-    verdict = judge_room_for_header(TWO, sizes())
+    verdict = judge_mtu_headroom(TWO_REGIONS, mtu_facts())
     assert (verdict.outcome, verdict.warnings) == (Outcome.MET, ())
 
 
 def test_pod_mtu_equal_to_underlay_is_violation():
-    verdict = judge_room_for_header(TWO, sizes(gone_by(1500), lambda pmtu: between_pods(pmtu) and east_to_ohio(pmtu)))
+    verdict = judge_mtu_headroom(
+        TWO_REGIONS, mtu_facts(with_mtu(1500), lambda pmtu: between_pods(pmtu) and east_to_ohio(pmtu))
+    )
     assert verdict.outcome is Outcome.VIOLATED
     (finding,) = verdict.findings
     assert finding.subject == "us-east-1 -> us-east-2"
@@ -90,85 +94,89 @@ def test_pod_mtu_equal_to_underlay_is_violation():
 
 
 def test_measured_pmtu_overrides_higher_plan():
-    verdict = judge_room_for_header(TWO, sizes(narrowed(1400), between_nodes))
+    verdict = judge_mtu_headroom(TWO_REGIONS, mtu_facts(with_pmtu(1400), between_nodes))
     assert verdict.outcome is Outcome.VIOLATED
     assert "1350" in verdict.findings[0].expected
     assert "10.0.1.1 (next-hop MTU 1400)" in verdict.findings[0].cause
 
 
 def test_reports_underlay_black_hole():
-    verdict = judge_room_for_header(TWO, sizes(narrowed(1400, Refusal.SILENCE), between_nodes))
+    verdict = judge_mtu_headroom(TWO_REGIONS, mtu_facts(with_pmtu(1400, OversizeFailure.SILENT_DROP), between_nodes))
     assert verdict.outcome is Outcome.VIOLATED
     assert "black hole from 1401 bytes" in verdict.findings[0].cause
 
 
-def jumbo(pods):
+def jumbo(pod_mtu):
     """Build AWS-like facts: node MTU 9001, underlay PMTU 8500 and the given pod MTU."""
-    facts = sizes(gone_by(pods), between_pods)
-    nodes = [replace(narrowed(8500)(pmtu), interface_mtu=9001) if pmtu.source.on_host else pmtu for pmtu in facts.paths]
+    facts = mtu_facts(with_mtu(pod_mtu), between_pods)
+    nodes = [
+        replace(with_pmtu(8500)(pmtu), interface_mtu=9001) if pmtu.source.on_host else pmtu for pmtu in facts.paths
+    ]
     return replace(facts, paths=tuple(nodes))
 
 
 def test_aws_peering_limits_jumbo_frames():
-    ipip = replace(on("aws", 9001), encapsulation=Encapsulation.IPIP)
-    verdict = judge_room_for_header(ipip, jumbo(pods=8981))
+    ipip = replace(plan_for("aws", 9001), encapsulation=Encapsulation.IPIP)
+    verdict = judge_mtu_headroom(ipip, jumbo(pod_mtu=8981))
     assert verdict.outcome is Outcome.VIOLATED
     assert "at most 8480" in verdict.findings[0].expected
-    assert judge_room_for_header(ipip, jumbo(pods=8480)).outcome is Outcome.MET
+    assert judge_mtu_headroom(ipip, jumbo(pod_mtu=8480)).outcome is Outcome.MET
 
 
 def test_low_planned_pmtu_names_its_key():
-    verdict = judge_room_for_header(on("aws", 1500), jumbo(pods=8451))
+    verdict = judge_mtu_headroom(plan_for("aws", 1500), jumbo(pod_mtu=8451))
     assert "(underlay.path_mtu), though 8500 pass between nodes" in verdict.findings[0].cause
 
 
 def test_cloud_limit_applies_without_measurement():
-    verdict = judge_room_for_header(on("aws", 9001), sizes(gone_by(8951), between_pods))
+    verdict = judge_mtu_headroom(plan_for("aws", 9001), mtu_facts(with_mtu(8951), between_pods))
     assert verdict.outcome is Outcome.VIOLATED
     assert "1450" in verdict.findings[0].expected  # the measured PMTU is below both other limits
-    unmeasured = [pmtu for pmtu in sizes(gone_by(8951), between_pods).paths if not pmtu.source.on_host]
-    verdict = judge_room_for_header(on("aws", 9001), Mtu(tuple(unmeasured)))
+    unmeasured = [pmtu for pmtu in mtu_facts(with_mtu(8951), between_pods).paths if not pmtu.source.on_host]
+    verdict = judge_mtu_headroom(plan_for("aws", 9001), Mtu(tuple(unmeasured)))
     assert "8500" in verdict.findings[0].cause
     assert any("not measured" in remark for remark in verdict.warnings)
 
 
 def test_route_mtu_overrides_interface_mtu():
-    cilium = sizes(lambda pmtu: replace(pmtu, interface_mtu=1500, route_mtu=1450), between_pods)
-    assert judge_room_for_header(on("azure", 1500), cilium).outcome is Outcome.MET
+    cilium = mtu_facts(lambda pmtu: replace(pmtu, interface_mtu=1500, route_mtu=1450), between_pods)
+    assert judge_mtu_headroom(plan_for("azure", 1500), cilium).outcome is Outcome.MET
 
 
 @pytest.mark.parametrize(
     "facts",
     [
         Mtu(),
-        sizes(gone, lambda pmtu: between_pods(pmtu) and east_to_ohio(pmtu)),
-        sizes(lambda pmtu: replace(pmtu, interface_mtu=None, largest=None), between_pods),
-        sizes(lambda pmtu: replace(pmtu, largest=None, refused=None, refusal=None), between_nodes),
-        replace(sizes(), gaps=(Gap("us-east-1", "path MTU", "no running probe pod"),)),
+        mtu_facts(remove_item, lambda pmtu: between_pods(pmtu) and east_to_ohio(pmtu)),
+        mtu_facts(lambda pmtu: replace(pmtu, interface_mtu=None, largest=None), between_pods),
+        mtu_facts(lambda pmtu: replace(pmtu, largest=None, refused=None, refusal=None), between_nodes),
+        replace(mtu_facts(), gaps=(Gap("us-east-1", "path MTU", "no running probe pod"),)),
     ],
 )
 def test_unknown_headroom_is_inconclusive(facts):
-    assert judge_room_for_header(TWO, facts).outcome is Outcome.INCONCLUSIVE
+    assert judge_mtu_headroom(TWO_REGIONS, facts).outcome is Outcome.INCONCLUSIVE
 
 
 # --- NET-MTU-002 ----------------------------------------------------------------------------------------------------
 
 
 def test_exactly_the_pod_mtu_passes():
-    verdict = judge_exact_size(TWO, sizes())
+    verdict = judge_pod_pmtu(TWO_REGIONS, mtu_facts())
     assert (verdict.outcome, verdict.warnings) == (Outcome.MET, ())
 
 
 def test_warns_about_unclamped_mss():
-    narrow = sizes(narrowed(1350, Refusal.SILENCE), between_pods)
-    assert any("TCP MSS 1398" in remark for remark in judge_exact_size(TWO, narrow).warnings)
-    clamped = replace(narrow, paths=tuple(replace(pmtu, segment=1298) for pmtu in narrow.paths))
-    assert not any("TCP" in remark for remark in judge_exact_size(TWO, clamped).warnings)
+    narrow = mtu_facts(with_pmtu(1350, OversizeFailure.SILENT_DROP), between_pods)
+    assert any("TCP MSS 1398" in remark for remark in judge_pod_pmtu(TWO_REGIONS, narrow).warnings)
+    clamped = replace(narrow, paths=tuple(replace(pmtu, mss=1298) for pmtu in narrow.paths))
+    assert not any("TCP" in remark for remark in judge_pod_pmtu(TWO_REGIONS, clamped).warnings)
 
 
 def test_reports_black_hole_sizes():
-    facts = sizes(narrowed(1350, Refusal.SILENCE), lambda pmtu: between_pods(pmtu) and east_to_ohio(pmtu))
-    verdict = judge_exact_size(TWO, facts)
+    facts = mtu_facts(
+        with_pmtu(1350, OversizeFailure.SILENT_DROP), lambda pmtu: between_pods(pmtu) and east_to_ohio(pmtu)
+    )
+    verdict = judge_pod_pmtu(TWO_REGIONS, facts)
     assert verdict.outcome is Outcome.VIOLATED
     (finding,) = verdict.findings
     assert finding.subject == "us-east-1 -> us-east-2"
@@ -177,41 +185,41 @@ def test_reports_black_hole_sizes():
 
 
 def test_attributes_black_hole_to_underlay():
-    facts = sizes(narrowed(1350, Refusal.SILENCE), between_pods)
-    nodes = tuple(narrowed(1400)(pmtu) if pmtu.source.on_host else pmtu for pmtu in facts.paths)
-    verdict = judge_exact_size(TWO, replace(facts, paths=nodes))
+    facts = mtu_facts(with_pmtu(1350, OversizeFailure.SILENT_DROP), between_pods)
+    nodes = tuple(with_pmtu(1400)(pmtu) if pmtu.source.on_host else pmtu for pmtu in facts.paths)
+    verdict = judge_pod_pmtu(TWO_REGIONS, replace(facts, paths=nodes))
     assert "the outer header has DF set" in verdict.findings[0].cause
 
 
 def test_names_source_of_fragmentation_needed():
-    verdict = judge_exact_size(TWO, sizes(narrowed(1350), between_pods))
+    verdict = judge_pod_pmtu(TWO_REGIONS, mtu_facts(with_pmtu(1350), between_pods))
     assert verdict.outcome is Outcome.VIOLATED
     assert "Fragmentation Needed from 10.0.1.1 (next-hop MTU 1350)" in verdict.findings[0].observed
 
 
 def test_delivered_oversized_packet_is_violation():
-    verdict = judge_exact_size(
-        TWO, sizes(lambda pmtu: replace(pmtu, largest=1451, refused=None, refusal=None), between_pods)
+    verdict = judge_pod_pmtu(
+        TWO_REGIONS, mtu_facts(lambda pmtu: replace(pmtu, largest=1451, refused=None, refusal=None), between_pods)
     )
     assert verdict.outcome is Outcome.VIOLATED
     assert verdict.findings[0].observed == "oversized packets were delivered"
 
 
 def test_silently_dropped_oversized_packet_is_violation():
-    black_hole = sizes(lambda pmtu: replace(pmtu, refusal=Refusal.SILENCE), between_pods)
-    assert judge_exact_size(TWO, black_hole).outcome is Outcome.VIOLATED
+    black_hole = mtu_facts(lambda pmtu: replace(pmtu, refusal=OversizeFailure.SILENT_DROP), between_pods)
+    assert judge_pod_pmtu(TWO_REGIONS, black_hole).outcome is Outcome.VIOLATED
 
 
 def test_warns_about_underlay_fragmentation():
-    verdict = judge_exact_size(TWO, sizes(narrowed(1400), between_nodes))
+    verdict = judge_pod_pmtu(TWO_REGIONS, mtu_facts(with_pmtu(1400), between_nodes))
     assert verdict.outcome is Outcome.MET
     assert "1500 bytes exceed the underlay PMTU of 1400" in verdict.warnings[0]
 
 
 def test_reports_share_of_affected_pods():
-    (name,) = {pmtu.source.node for pmtu in sizes().paths if pmtu.source.node.endswith("east-1-node-3")}
-    facts = sizes(narrowed(1350), lambda pmtu: between_pods(pmtu) and pmtu.source.node == name)
-    (finding,) = judge_exact_size(TWO, facts).findings
+    (name,) = {pmtu.source.node for pmtu in mtu_facts().paths if pmtu.source.node.endswith("east-1-node-3")}
+    facts = mtu_facts(with_pmtu(1350), lambda pmtu: between_pods(pmtu) and pmtu.source.node == name)
+    (finding,) = judge_pod_pmtu(TWO_REGIONS, facts).findings
     assert "from 1 of 4 pods" in finding.observed
 
 
@@ -219,56 +227,61 @@ def test_reports_share_of_affected_pods():
     "facts",
     [
         Mtu(),
-        sizes(gone, lambda pmtu: between_pods(pmtu) and east_to_ohio(pmtu)),
-        sizes(lambda pmtu: replace(pmtu, largest=None, refused=None, refusal=None), between_pods),
+        mtu_facts(remove_item, lambda pmtu: between_pods(pmtu) and east_to_ohio(pmtu)),
+        mtu_facts(lambda pmtu: replace(pmtu, largest=None, refused=None, refusal=None), between_pods),
     ],
 )
 def test_unknown_pmtu_is_inconclusive(facts):
-    assert judge_exact_size(TWO, facts).outcome is Outcome.INCONCLUSIVE
+    assert judge_pod_pmtu(TWO_REGIONS, facts).outcome is Outcome.INCONCLUSIVE
 
 
 # --- NET-MTU-003 ----------------------------------------------------------------------------------------------------
 
 
-def moved(**fields) -> Mtu:
-    facts = sizes()
+def with_transfer(**fields) -> Mtu:
+    facts = mtu_facts()
     first, *others = facts.transfers
     return replace(facts, transfers=(replace(first, **fields), *others))
 
 
 def test_complete_transfers_are_met():
-    assert judge_bulk_transfers(TWO, sizes()).outcome is Outcome.MET
+    assert judge_bulk_transfers(TWO_REGIONS, mtu_facts()).outcome is Outcome.MET
 
 
 def test_stall_is_violation():
-    verdict = judge_bulk_transfers(TWO, moved(sent=1_400_000, longest_stall=4.5, seconds=4.7, retransmits=7))
+    verdict = judge_bulk_transfers(
+        TWO_REGIONS, with_transfer(sent=1_400_000, longest_stall=4.5, seconds=4.7, retransmits=7)
+    )
     assert verdict.outcome is Outcome.VIOLATED
     assert "stalled for 4.5 s: 1.4 MB" in verdict.findings[0].observed
     assert "7 segments retransmitted" in verdict.findings[0].observed
 
 
 def test_stall_in_complete_transfer_is_violation():
-    assert judge_bulk_transfers(TWO, moved(longest_stall=4.1)).outcome is Outcome.VIOLATED
+    assert judge_bulk_transfers(TWO_REGIONS, with_transfer(longest_stall=4.1)).outcome is Outcome.VIOLATED
 
 
 def test_incomplete_transfer_is_violation():
-    assert judge_bulk_transfers(TWO, moved(sent=1000, seconds=30.0)).outcome is Outcome.VIOLATED
+    assert judge_bulk_transfers(TWO_REGIONS, with_transfer(sent=1000, seconds=30.0)).outcome is Outcome.VIOLATED
 
 
 def test_unstarted_transfer_is_inconclusive():
-    assert judge_bulk_transfers(TWO, moved(sent=0, seconds=0.0, detail="refused")).outcome is Outcome.INCONCLUSIVE
-    assert judge_bulk_transfers(TWO, replace(sizes(), transfers=())).outcome is Outcome.INCONCLUSIVE
+    assert (
+        judge_bulk_transfers(TWO_REGIONS, with_transfer(sent=0, seconds=0.0, detail="refused")).outcome
+        is Outcome.INCONCLUSIVE
+    )
+    assert judge_bulk_transfers(TWO_REGIONS, replace(mtu_facts(), transfers=())).outcome is Outcome.INCONCLUSIVE
 
 
 # --- NET-MTU-006, 007, 008, 011 -------------------------------------------------------------------------------------
 
 
-def same(world):
+def consistency(world):
     return judge_same_encapsulation(world.plan, world.inventory, world.addressing, world.components)
 
 
 def test_consistent_encapsulation_is_met():
-    assert same(WORLD).outcome is Outcome.MET
+    assert consistency(WORLD).outcome is Outcome.MET
 
 
 def test_detects_different_encapsulation():
@@ -278,8 +291,8 @@ def test_detects_different_encapsulation():
         lambda item: replace(item, encapsulation="geneve"),
         lambda item: item.region == "us-east-2",
     )
-    assert same(world).outcome is Outcome.VIOLATED
-    assert same(world).findings[0].subject == "all 4 nodes of us-east-2"
+    assert consistency(world).outcome is Outcome.VIOLATED
+    assert consistency(world).findings[0].subject == "all 4 nodes of us-east-2"
 
 
 def test_detects_different_pool_mode():
@@ -289,20 +302,20 @@ def test_detects_different_pool_mode():
         lambda pool: replace(pool, encapsulation_mode="cross-subnet"),
         lambda pool: pool.region == "us-east-2" and not pool.disabled,
     )
-    assert same(world).outcome is Outcome.VIOLATED
-    assert "vxlan always" in same(world).findings[0].expected
+    assert consistency(world).outcome is Outcome.VIOLATED
+    assert "vxlan always" in consistency(world).findings[0].expected
 
 
 def test_unknown_encapsulation_is_inconclusive():
-    unobserved = WORLD.edit("components", "datapaths", gone).edit("addressing", "pools", gone)
-    assert same(unobserved).outcome is Outcome.INCONCLUSIVE
+    unobserved = WORLD.edit("components", "datapaths", remove_item).edit("addressing", "pools", remove_item)
+    assert consistency(unobserved).outcome is Outcome.INCONCLUSIVE
 
 
 def ipip(world):
     return judge_no_ipip(world.plan, world.inventory, world.addressing, world.components)
 
 
-AZURE = replace(WORLD, plan=on("azure", 1500))
+AZURE = replace(WORLD, plan=plan_for("azure", 1500))
 
 
 def test_ipip_check_applies_only_to_azure():
@@ -313,30 +326,30 @@ def test_ipip_check_applies_only_to_azure():
 def test_detects_ipip_in_plan_pools_and_nodes():
     planned = replace(AZURE, plan=replace(AZURE.plan, encapsulation=Encapsulation.IPIP))
     assert ipip(planned).findings[0].subject == "the plan"
-    pool = Pool("us-east-2", "spare", IPv4Network("192.168.70.0/24"), True, False, "ipip", "always", 26)
+    pool = AddressPool("us-east-2", "spare", IPv4Network("192.168.70.0/24"), True, False, "ipip", "always", 26)
     assert "pool spare" in ipip(AZURE.add("addressing", "pools", pool)).findings[0].subject
     tunnels = AZURE.edit("components", "datapaths", lambda item: replace(item, encapsulation="ipip"))
     assert ipip(tunnels).outcome is Outcome.VIOLATED
 
 
 def test_unobserved_azure_nodes_are_inconclusive():
-    assert ipip(AZURE.edit("components", "datapaths", gone)).outcome is Outcome.INCONCLUSIVE
+    assert ipip(AZURE.edit("components", "datapaths", remove_item)).outcome is Outcome.INCONCLUSIVE
 
 
 def test_consistent_mtu_is_met():
-    assert judge_equal_mtu(TWO, INVENTORY, sizes()).outcome is Outcome.MET
+    assert judge_equal_mtu(TWO_REGIONS, INVENTORY, mtu_facts()).outcome is Outcome.MET
 
 
 def test_detects_different_pod_mtu():
-    facts = sizes(gone_by(1400), lambda pmtu: between_pods(pmtu) and pmtu.source.node == "us-east-1-node-2")
-    verdict = judge_equal_mtu(TWO, INVENTORY, facts)
+    facts = mtu_facts(with_mtu(1400), lambda pmtu: between_pods(pmtu) and pmtu.source.node == "us-east-1-node-2")
+    verdict = judge_equal_mtu(TWO_REGIONS, INVENTORY, facts)
     assert verdict.outcome is Outcome.VIOLATED
     assert (verdict.findings[0].subject, verdict.findings[0].observed) == ("pods on us-east-1-node-2", "an MTU of 1400")
 
 
 def test_unknown_mtu_is_inconclusive():
-    assert judge_equal_mtu(PLAN, INVENTORY, sizes()).outcome is Outcome.INCONCLUSIVE
-    assert judge_equal_mtu(TWO, INVENTORY, Mtu()).outcome is Outcome.INCONCLUSIVE
+    assert judge_equal_mtu(PLAN, INVENTORY, mtu_facts()).outcome is Outcome.INCONCLUSIVE
+    assert judge_equal_mtu(TWO_REGIONS, INVENTORY, Mtu()).outcome is Outcome.INCONCLUSIVE
 
 
 def flannel(world):
@@ -367,5 +380,5 @@ def test_detects_k3s_network_policy_controller():
 
 
 def test_unobserved_devices_are_inconclusive():
-    unobserved = WORLD.edit("forwarding", "links", gone, lambda link: link.node == "us-east-1-node-2")
+    unobserved = WORLD.edit("forwarding", "links", remove_item, lambda link: link.node == "us-east-1-node-2")
     assert flannel(unobserved).outcome is Outcome.INCONCLUSIVE

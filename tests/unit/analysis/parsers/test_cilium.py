@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from analysis.parsers.cilium import CiliumParseError, StoreEntries, count_store
+from analysis.parsers.cilium import CiliumParseError, KvstoreEntries, count_kvstore_entries
 
 EAST, WEST = "crdb-cilium-eastus", "crdb-cilium-westus"
 LABELS = f"k8s:app=demo;k8s:io.cilium.k8s.policy.cluster={EAST};k8s:io.kubernetes.pod.namespace=default;"
@@ -28,17 +28,17 @@ AS_TEXT = "\n".join(f"{key} => {value}" for key, value in ENTRIES.items())
 
 @pytest.mark.parametrize("output", [AS_JSON, AS_TEXT])
 def test_counts_entries_by_cluster(output):
-    assert set(count_store(output)) == {
-        StoreEntries("cluster-config", EAST, None, False, 1),
-        StoreEntries("cluster-config", WEST, None, True, 1),
-        StoreEntries("synced", EAST, None, False, 1),
-        StoreEntries("nodes", EAST, None, False, 1),
-        StoreEntries("services", EAST, None, False, 1),
-        StoreEntries("ip", None, 1, False, 1),
-        StoreEntries("ip", None, 2, False, 1),
-        StoreEntries("identities", EAST, None, False, 1),
-        StoreEntries("identities", None, 2, False, 1),
-        StoreEntries("nodes", WEST, None, True, 1),
+    assert set(count_kvstore_entries(output)) == {
+        KvstoreEntries("cluster-config", EAST, None, False, 1),
+        KvstoreEntries("cluster-config", WEST, None, True, 1),
+        KvstoreEntries("synced", EAST, None, False, 1),
+        KvstoreEntries("nodes", EAST, None, False, 1),
+        KvstoreEntries("services", EAST, None, False, 1),
+        KvstoreEntries("ip", None, 1, False, 1),
+        KvstoreEntries("ip", None, 2, False, 1),
+        KvstoreEntries("identities", EAST, None, False, 1),
+        KvstoreEntries("identities", None, 2, False, 1),
+        KvstoreEntries("nodes", WEST, None, True, 1),
     }
 
 
@@ -52,24 +52,26 @@ def test_counts_entries_by_cluster(output):
 )
 def test_ignores_entries_without_cluster(key, value):
     """Such entries must not be attributed to cluster id 0 and reported as foreign."""
-    assert count_store(json.dumps({key: {"Data": base64.b64encode(json.dumps(value).encode()).decode()}})) == ()
+    assert (
+        count_kvstore_entries(json.dumps({key: {"Data": base64.b64encode(json.dumps(value).encode()).decode()}})) == ()
+    )
 
 
 def test_counts_service_exports():
     output = json.dumps({f"cilium/state/serviceexports/v1/{EAST}/default/echo": {"Data": ""}})
-    assert count_store(output) == (StoreEntries("serviceexports", EAST, None, False, 1),)
+    assert count_kvstore_entries(output) == (KvstoreEntries("serviceexports", EAST, None, False, 1),)
 
 
 def test_identity_bits_with_511_clusters():
     output = json.dumps({"cilium/state/identities/v1/id/98404": {"Data": ""}})
-    assert count_store(output, identity_bits=15) == (StoreEntries("identities", None, 3, False, 1),)
+    assert count_kvstore_entries(output, identity_bits=15) == (KvstoreEntries("identities", None, 3, False, 1),)
 
 
 def test_empty_kvstore():
-    assert count_store("{}") == ()
+    assert count_kvstore_entries("{}") == ()
 
 
 @pytest.mark.parametrize("output", ["", "Error: permission denied", '{"cilium/x": {"Data": "not base64"}}'])
 def test_rejects_unrecognized_output(output):
     with pytest.raises(CiliumParseError):
-        count_store(output)
+        count_kvstore_entries(output)

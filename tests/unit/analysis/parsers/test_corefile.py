@@ -2,7 +2,7 @@
 
 import pytest
 
-from analysis.parsers.corefile import Address, Position, parse
+from analysis.parsers.corefile import Position, ServerAddress, parse_corefile
 
 ROOT = """\
 .:53 {
@@ -30,12 +30,14 @@ northeurope.svc.cluster.local:53 {
 
 
 def read(text, **others):
-    return parse([("coredns/Corefile", text), *((name.replace("__", "/"), file) for name, file in others.items())])
+    return parse_corefile(
+        [("coredns/Corefile", text), *((name.replace("__", "/"), file) for name, file in others.items())]
+    )
 
 
-def told(text, *others):
+def list_problems(text, *others):
     """Return (line, message) for every problem."""
-    problems = parse([("coredns/Corefile", text), *others]).problems
+    problems = parse_corefile([("coredns/Corefile", text), *others]).problems
     return [(problem.position.line, problem.text) for problem in problems]
 
 
@@ -78,7 +80,7 @@ def test_quoted_text_is_one_token():
 
 def test_single_block_without_braces():
     (block,) = read("example.org\n\nwhoami\nlog\n").blocks
-    assert block.addresses == (Address("dns", "example.org", 53, Position("coredns/Corefile", 1)),)
+    assert block.addresses == (ServerAddress("dns", "example.org", 53, Position("coredns/Corefile", 1)),)
     assert [directive.name for directive in block.directives] == ["whoami", "log"]
 
 
@@ -107,34 +109,34 @@ def test_recovers_from_extra_brace():
 
 def test_reports_premature_closing_brace():
     text = ".:53 {\n    errors\n    }\n    forward . /etc/resolv.conf\n    cache 30\n}\n" + WEST
-    assert told(text) == [
+    assert list_problems(text) == [
         (4, "'forward' is outside a server block: the brace at coredns/Corefile:3 closes the block too early")
     ]
 
 
 def test_unclosed_server_block():
-    assert told(WEST.removesuffix("}\n") + NORTH) == [
+    assert list_problems(WEST.removesuffix("}\n") + NORTH) == [
         (1, "block is not closed before the server block at coredns/Corefile:4")
     ]
-    assert told(NORTH.removesuffix("}\n")) == [(1, "unclosed block")]
+    assert list_problems(NORTH.removesuffix("}\n")) == [(1, "unclosed block")]
 
 
 def test_unclosed_directive_block():
     text = ".:53 {\n    kubernetes cluster.local {\n        pods insecure\n}\n" + NORTH
-    assert told(text)[0] == (1, "block is not closed before the server block at coredns/Corefile:5")
+    assert list_problems(text)[0] == (1, "block is not closed before the server block at coredns/Corefile:5")
     text = ".:53 {\n    kubernetes cluster.local {\n        pods insecure\n" + NORTH
-    assert [line for line, _ in told(text)] == [1, 2]
+    assert [line for line, _ in list_problems(text)] == [1, 2]
 
 
 def test_duplicate_zone():
-    assert told(WEST + WEST.replace("westus", "WestUS")) == [
+    assert list_problems(WEST + WEST.replace("westus", "WestUS")) == [
         (5, "zone westus.svc.cluster.local:53 is already defined at coredns/Corefile:1")
     ]
-    assert not told(WEST + WEST.replace(":53", ":1053", 1))
+    assert not list_problems(WEST + WEST.replace(":53", ":1053", 1))
 
 
 def test_unknown_directive_gets_suggestion():
-    assert told(".:53 {\n    forwards . 10.0.0.1\n}\n") == [
+    assert list_problems(".:53 {\n    forwards . 10.0.0.1\n}\n") == [
         (2, "unknown directive 'forwards', did you mean 'forward'?")
     ]
 
@@ -221,7 +223,7 @@ import custom/*.server
 
 
 def test_imports_custom_keys_in_order():
-    corefile = parse(
+    corefile = parse_corefile(
         [
             ("coredns/Corefile", IMPORTING),
             ("coredns-custom/b.server", WEST),
@@ -238,7 +240,7 @@ def test_imports_custom_keys_in_order():
 
 def test_error_position_in_imported_file():
     others = (("coredns-custom/a.server", WEST + "}\n"), ("coredns-custom/x.override", "lgo\n"))
-    problems = parse([("coredns/Corefile", IMPORTING), *others]).problems
+    problems = parse_corefile([("coredns/Corefile", IMPORTING), *others]).problems
     assert [str(problem.position) for problem in problems] == [
         "coredns-custom/a.server:5",
         "coredns-custom/x.override:1",
@@ -252,7 +254,7 @@ def test_unmatched_import_is_warning():
 
 @pytest.mark.parametrize("pattern", ["../conf.d/*", "/etc/coredns-configs/*.conf", "{$FILE}"])
 def test_external_import_is_unread(pattern):
-    corefile = parse([("coredns/Corefile", f"import {pattern}\n"), ("coredns/NodeHosts", "10.0.0.1 node-1\n")])
+    corefile = parse_corefile([("coredns/Corefile", f"import {pattern}\n"), ("coredns/NodeHosts", "10.0.0.1 node-1\n")])
     assert not corefile.errors
     assert [position.line for position in corefile.unread] == [1]
 

@@ -15,21 +15,21 @@ NS, CLUSTER, NS_LABELS = (
 
 
 def allowed(world: World, flow: Flow) -> bool:
-    allows = kubernetes_end if world.engine.value == "kubernetes" else cilium_end
+    allows = kubernetes_allows if world.engine.value == "kubernetes" else cilium_allows
     return allows(world, flow, "egress") and allows(world, flow, "ingress")
 
 
-def kubernetes_end(world: World, flow: Flow, direction: str) -> bool:
+def kubernetes_allows(world: World, flow: Flow, direction: str) -> bool:
     pod, peer = (flow.source, flow.target) if direction == "egress" else (flow.target, flow.source)
     if pod.kind.value != "pod" or pod is peer:
         return True
-    if direction == "ingress" and is_on_own_node(pod, peer):
+    if direction == "ingress" and is_local_host(pod, peer):
         return True
     isolated = False
     for policy in world.policies:
         if policy.cluster == pod.cluster and policy.namespace == pod.namespace:
             spec = policy.specs[0]
-            if meets(spec.get("podSelector") or {}, pod.labels) and direction in kubernetes_directions(spec):
+            if selector_matches(spec.get("podSelector") or {}, pod.labels) and direction in kubernetes_directions(spec):
                 isolated = True
                 for rule in spec.get(direction) or []:
                     if kubernetes_rule(world, policy, rule, direction, flow, peer, by_address=True):
@@ -78,11 +78,13 @@ def kubernetes_peer(world: World, policy: Policy, item: dict[str, Any], peer: En
         return False
     if "namespaceSelector" in item:
         namespace = world.namespaces.get((peer.cluster, peer.namespace), {})
-        return meets(item["namespaceSelector"], namespace) and meets(item.get("podSelector") or {}, peer.labels)
-    return peer.namespace == policy.namespace and meets(item["podSelector"], peer.labels)
+        return selector_matches(item["namespaceSelector"], namespace) and selector_matches(
+            item.get("podSelector") or {}, peer.labels
+        )
+    return peer.namespace == policy.namespace and selector_matches(item["podSelector"], peer.labels)
 
 
-def cilium_end(world: World, flow: Flow, direction: str) -> bool:
+def cilium_allows(world: World, flow: Flow, direction: str) -> bool:
     pod, peer = (flow.source, flow.target) if direction == "egress" else (flow.target, flow.source)
     if pod.kind.value != "pod" or pod is peer or world.options.enforcement_mode == "never":
         return True
@@ -92,7 +94,7 @@ def cilium_end(world: World, flow: Flow, direction: str) -> bool:
             continue
         if policy.kind.value == "knp":
             spec = policy.specs[0]
-            selected = policy.namespace == pod.namespace and meets(spec.get("podSelector") or {}, pod.labels)
+            selected = policy.namespace == pod.namespace and selector_matches(spec.get("podSelector") or {}, pod.labels)
             if selected and direction in kubernetes_directions(spec):
                 default_deny = True
                 for rule in spec.get(direction) or []:
@@ -110,7 +112,7 @@ def cilium_end(world: World, flow: Flow, direction: str) -> bool:
             matched |= any(
                 cilium_rule(world, policy, rule, direction, flow, peer) for rule in spec.get(direction) or []
             )
-    if direction == "ingress" and is_on_own_node(pod, peer) and world.options.allow_localhost != "policy":
+    if direction == "ingress" and is_local_host(pod, peer) and world.options.allow_localhost != "policy":
         return True
     return matched or not default_deny
 
@@ -118,7 +120,7 @@ def cilium_end(world: World, flow: Flow, direction: str) -> bool:
 def cilium_subject(world: World, policy: Policy, spec: dict[str, Any], pod: Endpoint) -> bool:
     if policy.namespace and pod.namespace != policy.namespace:
         return False
-    return meets(spec["endpointSelector"], cilium_labels(world, pod))
+    return selector_matches(spec["endpointSelector"], cilium_labels(world, pod))
 
 
 def cilium_labels(world: World, pod: Endpoint) -> dict[str, str]:
@@ -159,7 +161,7 @@ def cilium_peer(world: World, policy: Policy, selector: dict[str, Any], peer: En
         return False
     if CLUSTER not in keys and world.options.default_local_cluster and peer.cluster != policy.cluster:
         return False
-    return meets(selector, cilium_labels(world, peer))
+    return selector_matches(selector, cilium_labels(world, peer))
 
 
 def cilium_entity(policy: Policy, entity: str, peer: Endpoint, pod: Endpoint) -> bool:
@@ -167,9 +169,9 @@ def cilium_entity(policy: Policy, entity: str, peer: Endpoint, pod: Endpoint) ->
     if entity == "cluster":
         return is_node or (is_pod and peer.cluster == policy.cluster)
     if entity == "host":
-        return is_on_own_node(pod, peer)
+        return is_local_host(pod, peer)
     if entity == "remote-node":
-        return is_node and not is_on_own_node(pod, peer)
+        return is_node and not is_local_host(pod, peer)
     if entity == "world":
         return peer.kind.value == "external"
     return entity == "all"
@@ -185,7 +187,7 @@ def cilium_port(port: dict[str, Any], flow: Flow) -> bool:
     return first == 0 or first <= flow.port <= port.get("endPort", first)
 
 
-def is_on_own_node(pod: Endpoint, peer: Endpoint) -> bool:
+def is_local_host(pod: Endpoint, peer: Endpoint) -> bool:
     return peer.kind.value in ("node", "hostpod") and (pod.cluster, pod.node) == (peer.cluster, peer.node)
 
 
@@ -194,7 +196,7 @@ def in_block(peer: Endpoint, cidr: str, exceptions: list[str]) -> bool:
     return address in ip_network(cidr) and not any(address in ip_network(each) for each in exceptions)
 
 
-def meets(selector: dict[str, Any], labels: Any) -> bool:
+def selector_matches(selector: dict[str, Any], labels: Any) -> bool:
     for key, value in selector.get("matchLabels", {}).items():
         if key not in labels or labels[key] != value:
             return False

@@ -80,7 +80,7 @@ networks = st.sampled_from(["10.1.0.0/16", "10.1.0.2/32", "192.168.0.0/16", "203
 blocks = st.fixed_dictionaries({"cidr": st.just("0.0.0.0/0")}, optional={"except": st.lists(networks, max_size=2)})
 
 
-def few(items: st.SearchStrategy[Any], max_size: int = 2) -> st.SearchStrategy[list[Any]]:
+def short_lists(items: st.SearchStrategy[Any], max_size: int = 2) -> st.SearchStrategy[list[Any]]:
     return st.lists(items, max_size=max_size)
 
 
@@ -98,15 +98,17 @@ kubernetes_ports = st.one_of(
 
 
 def kubernetes_rules(prefix: str) -> st.SearchStrategy[dict[str, Any]]:
-    return st.fixed_dictionaries({}, optional={prefix: few(kubernetes_peers), "ports": few(kubernetes_ports)})
+    return st.fixed_dictionaries(
+        {}, optional={prefix: short_lists(kubernetes_peers), "ports": short_lists(kubernetes_ports)}
+    )
 
 
 kubernetes_specs = st.fixed_dictionaries(
     {"podSelector": selectors},
     optional={
         "policyTypes": st.sampled_from([["Ingress"], ["Egress"], ["Ingress", "Egress"]]),
-        "ingress": few(kubernetes_rules("from")),
-        "egress": few(kubernetes_rules("to")),
+        "ingress": short_lists(kubernetes_rules("from")),
+        "egress": short_lists(kubernetes_rules("to")),
     },
 )
 kubernetes_policies = st.builds(
@@ -152,7 +154,9 @@ def cilium_rules(draw: st.DrawFn, prefix: str) -> dict[str, Any]:
     peers: dict[str, Any] = draw(
         st.sampled_from([{}, "Endpoints", "Entities", "CIDR", "CIDRSet"]).flatmap(
             lambda kind: (
-                st.just({}) if not isinstance(kind, str) else st.fixed_dictionaries({prefix + kind: few(_PEERS[kind])})
+                st.just({})
+                if not isinstance(kind, str)
+                else st.fixed_dictionaries({prefix + kind: short_lists(_PEERS[kind])})
             )
         )
     )
@@ -168,10 +172,10 @@ _PEERS: dict[str, st.SearchStrategy[Any]] = {
 cilium_specs = st.fixed_dictionaries(
     {"endpointSelector": selectors},
     optional={
-        "ingress": few(cilium_rules("from")),
-        "ingressDeny": few(cilium_rules("from"), 1),
-        "egress": few(cilium_rules("to")),
-        "egressDeny": few(cilium_rules("to"), 1),
+        "ingress": short_lists(cilium_rules("from")),
+        "ingressDeny": short_lists(cilium_rules("from"), 1),
+        "egress": short_lists(cilium_rules("to")),
+        "egressDeny": short_lists(cilium_rules("to"), 1),
         "enableDefaultDeny": st.fixed_dictionaries({}, optional={"ingress": st.booleans(), "egress": st.booleans()}),
     },
 )
@@ -211,13 +215,13 @@ def world_with(engine: Engine, policies: list[Policy], options: EngineOptions | 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(kubernetes_policies, max_size=4))
 def test_kubernetes_agrees_with_reference(policies: list[Policy]) -> None:
-    agree(world_with(Engine.KUBERNETES, policies))
+    assert_agrees_with_reference(world_with(Engine.KUBERNETES, policies))
 
 
 @settings(max_examples=100, deadline=None)
 @given(st.lists(cilium_policies, max_size=4), cilium_options)
 def test_cilium_agrees_with_reference(policies: list[Policy], options: EngineOptions) -> None:
-    agree(world_with(Engine.CILIUM, policies, options))
+    assert_agrees_with_reference(world_with(Engine.CILIUM, policies, options))
 
 
 @settings(max_examples=40, deadline=None)
@@ -232,7 +236,7 @@ def test_dead_rules_decide_no_flow(policies: list[Policy]) -> None:
         assert (flow.target.cluster, decision.ingress.decider) not in dead
 
 
-def agree(world: World) -> None:
+def assert_agrees_with_reference(world: World) -> None:
     evaluator = Evaluator(world)
     for flow in FLOWS:
         actual, expected = evaluator.decide(flow).allowed, reference_evaluator.allowed(world, flow)

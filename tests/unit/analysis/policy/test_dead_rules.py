@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import pytest
 
-from analysis.policy.dead_rules import dead_rules_of_union
+from analysis.policy.dead_rules import find_dead_additive_rules
 from analysis.policy.decide import Evaluator
 from analysis.policy.model import Engine, Flow, Protocol
-from tests.unit.analysis.policy.vectors import Raw, dead_rule_vectors, world_of
+from tests.unit.analysis.policy.vectors import RawVector, build_vector_world, dead_rule_vectors
 
 VECTORS = [*dead_rule_vectors(Engine.KUBERNETES), *dead_rule_vectors(Engine.CILIUM)]
 
 
 @pytest.mark.parametrize("vector", VECTORS, ids=[vector.id for vector in VECTORS])
-def test_dead_rule_vectors(vector: Raw) -> None:
-    dead = dead_rules_of_union(vector.world)
+def test_dead_rule_vectors(vector: RawVector) -> None:
+    dead = find_dead_additive_rules(vector.world)
     expected = [(each["rule"], each["reason"], each.get("by", "")) for each in vector.fields["expect"]["dead"]]
     assert [(each.rule, each.reason, each.by) for each in dead] == expected
     assert all(each.explanation for each in dead)
@@ -23,7 +23,7 @@ def test_dead_rule_vectors(vector: Raw) -> None:
 def test_contradiction_names_label_and_values() -> None:
     selector = {"matchLabels": {"geography": "us-east-2"}, "matchExpressions": [one_of("geography", "us-west-1")]}
     policy = {"kind": "ccnp", "name": "w", "spec": {"endpointSelector": {}, "ingress": [{"fromEndpoints": [selector]}]}}
-    (dead,) = dead_rules_of_union(world_of({"engine": "cilium", "policies": [policy]}))
+    (dead,) = find_dead_additive_rules(build_vector_world({"engine": "cilium", "policies": [policy]}))
     assert dead.explanation == (
         'the label "geography" cannot simultaneously be "us-east-2" and "us-west-1": a label has one value'
     )
@@ -36,15 +36,17 @@ def test_partially_denied_allow_rule_is_not_dead() -> None:
         "ingressDeny": [{"fromEndpoints": [{}], "toPorts": [{"ports": [{"port": "1", "endPort": 19}]}]}],
     }
     policy = {"kind": "ccnp", "name": "w", "spec": spec}
-    assert dead_rules_of_union(world_of({"engine": "cilium", "policies": [policy]})) == ()
+    assert find_dead_additive_rules(build_vector_world({"engine": "cilium", "policies": [policy]})) == ()
 
 
 def test_reports_missing_service_only_if_services_are_known() -> None:
     rule = {"toServices": [{"k8sService": {"serviceName": "db", "namespace": "web"}}]}
     policy = {"kind": "ccnp", "name": "w", "spec": {"endpointSelector": {}, "egress": [rule]}}
     group = {"engine": "cilium", "policies": [policy]}
-    assert dead_rules_of_union(world_of(group)) == ()
-    (dead,) = dead_rules_of_union(world_of(group | {"options": {"cilium_services": {"web/other": {"selector": {}}}}}))
+    assert find_dead_additive_rules(build_vector_world(group)) == ()
+    (dead,) = find_dead_additive_rules(
+        build_vector_world(group | {"options": {"cilium_services": {"web/other": {"selector": {}}}}})
+    )
     assert (dead.reason, "Service does not exist" in dead.explanation) == ("no-matching-peers", True)
 
 
@@ -52,8 +54,8 @@ def test_reports_missing_service_only_if_services_are_known() -> None:
 def test_invalid_policy_is_reported_and_not_enforced(engine: str) -> None:
     selector = {"matchExpressions": [{"key": "app", "operator": "Is", "values": ["a"]}]}
     policy = {"kind": "knp", "name": "k", "ns": "web", "spec": {"podSelector": selector}}
-    world = world_of({"engine": engine, "policies": [policy]})
-    (dead,) = dead_rules_of_union(world)
+    world = build_vector_world({"engine": engine, "policies": [policy]})
+    (dead,) = find_dead_additive_rules(world)
     assert (dead.rule, dead.reason) == ("knp/web/k", "invalid")
     assert "'Is'" in dead.explanation
     plain = next(each for each in world.endpoints if each.name == "a-plain")

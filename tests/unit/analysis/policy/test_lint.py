@@ -10,13 +10,13 @@ from textwrap import dedent
 
 import pytest
 
-from analysis.policy.lint.findings import CHECKS, Level
+from analysis.policy.lint.findings import CHECKS, LintLevel
 from analysis.policy.lint.manifests import read_manifests
 from analysis.policy.lint.report import COLOURED, as_text
-from analysis.policy.lint.run import Linted, lint
+from analysis.policy.lint.run import LintResult, lint
 from meshproof.cli import main
 from meshproof.commands.policy import CLEAN, FINDINGS, USAGE
-from tests.unit.analysis.policy.vectors import document
+from tests.unit.analysis.policy.vectors import load_vectors
 
 SAMPLE = Path(__file__).parents[4] / "docs/guides/policy-sample.yaml"
 Run = Callable[..., tuple[int, str]]
@@ -57,13 +57,13 @@ def run(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp
     return command
 
 
-def found(*texts: str) -> Linted:
+def lint_texts(*texts: str) -> LintResult:
     return lint(each for text in texts for each in read_manifests("p.yaml", dedent(text)))
 
 
-def told(*texts: str) -> list[tuple[str, int]]:
+def finding_lines(*texts: str) -> list[tuple[str, int]]:
     """Return (rule id, line) per finding. The manifests above start with an empty line, so `apiVersion` is line 2."""
-    return [(each.check, each.line) for each in found(*texts).findings]
+    return [(each.check, each.line) for each in lint_texts(*texts).findings]
 
 
 def test_explains_published_sample(run: Run) -> None:
@@ -82,11 +82,11 @@ def test_explains_published_sample(run: Run) -> None:
 
 def test_sample_matches_vector() -> None:
     (manifest,) = read_manifests("sample", SAMPLE.read_text(encoding="utf-8"))
-    assert manifest.document["spec"] == document()["library"]["seed-s1"]["spec"]  # type: ignore[union-attr]
+    assert manifest.document["spec"] == load_vectors()["library"]["seed-s1"]["spec"]  # type: ignore[union-attr]
 
 
 def test_valid_policy_has_no_findings(run: Run) -> None:
-    good = document()["library"]["good-a"]
+    good = load_vectors()["library"]["good-a"]
     object_ = {"apiVersion": "projectcalico.org/v3", "kind": "GlobalNetworkPolicy", "metadata": {"name": good["name"]}}
     Path("good.json").write_text(json.dumps(object_ | {"spec": good["spec"]}), encoding="utf-8")
     assert run("good.json") == (CLEAN, "1 object, no findings\n")
@@ -158,7 +158,7 @@ def test_valid_policy_has_no_findings(run: Run) -> None:
     ],
 )
 def test_reports_rule_id_and_line(text: str, expected: list[tuple[str, int]]) -> None:
-    assert told(text) == expected
+    assert finding_lines(text) == expected
 
 
 @pytest.mark.parametrize(
@@ -170,12 +170,14 @@ def test_reports_rule_id_and_line(text: str, expected: list[tuple[str, int]]) ->
     ],
 )
 def test_skips_other_kinds(kind: str) -> None:
-    assert found(f"{kind}\nmetadata: {{name: x}}\nsepc: {{}}") == Linted((), 0, others=1)
+    assert lint_texts(f"{kind}\nmetadata: {{name: x}}\nsepc: {{}}") == LintResult((), 0, skipped=1)
 
 
 def test_skips_non_kubernetes_files() -> None:
-    assert found("resources: [policy.yaml]", "- op: replace\n  path: /spec", "replicas: 3") == Linted((), 0, others=2)
-    assert told("- apiVersion: networking.k8s.io/v1\n  kind: NetworkPolicy") == [("no-object", 1)]
+    assert lint_texts("resources: [policy.yaml]", "- op: replace\n  path: /spec", "replicas: 3") == LintResult(
+        (), 0, skipped=2
+    )
+    assert finding_lines("- apiVersion: networking.k8s.io/v1\n  kind: NetworkPolicy") == [("no-object", 1)]
 
 
 def test_reports_input_without_policies(run: Run) -> None:
@@ -193,14 +195,14 @@ def test_reports_input_without_policies(run: Run) -> None:
     ],
 )
 def test_yaml_error_has_remedy(text: str, expected: str) -> None:
-    (finding,) = found(text).findings
+    (finding,) = lint_texts(text).findings
     assert finding.check == "not-yaml"
     assert expected in finding.remedy
 
 
 def test_type_error_message_and_remedy() -> None:
     def remedy(text: str) -> tuple[str, str]:
-        (finding,) = found(text).findings
+        (finding,) = lint_texts(text).findings
         return finding.message, finding.remedy
 
     number = CILIUM + "      ingress: [{toPorts: [{ports: [{port: 80}]}]}]"
@@ -216,7 +218,7 @@ def test_arbitrary_field_values_do_not_crash(text: str, value: str) -> None:
     lines = dedent(text + "      ingress: [{}]\n      egress: [{}]").strip().splitlines()
     for number, line in enumerate(lines):
         changed = [*lines[:number], f"{line.partition(':')[0]}: {value}", *lines[number + 1 :]]
-        found("\n".join(each for each in changed if each.strip()))
+        lint_texts("\n".join(each for each in changed if each.strip()))
 
 
 def test_line_numbers_in_lists_and_later_documents() -> None:
@@ -238,7 +240,7 @@ def test_line_numbers_in_lists_and_later_documents() -> None:
         spec:
           podSelektor: {}
     """
-    assert told(text) == [("unknown-field", 11), ("unknown-field", 17)]
+    assert finding_lines(text) == [("unknown-field", 11), ("unknown-field", 17)]
 
 
 def test_suggests_correction_for_misspelled_field(run: Run) -> None:
@@ -250,7 +252,7 @@ def test_suggests_correction_for_misspelled_field(run: Run) -> None:
 
 
 def test_same_name_in_three_clusters_is_no_conflict() -> None:
-    good = document()["library"]
+    good = load_vectors()["library"]
     texts = [
         json.dumps(
             {
@@ -262,7 +264,7 @@ def test_same_name_in_three_clusters_is_no_conflict() -> None:
         )
         for key in ("good-a", "good-b", "good-c")
     ]
-    assert found(*texts) == Linted((), 3)
+    assert lint_texts(*texts) == LintResult((), 3)
 
 
 def test_dns_allowed_by_another_policy() -> None:
@@ -271,11 +273,11 @@ def test_dns_allowed_by_another_policy() -> None:
         "      policyTypes: [Egress]\n      egress: [{ports: [{port: 53, protocol: UDP}]}]"
     )
     other_pods = dns.replace("app: db", "app: other")
-    assert told(narrow, dns) == []
-    assert told(narrow, other_pods) == [("dns-blocked", 8)]
+    assert finding_lines(narrow, dns) == []
+    assert finding_lines(narrow, other_pods) == [("dns-blocked", 8)]
 
 
-DENIAL = "      types: [Ingress]\n      ingress: [{action: Deny, source: {nets: [203.0.113.0/24]}}]"
+DENY_RULE = "      types: [Ingress]\n      ingress: [{action: Deny, source: {nets: [203.0.113.0/24]}}]"
 TIER = """
     apiVersion: projectcalico.org/v3
     kind: Tier
@@ -287,9 +289,9 @@ TIER = """
 @pytest.mark.parametrize(
     ("texts", "expected"),
     [
-        ([CALICO + DENIAL], [("denies-everything", 2)]),
-        ([CALICO + DENIAL.replace("}]", "}, {action: Allow}]")], []),
-        ([CALICO + DENIAL.replace("}]", "}, {action: Deny}]")], []),  # explicit deny-all
+        ([CALICO + DENY_RULE], [("denies-everything", 2)]),
+        ([CALICO + DENY_RULE.replace("}]", "}, {action: Allow}]")], []),
+        ([CALICO + DENY_RULE.replace("}]", "}, {action: Deny}]")], []),  # explicit deny-all
         ([CILIUM + "      ingressDeny: [{fromEntities: [world]}]"], [("denies-everything", 2)]),
         ([CILIUM + "      ingressDeny: [{fromEntities: [all]}]"], []),
         (
@@ -299,20 +301,20 @@ TIER = """
     ],
 )
 def test_deny_only_policy_denies_everything(texts: list[str], expected: list[tuple[str, int]]) -> None:
-    assert told(*texts) == expected
+    assert finding_lines(*texts) == expected
 
 
 def test_later_tier_does_not_override_default_deny() -> None:
-    first = CALICO.replace("name: g", "name: first") + "      tier: security\n" + DENIAL
+    first = CALICO.replace("name: g", "name: first") + "      tier: security\n" + DENY_RULE
     allowed = CALICO + "      types: [Ingress]\n      ingress: [{action: Allow}]"
     passing = first.replace("}]", "}, {action: Pass}]")
-    assert {(each.check, each.object.split()[1]) for each in found(first, allowed, TIER).findings} == {
+    assert {(each.check, each.object.split()[1]) for each in lint_texts(first, allowed, TIER).findings} == {
         ("denies-everything", "first"),
         ("denies-everything", "g"),
         ("shadowed", "g"),
     }
-    assert told(passing, allowed, TIER) == []
-    assert told(first, allowed, TIER.replace("order: 100", "order: 100, defaultAction: Pass")) == []
+    assert finding_lines(passing, allowed, TIER) == []
+    assert finding_lines(first, allowed, TIER.replace("order: 100", "order: 100, defaultAction: Pass")) == []
 
 
 def test_dns_allowed_by_earlier_tier() -> None:
@@ -323,8 +325,8 @@ def test_dns_allowed_by_earlier_tier() -> None:
     narrow = (
         CALICO + "      types: [Egress]\n      egress: [{action: Allow, protocol: TCP, destination: {ports: [443]}}]"
     )
-    assert told(dns, narrow, TIER) == []
-    assert told(dns.replace("UDP", "SCTP"), narrow, TIER) == [("dns-blocked", 8)]
+    assert finding_lines(dns, narrow, TIER) == []
+    assert finding_lines(dns.replace("UDP", "SCTP"), narrow, TIER) == [("dns-blocked", 8)]
 
 
 def test_network_sets_and_host_endpoints_are_not_an_inventory() -> None:
@@ -341,19 +343,19 @@ def test_network_sets_and_host_endpoints_are_not_an_inventory() -> None:
         spec: {node: n, expectedIPs: [10.0.0.1]}
     """
     policy = CALICO + "      ingress: [{action: Allow, source: {selector: app == 'web'}}]"
-    assert found(policy, others, host) == Linted((), 3)
+    assert lint_texts(policy, others, host) == LintResult((), 3)
 
 
 def test_ipv4_rule_does_not_shadow_ipv6_rule() -> None:
     rules = [f"{{action: Allow, source: {{nets: ['{net}']}}}}" for net in ("0.0.0.0/0", "::/0")]
-    assert told(CALICO + f"      ingress: [{', '.join(rules)}]") == []
+    assert finding_lines(CALICO + f"      ingress: [{', '.join(rules)}]") == []
 
 
 def test_suggests_namespace_selector() -> None:
     policy = CALICO.replace("GlobalNetworkPolicy", "NetworkPolicy").replace("{name: g}", "{name: g, namespace: web}")
     rule = "{action: Allow, source: {selector: projectcalico.org/namespace == 'db'}}"
     (dead, *_) = (
-        each for each in found(policy + f"      ingress: [{rule}]").findings if each.remedy and each.line == 7
+        each for each in lint_texts(policy + f"      ingress: [{rule}]").findings if each.remedy and each.line == 7
     )
     assert '`namespaceSelector: projectcalico.org/name == "db"`' in dead.remedy
 
@@ -361,7 +363,7 @@ def test_suggests_namespace_selector() -> None:
 def test_names_shadowing_rule_of_another_policy() -> None:
     first = CALICO.replace("name: g", "name: first") + "      order: 1\n      ingress: [{action: Deny}]"
     second = CALICO + "      order: 2\n      ingress: [{action: Allow}]"
-    (shadowed,) = (each for each in found(first, second).findings if each.check == "shadowed")
+    (shadowed,) = (each for each in lint_texts(first, second).findings if each.check == "shadowed")
     assert shadowed.message.endswith("by ingress rule 1 of GlobalNetworkPolicy first")
 
 
@@ -454,4 +456,4 @@ def test_guide_shows_actual_output(run: Run, monkeypatch: pytest.MonkeyPatch) ->
 def test_every_rule_id_is_documented() -> None:
     page = (SAMPLE.parent / "policy-lint.md").read_text(encoding="utf-8")
     assert [check for check in CHECKS if f"`{check}`" not in page] == []
-    assert {level for level, _ in CHECKS.values()} == set(Level)
+    assert {level for level, _ in CHECKS.values()} == set(LintLevel)

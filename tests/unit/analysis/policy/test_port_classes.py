@@ -8,27 +8,27 @@ import pytest
 
 from analysis.policy.decide import Evaluator
 from analysis.policy.model import Endpoint, Engine, Flow, Protocol, World
-from analysis.policy.port_classes import port_edges
-from tests.unit.analysis.policy.vectors import Raw, set_vectors, world_of
+from analysis.policy.port_classes import partition_ports
+from tests.unit.analysis.policy.vectors import RawVector, build_vector_world, set_vectors
 
 PORTS = (26257, 8080)
-LOOKED_AT = [("TCP", port) for port in (22, 53, 8080, 26257, 26258)] + [("UDP", 53), ("UDP", 26257)]
+SAMPLED_PORTS = [("TCP", port) for port in (22, 53, 8080, 26257, 26258)] + [("UDP", 53), ("UDP", 26257)]
 VECTORS = [*set_vectors(Engine.CALICO), *set_vectors(Engine.CILIUM)]
 
 
 @pytest.mark.parametrize("vector", VECTORS, ids=[vector.id for vector in VECTORS])
-def test_policy_set_vectors(vector: Raw) -> None:
+def test_policy_set_vectors(vector: RawVector) -> None:
     evaluator = Evaluator(vector.world)
     expect = vector.fields["expect"]
     for pair, expected in expect["open"].items():
         source, target = (f"{cluster}-db-0" for cluster in pair.split("->"))
-        opened = [each for each in LOOKED_AT if allowed(evaluator, source, target, each[1], Protocol(each[0]))]
+        opened = [each for each in SAMPLED_PORTS if allowed(evaluator, source, target, each[1], Protocol(each[0]))]
         assert [f"{protocol}/{port}" for protocol, port in opened] == expected
     exact = all(
         allowed(evaluator, f"{a}-db-0", f"{b}-db-0", port, protocol) is (protocol is Protocol.TCP and port in PORTS)
         for a, b in permutations("abc", 2)
         for protocol in Protocol
-        for port, _ in port_edges(vector.world, PORTS)
+        for port, _ in partition_ports(vector.world, PORTS)
     )
     assert exact is expect["exact_between_regions"]
     assert allowed(evaluator, "a-db-0", "a-db-1", 26257) is (expect["intra_region_26257"] == "allow")
@@ -37,7 +37,7 @@ def test_policy_set_vectors(vector: Raw) -> None:
 
 
 def test_ranges_partition_port_space() -> None:
-    ranges = port_edges(world_of(CILIUM_SET))
+    ranges = partition_ports(build_vector_world(CILIUM_SET))
     assert ranges[0][0] == 1
     assert ranges[-1][1] == 65535
     assert all(lower[1] + 1 == upper[0] for lower, upper in pairwise(ranges))
@@ -45,10 +45,10 @@ def test_ranges_partition_port_space() -> None:
 
 
 def test_decision_is_constant_within_range() -> None:
-    world = world_of(CILIUM_SET)
+    world = build_vector_world(CILIUM_SET)
     evaluator = Evaluator(world)
-    source, target = named(world, "a-client"), named(world, "a-db-0")
-    for first, last in port_edges(world):
+    source, target = get_endpoint(world, "a-client"), get_endpoint(world, "a-db-0")
+    for first, last in partition_ports(world):
         decisions = {
             evaluator.decide(Flow(source, target, Protocol.TCP, port)).allowed
             for port in (first, (first + last) // 2, last)
@@ -56,12 +56,12 @@ def test_decision_is_constant_within_range() -> None:
         assert len(decisions) == 1
 
 
-def named(world: World, name: str) -> Endpoint:
+def get_endpoint(world: World, name: str) -> Endpoint:
     return next(each for each in world.endpoints if each.name == name)
 
 
 def allowed(evaluator: Evaluator, source: str, target: str, port: int, protocol: Protocol = Protocol.TCP) -> bool:
-    endpoints = named(evaluator.world, source), named(evaluator.world, target)
+    endpoints = get_endpoint(evaluator.world, source), get_endpoint(evaluator.world, target)
     return evaluator.decide(Flow(*endpoints, protocol, port)).allowed
 
 

@@ -10,15 +10,15 @@ from typing import Any
 import pytest
 
 from analysis.core.plan import Plan
-from analysis.facts import LabelledNamespace, NamedService, Policies, PolicyEndpoint, PolicyObject, RemoteKnowledge
+from analysis.facts import LabelledNamespace, Policies, PolicyEndpoint, PolicyObject, PolicyService, RemoteEndpoints
 from analysis.policy.decide import Evaluator
 from analysis.policy.model import Endpoint, EndpointKind, Engine, Flow, PolicyKind, Protocol
 from analysis.policy.read import world_of
 from tests.unit.analysis.cilium_world import plan as cilium_plan
-from tests.unit.analysis.world import perfect as calico_mesh
+from tests.unit.analysis.world import healthy_world as calico_mesh
 
 
-def written(region: str, kind: str, api_version: str, spec: dict[str, Any], namespace: str = "") -> PolicyObject:
+def policy_object(region: str, kind: str, api_version: str, spec: dict[str, Any], namespace: str = "") -> PolicyObject:
     metadata = {"name": "example"} | ({"namespace": namespace} if namespace else {})
     document = {"apiVersion": api_version, "kind": kind, "metadata": metadata, "spec": spec}
     return PolicyObject(region, kind, api_version, namespace, "example", json.dumps(document))
@@ -45,15 +45,15 @@ def plans() -> tuple[Plan, Plan]:
 def test_distinguishes_network_policy_by_api_group() -> None:
     policies = Policies(
         objects=(
-            written("us-east-1", "NetworkPolicy", "crd.projectcalico.org/v1", {"selector": "all()"}, "web"),
-            written("us-east-1", "NetworkPolicy", "networking.k8s.io/v1", {"podSelector": {}}, "web"),
-            written("us-east-1", "CiliumNetworkPolicy", "cilium.io/v2", {"endpointSelector": {}}, "web"),
-            written("us-east-1", "Tier", "projectcalico.org/v3", {"order": 10}),
-            written("us-east-1", "GlobalNetworkSet", "projectcalico.org/v3", {"nets": ["10.2.0.0/16"]}),
+            policy_object("us-east-1", "NetworkPolicy", "crd.projectcalico.org/v1", {"selector": "all()"}, "web"),
+            policy_object("us-east-1", "NetworkPolicy", "networking.k8s.io/v1", {"podSelector": {}}, "web"),
+            policy_object("us-east-1", "CiliumNetworkPolicy", "cilium.io/v2", {"endpointSelector": {}}, "web"),
+            policy_object("us-east-1", "Tier", "projectcalico.org/v3", {"order": 10}),
+            policy_object("us-east-1", "GlobalNetworkSet", "projectcalico.org/v3", {"nets": ["10.2.0.0/16"]}),
         ),
         endpoints=(pod("front"), pod("agent", host_network=True), pod("pending", address=None)),
         namespaces=(LabelledNamespace("us-east-1", "web", (("team", "front"),)),),
-        remotes=(RemoteKnowledge("us-east-1", "", "us-east-2", "federation", True),),
+        remotes=(RemoteEndpoints("us-east-1", "", "us-east-2", "federation", True),),
     )
     world = world_of(policies, plans()[0])
     assert world.engine is Engine.CALICO
@@ -69,17 +69,17 @@ def test_distinguishes_network_policy_by_api_group() -> None:
     assert world.options.federation
 
 
-KUBERNETES = NamedService(
+KUBERNETES = PolicyService(
     "us-east-1", "default", "kubernetes", (), None, IPv4Address("10.96.0.1"), (("TCP", 443, "6443"),)
 )
-FRONT = NamedService("us-east-1", "web", "front", (), (("app", "front"),), None, (("TCP", 80, "http"),))
+FRONT = PolicyService("us-east-1", "web", "front", (), (("app", "front"),), None, (("TCP", 80, "http"),))
 
 
 def test_service_rule_matches_backends() -> None:
     egress = [{"action": "Allow", "destination": {"services": {"name": "front", "namespace": "web"}}}]
     policies = Policies(
         objects=(
-            written(
+            policy_object(
                 "us-east-1", "GlobalNetworkPolicy", "projectcalico.org/v3", {"types": ["Egress"], "egress": egress}
             ),
         ),
@@ -97,7 +97,9 @@ def test_service_rule_matches_backends() -> None:
 
 
 def test_omits_unreferenced_services() -> None:
-    policies = Policies((written("us-east-1", "Tier", "projectcalico.org/v3", {}),), (pod("front"),), services=(FRONT,))
+    policies = Policies(
+        (policy_object("us-east-1", "Tier", "projectcalico.org/v3", {}),), (pod("front"),), services=(FRONT,)
+    )
     assert world_of(policies, plans()[0]).services == ()
 
 
@@ -111,8 +113,8 @@ def test_cidr_group_by_name_and_label() -> None:
     }
     policies = Policies(
         objects=(
-            written("us-east-1", "CiliumNetworkPolicy", "cilium.io/v2", spec, "web"),
-            written("us-east-1", "CiliumCIDRGroup", "cilium.io/v2alpha1", {"externalCIDRs": ["203.0.113.0/24"]}),
+            policy_object("us-east-1", "CiliumNetworkPolicy", "cilium.io/v2", spec, "web"),
+            policy_object("us-east-1", "CiliumCIDRGroup", "cilium.io/v2alpha1", {"externalCIDRs": ["203.0.113.0/24"]}),
         ),
         endpoints=(pod("front"),),
     )
@@ -142,7 +144,7 @@ def test_default_local_cluster_by_version_and_setting(settings: dict[str, str], 
     policies = Policies(
         objects=(
             replace(
-                written("us-east-1", "CiliumClusterwideNetworkPolicy", "cilium.io/v2", {}),
+                policy_object("us-east-1", "CiliumClusterwideNetworkPolicy", "cilium.io/v2", {}),
                 document=json.dumps(document | {"specs": [entry, entry]}),
             ),
         ),
@@ -163,7 +165,9 @@ def test_mixed_cilium_versions_use_per_cluster_defaults() -> None:
     spec = {"endpointSelector": {}, "ingress": [{"fromEndpoints": [{"matchLabels": {"app": "front"}}]}]}
     address = {old: IPv4Address("10.0.0.9"), new: IPv4Address("10.1.0.9")}
     policies = Policies(
-        objects=tuple(written(region, "CiliumNetworkPolicy", "cilium.io/v2", spec, "web") for region in (old, new)),
+        objects=tuple(
+            policy_object(region, "CiliumNetworkPolicy", "cilium.io/v2", spec, "web") for region in (old, new)
+        ),
         endpoints=tuple(pod("front", region=region, address=address[region]) for region in (old, new)),
         settings=((old, "version", "1.18.3"), (new, "version", "1.19.0")),
     )

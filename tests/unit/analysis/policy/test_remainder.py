@@ -11,11 +11,11 @@ from analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, SERVI
 from analysis.policy.model import Direction, Endpoint, EndpointKind, Engine, Protocol
 from analysis.policy.read import ApiObject, world_from
 from analysis.policy.remainder import flows
-from analysis.policy.remainder.allowed import chains_of
-from analysis.policy.remainder.peers import Peers
-from analysis.policy.remainder.probing import labels_to_probe, probe_flow
-from analysis.policy.remainder.search import remainder
-from analysis.policy.selectors.satisfiable import keys_of, solve
+from analysis.policy.remainder.allowed import build_chains
+from analysis.policy.remainder.peers import PeerClasses
+from analysis.policy.remainder.probing import choose_probe_flow, labels_to_probe
+from analysis.policy.remainder.search import compute_remainder
+from analysis.policy.selectors.satisfiable import selector_keys, solve
 from tests.unit.analysis.policy import test_additive_properties as union
 from tests.unit.analysis.policy.calico import test_against_reference as calico
 from tests.unit.analysis.policy.judges.policy_world import EAST, PLAN, address
@@ -123,7 +123,7 @@ def world_with(engine, *documents, pods=PODS):
 
 
 def remainder_with(engine, *documents):
-    return remainder(PLAN, world_with(engine, correct(engine.value), *documents), PODS)
+    return compute_remainder(PLAN, world_with(engine, correct(engine.value), *documents), PODS)
 
 
 @st.composite
@@ -157,7 +157,7 @@ def undeclared_rules(draw, dialect, direction):
 
 @pytest.mark.parametrize(("engine", "dialect"), COMBINATIONS)
 def test_correct_policy_has_no_remainder(engine, dialect):
-    result = remainder(PLAN, world_with(engine, correct(dialect)), PODS)
+    result = compute_remainder(PLAN, world_with(engine, correct(dialect)), PODS)
     assert (result.excess, result.unknown) == ((), ())
 
 
@@ -170,7 +170,7 @@ def test_reports_random_extra_allow_rule(engine, dialect, data, direction, index
         documents.append(policy(dialect, **{direction.value: [rule]}))
     else:
         documents[0]["spec"][direction.value].insert(index, rule)
-    result = remainder(PLAN, world_with(engine, *documents), PODS)
+    result = compute_remainder(PLAN, world_with(engine, *documents), PODS)
     (reported,) = {each.rule for each in result.excess}
     assert reported.endswith(f"extra/{direction.value}/0" if separate else f"base/{direction.value}/{index}")
     assert not result.unknown
@@ -185,21 +185,21 @@ def assert_same_decision(evaluator, flow):
             or (peer.kind is not EndpointKind.POD and same_node(pod, peer))
         ):
             continue
-        allowed = flows.any_of(*flows.allowed_by_rule(chains_of(evaluator, pod, direction)).values())
+        allowed = flows.any_of(*flows.allowed_by_rule(build_chains(evaluator, pod, direction)).values())
         numbers = {
             flows.PROTOCOL: flow.protocol.number,
             flows.PORT: flow.port,
             flows.SOURCE_PORT: flow.source_port,
             flows.ICMP: flow.icmp_type * 256 + flow.icmp_code,
         }
-        (peer_class,) = Peers(PLAN, evaluator.world).existing([peer], keys_of(allowed))
+        (peer_class,) = PeerClasses(PLAN, evaluator.world).existing([peer], selector_keys(allowed))
         result = solve(
             peer_class,
             *(flows.among(key, [value]) for key, value in numbers.items()),
             flows.none_of(flows.UNRESOLVED),
             allowed,
         )
-        assert (result is not None) is evaluator.end(flow, direction).allowed, (
+        assert (result is not None) is evaluator.decide_direction(flow, direction).allowed, (
             direction,
             flow,
             evaluator.world.policies,
@@ -216,8 +216,10 @@ def test_agrees_with_evaluator_on_vectors(engine):
 
 RANDOM_WORLDS = {
     CALICO: calico.worlds(),
-    KUBERNETES: st.builds(union.world_with, st.just(KUBERNETES), union.few(union.kubernetes_policies, 4)),
-    CILIUM: st.builds(union.world_with, st.just(CILIUM), union.few(union.cilium_policies, 4), union.cilium_options),
+    KUBERNETES: st.builds(union.world_with, st.just(KUBERNETES), union.short_lists(union.kubernetes_policies, 4)),
+    CILIUM: st.builds(
+        union.world_with, st.just(CILIUM), union.short_lists(union.cilium_policies, 4), union.cilium_options
+    ),
 }
 
 
@@ -234,7 +236,7 @@ def test_agrees_with_evaluator_on_random_policies(engine, data, first):
 @pytest.mark.parametrize("change", [{"labels": {}}, {"kind": EndpointKind.HOST_POD}])
 def test_reports_unselected_database_pod(engine, change):
     pods = PODS[0], replace(PODS[1], **change)
-    result = remainder(PLAN, world_with(engine, correct(engine.value), pods=pods), pods)
+    result = compute_remainder(PLAN, world_with(engine, correct(engine.value), pods=pods), pods)
     assert {(each.pod.name, each.direction, each.rule) for each in result.excess} == {
         ("db-2", direction, flows.DEFAULT_ALLOW) for direction in Direction
     }
@@ -355,6 +357,6 @@ def test_witness_probe_is_limited_to_probe_namespace_and_egress_port(peer, port,
     plain = replace(test_pod, name="plain", labels={}, address=address(EAST, 9))
     points = test_pod, plain, Endpoint("egress", EndpointKind.EXTERNAL, PLAN.egress.address)
     world = world_with(CALICO, correct("calico"), extra, pods=PODS + points)
-    flow = probe_flow(PLAN, world, excess, test_pod, points)
+    flow = choose_probe_flow(PLAN, world, excess, test_pod, points)
     assert (flow and (flow.target.name, flow.port)) == probed
     assert labels_to_probe(PLAN, world, excess, "probes") == labels

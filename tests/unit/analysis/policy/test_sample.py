@@ -6,32 +6,32 @@ from dataclasses import replace
 
 import pytest
 
-from analysis.policy.calico.effects import DnsEffect, Effect, effects_of
+from analysis.policy.calico.effects import DnsEffect, TrafficEffect, summarize_effects
 from analysis.policy.model import Engine, Policy, PolicyKind, Tier, World
-from analysis.policy.sample import SAMPLE, SAMPLE_REGION, read_sample
-from tests.unit.analysis.policy.vectors import dead_rule_vectors, document, library_policy
+from analysis.policy.sample import SAMPLE, SAMPLE_REGION, analyse_sample
+from tests.unit.analysis.policy.vectors import dead_rule_vectors, library_policy, load_vectors
 
 
 def test_sample_isolates_everything():
-    result = read_sample()
+    result = analyse_sample()
     assert result.isolates_everything
     assert len(result.dead) == result.rules == 4
-    assert result.sentence == (
+    assert result.summary == (
         "4 of 4 rules dead; ingress deny-all, egress deny-all, DNS blocked: the source selector is unsatisfiable: "
         'the label geography cannot be both "us-east-2" and "us-west-1": a label has one value'
     )
 
 
 def test_sample_matches_vector():
-    assert dict(SAMPLE.specs[0]) == document()["library"]["seed-s1"]["spec"]
+    assert dict(SAMPLE.specs[0]) == load_vectors()["library"]["seed-s1"]["spec"]
 
 
 @pytest.mark.parametrize(
     ("name", "egress", "dns"),
-    [("seed-or", Effect.RESTRICTED, DnsEffect.BLOCKED), ("good-a", Effect.RESTRICTED, DnsEffect.OPEN)],
+    [("seed-or", TrafficEffect.RESTRICTED, DnsEffect.BLOCKED), ("good-a", TrafficEffect.RESTRICTED, DnsEffect.OPEN)],
 )
 def test_working_policies_do_not_isolate(name, egress, dns):
-    result = read_sample(replace(library_policy(name), cluster=SAMPLE_REGION))
+    result = analyse_sample(replace(library_policy(name), cluster=SAMPLE_REGION))
     assert not result.isolates_everything
     assert not result.dead
     assert (result.effects.egress, result.effects.dns) == (egress, dns)
@@ -43,15 +43,15 @@ def test_working_policies_do_not_isolate(name, egress, dns):
     ids=lambda vector: vector.id,
 )
 def test_effect_vectors(vector):
-    effects = effects_of(vector.world, "a")
+    effects = summarize_effects(vector.world, "a")
     actual = {"ingress": effects.ingress.value, "egress": effects.egress.value, "dns": effects.dns.value}
     assert actual == vector.fields["expect"]["effect"]
 
 
 def test_direction_without_policy_is_unchanged():
     policy = Policy("us-east-1", PolicyKind.GLOBAL_NETWORK_POLICY, "p", ({"selector": 'app == "cockroachdb"'},))
-    effects = read_sample(policy).effects
-    assert (effects.ingress, effects.egress) == (Effect.DENY_ALL, Effect.UNCHANGED)
+    effects = analyse_sample(policy).effects
+    assert (effects.ingress, effects.egress) == (TrafficEffect.DENY_ALL, TrafficEffect.UNCHANGED)
     assert effects.dns is DnsEffect.OPEN
 
 
@@ -59,8 +59,8 @@ def test_pass_tier_is_not_deny_all():
     world = next(iter(dead_rule_vectors(Engine.CALICO))).world
     policy = Policy("a", PolicyKind.GLOBAL_NETWORK_POLICY, "p", ({"selector": "all()", "tier": "soft"},))
     soft = replace(world, policies=(policy,), tiers=(Tier("a", "soft", 1, "Pass"),))
-    assert effects_of(soft, "a").ingress is Effect.RESTRICTED
+    assert summarize_effects(soft, "a").ingress is TrafficEffect.RESTRICTED
 
 
 def test_dns_is_unknown_without_dns_server():
-    assert effects_of(World(Engine.CALICO, (), (SAMPLE,)), SAMPLE_REGION).dns is DnsEffect.UNKNOWN
+    assert summarize_effects(World(Engine.CALICO, (), (SAMPLE,)), SAMPLE_REGION).dns is DnsEffect.UNKNOWN

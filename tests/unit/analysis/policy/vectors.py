@@ -44,7 +44,7 @@ class FlowVector:
 
 
 @dataclass(frozen=True)
-class Raw:
+class RawVector:
     """A dead rule or policy set vector with its unparsed fields."""
 
     id: str
@@ -53,17 +53,17 @@ class Raw:
 
 
 @cache
-def document() -> dict[str, Any]:
+def load_vectors() -> dict[str, Any]:
     text = Path(__file__).with_name("vectors.yaml").read_text(encoding="utf-8")
     loaded: dict[str, Any] = yaml.load(text, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader))
     return loaded
 
 
 def flow_vectors(engine: Engine) -> Iterator[FlowVector]:
-    for group in document()["flow_groups"]:
+    for group in load_vectors()["flow_groups"]:
         if group["engine"] != engine.value:
             continue
-        world = world_of(group)
+        world = build_vector_world(group)
         by_name = {endpoint.name: endpoint for endpoint in world.endpoints}
         for each in group["flows"]:
             if each["sure"]:
@@ -86,22 +86,22 @@ def flow_vectors(engine: Engine) -> Iterator[FlowVector]:
                 )
 
 
-def dead_rule_vectors(engine: Engine) -> Iterator[Raw]:
+def dead_rule_vectors(engine: Engine) -> Iterator[RawVector]:
     """Yield vectors whose `expect` has `selected` (endpoints), `dead` (rule, reason, by) and optionally `effect`."""
     return _raw("dead_rule_vectors", engine)
 
 
-def set_vectors(engine: Engine) -> Iterator[Raw]:
+def set_vectors(engine: Engine) -> Iterator[RawVector]:
     """Yield vectors whose `expect` has `exact_between_regions`, `open` and three allow or deny verdicts."""
     return _raw("set_vectors", engine)
 
 
 def selector_vectors() -> list[dict[str, Any]]:
-    return [each for each in document()["selector_vectors"] if each["sure"]]
+    return [each for each in load_vectors()["selector_vectors"] if each["sure"]]
 
 
 def relation_vectors() -> list[dict[str, Any]]:
-    return [each for each in document()["relation_vectors"] if each["sure"]]
+    return [each for each in load_vectors()["relation_vectors"] if each["sure"]]
 
 
 def library_policy(name: str) -> Policy:
@@ -109,15 +109,15 @@ def library_policy(name: str) -> Policy:
     return next(_policies(name))
 
 
-def _raw(section: str, engine: Engine) -> Iterator[Raw]:
-    for each in document()[section]:
+def _raw(section: str, engine: Engine) -> Iterator[RawVector]:
+    for each in load_vectors()[section]:
         if each["engine"] == engine.value and each["sure"]:
-            yield Raw(each["id"], world_of(each), each)
+            yield RawVector(each["id"], build_vector_world(each), each)
 
 
-def world_of(group: Mapping[str, Any]) -> World:
+def build_vector_world(group: Mapping[str, Any]) -> World:
     """Combine the `fixture` section with the policies and options of a vector or group."""
-    fixture = document()["fixture"]
+    fixture = load_vectors()["fixture"]
     options: Mapping[str, Any] = group.get("options", {})
     endpoints = tuple(_endpoint(each) for each in fixture["endpoints"])
     clusters = {endpoint.node: endpoint.cluster for endpoint in endpoints if endpoint.node}
@@ -179,7 +179,7 @@ def _endpoint(fields: Mapping[str, Any]) -> Endpoint:
 
 
 def _policies(entry: str | Mapping[str, Any]) -> Iterator[Policy]:
-    fields: Mapping[str, Any] = document()["library"][entry] if isinstance(entry, str) else entry
+    fields: Mapping[str, Any] = load_vectors()["library"][entry] if isinstance(entry, str) else entry
     specs = fields.get("specs") or [fields["spec"]]
     for cluster in fields.get("clusters", _DEFAULT_CLUSTERS):
         yield Policy(cluster, PolicyKind(fields["kind"]), fields["name"], tuple(specs), fields.get("ns", ""))

@@ -15,7 +15,7 @@ from analysis.reachability.matrix import (
     judge_source_preserved,
 )
 from analysis.reachability.sampling import choose_pairs
-from tests.unit.analysis.world import World, perfect
+from tests.unit.analysis.world import World, healthy_world
 
 PODS_PER_NODE = 3
 
@@ -23,7 +23,7 @@ PODS_PER_NODE = 3
 @pytest.fixture(scope="module")
 def sampled() -> World:
     """A healthy mesh with a sampled matrix."""
-    world = perfect(regions=2, nodes=3, pods_per_node=PODS_PER_NODE)
+    world = healthy_world(regions=2, nodes=3, pods_per_node=PODS_PER_NODE)
     return replace(world, reachability=sample_of(world.reachability))
 
 
@@ -88,7 +88,7 @@ def test_omitted_node_pair_is_gap(sampled: World, same_cluster: bool) -> None:
 
 
 def test_low_coverage_is_not_rounded_to_zero() -> None:
-    world = perfect(regions=2, nodes=2)
+    world = healthy_world(regions=2, nodes=2)
     matrix = world.reachability
     many = tuple(replace(matrix.endpoints[0], name=f"probe-{number}") for number in range(100))
     endpoints = (*matrix.endpoints, *many)

@@ -14,7 +14,7 @@ NODES = st.lists(st.integers(1, 6), min_size=2, max_size=8)
 """The number of pods on each node."""
 
 
-def homes(pods_on: list[int]) -> list[int]:
+def pod_nodes(pods_on: list[int]) -> list[int]:
     """Return the node of each pod, interleaving the nodes as a pod listing may."""
     return [node for turn in range(max(pods_on)) for node, pods in enumerate(pods_on) if turn < pods]
 
@@ -25,7 +25,7 @@ def pairs(targets: tuple[tuple[int, ...], ...]) -> list[tuple[int, int]]:
 
 @given(NODES, st.integers(0, 800), st.text(max_size=8))
 def test_every_ordered_pair_of_nodes_is_covered(pods_on: list[int], limit: int, seed: str) -> None:
-    nodes = homes(pods_on)
+    nodes = pod_nodes(pods_on)
     choice = choose_pairs(nodes, limit=limit, seed=seed)
     covered = {(nodes[source], nodes[target]) for source, target in pairs(choice.targets)}
     assert covered >= set(permutations(range(len(pods_on)), 2))
@@ -33,14 +33,14 @@ def test_every_ordered_pair_of_nodes_is_covered(pods_on: list[int], limit: int, 
 
 @given(NODES, st.integers(0, 800), st.text(max_size=8))
 def test_no_pair_is_probed_twice_and_no_pod_probes_itself(pods_on: list[int], limit: int, seed: str) -> None:
-    chosen = pairs(choose_pairs(homes(pods_on), limit=limit, seed=seed).targets)
+    chosen = pairs(choose_pairs(pod_nodes(pods_on), limit=limit, seed=seed).targets)
     assert len(chosen) == len(set(chosen))
     assert all(source != target for source, target in chosen)
 
 
 @given(NODES, st.integers(0, 800), st.text(max_size=8))
 def test_load_is_balanced_within_node(pods_on: list[int], limit: int, seed: str) -> None:
-    nodes = homes(pods_on)
+    nodes = pod_nodes(pods_on)
     chosen = pairs(choose_pairs(nodes, limit=limit, seed=seed).targets)
     for loads in (Counter(source for source, _ in chosen), Counter(target for _, target in chosen)):
         for node in range(len(pods_on)):
@@ -51,20 +51,20 @@ def test_load_is_balanced_within_node(pods_on: list[int], limit: int, seed: str)
 
 @given(NODES, st.integers(0, 800), st.text(max_size=8))
 def test_sample_size_is_bounded(pods_on: list[int], limit: int, seed: str) -> None:
-    choice = choose_pairs(homes(pods_on), limit=limit, seed=seed)
+    choice = choose_pairs(pod_nodes(pods_on), limit=limit, seed=seed)
     peers = len(pods_on) - 1
     assert sum(map(len, choice.targets)) <= max(limit, len(pods_on) * (peers + max(pods_on)))
 
 
 @given(NODES, st.integers(0, 800), st.text(max_size=8))
 def test_sample_is_deterministic(pods_on: list[int], limit: int, seed: str) -> None:
-    nodes = homes(pods_on)
+    nodes = pod_nodes(pods_on)
     assert choose_pairs(nodes, limit=limit, seed=seed) == choose_pairs(nodes, limit=limit, seed=seed)
 
 
 @given(NODES, st.text(max_size=8))
 def test_sampling_counts(pods_on: list[int], seed: str) -> None:
-    choice = choose_pairs(homes(pods_on), limit=0, seed=seed)
+    choice = choose_pairs(pod_nodes(pods_on), limit=0, seed=seed)
     pods = sum(pods_on)
     assert choice.sampling is not None
     assert choice.sampling.pod_pairs == len(pairs(choice.targets))
@@ -73,14 +73,14 @@ def test_sampling_counts(pods_on: list[int], seed: str) -> None:
 
 
 def test_seeds_give_different_samples() -> None:
-    nodes = homes([9] * 6)
+    nodes = pod_nodes([9] * 6)
     assert choose_pairs(nodes, limit=0, seed="a") != choose_pairs(nodes, limit=0, seed="b")
 
 
 @given(NODES)
 def test_full_matrix_within_limit(pods_on: list[int]) -> None:
     pods = sum(pods_on)
-    choice = choose_pairs(homes(pods_on), limit=pods * (pods - 1), seed="")
+    choice = choose_pairs(pod_nodes(pods_on), limit=pods * (pods - 1), seed="")
     assert choice.sampling is None
     assert set(pairs(choice.targets)) == set(permutations(range(pods), 2))
 

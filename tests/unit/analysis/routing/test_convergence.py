@@ -10,82 +10,91 @@ import pytest
 from analysis.core.layer import Layer
 from analysis.core.verdict import Outcome
 from analysis.facts import Gap
-from analysis.routing.convergence import Change, History, Noticed, Sample, judge_followed, timeline
+from analysis.routing.convergence import (
+    ConvergenceHistory,
+    ExpectedChange,
+    Sample,
+    TimelineEntry,
+    build_timeline,
+    judge_convergence,
+)
 
 BUDGET = timedelta(seconds=15)
 BLOCK = "192.168.10.0/26"
-CAME = Change(BLOCK, at=100, appears=True, until=200, observers=("west-1", "west-2"), budget=BUDGET, cause="a filter")
-WENT = Change(BLOCK, at=200, appears=False, until=300, observers=("west-1", "west-2"), budget=BUDGET)
+ADDED = ExpectedChange(
+    BLOCK, at=100, appears=True, until=200, observers=("west-1", "west-2"), budget=BUDGET, cause="a filter"
+)
+REMOVED = ExpectedChange(BLOCK, at=200, appears=False, until=300, observers=("west-1", "west-2"), budget=BUDGET)
 
 
-def looks(observer, *states, since=100.0):
+def series(observer, *states, since=100.0):
     """Return one sample per second, each with a latency of 0.5 s."""
     return [Sample(observer, BLOCK, since + n, since + n + 0.5, present) for n, present in enumerate(states)]
 
 
-def judge(*samples, changes=(CAME,), gaps=(), remarks=()):
-    return judge_followed("the route converges", History(changes, tuple(samples), gaps, remarks))
+def judge(*samples, changes=(ADDED,), gaps=(), remarks=()):
+    return judge_convergence("the route converges", ConvergenceHistory(changes, tuple(samples), gaps, remarks))
 
 
 def test_convergence_within_budget_is_met():
-    verdict = judge(*looks("west-1", False, True, True), *looks("west-2", True, True))
+    verdict = judge(*series("west-1", False, True, True), *series("west-2", True, True))
     assert verdict.outcome is Outcome.MET
     assert verdict.examined == 2
 
 
 def test_reports_time_closest_to_budget():
-    added = [*looks("west-1", False, False, True), *looks("west-2", True)]
-    removed = [*looks("west-1", True, False, since=200), *looks("west-2", False, since=200)]
-    verdict = judge(*added, *removed, changes=(CAME, replace(WENT, budget=timedelta(seconds=2))))
+    added = [*series("west-1", False, False, True), *series("west-2", True)]
+    removed = [*series("west-1", True, False, since=200), *series("west-2", False, since=200)]
+    verdict = judge(*added, *removed, changes=(ADDED, replace(REMOVED, budget=timedelta(seconds=2))))
     assert verdict.observed.endswith("(worst convergence time 1.5 s, budget 2 s)")
 
 
 def test_one_late_observer_is_violated():
-    verdict = judge(*looks("west-1", True), *looks("west-2", *[False] * 20, True, True))
+    verdict = judge(*series("west-1", True), *series("west-2", *[False] * 20, True, True))
     assert verdict.outcome is Outcome.VIOLATED
     assert verdict.observed == f"{BLOCK} at west-2: appeared after 20.5 s"
     assert verdict.cause == "a filter"
 
 
 def test_no_convergence_is_violated():
-    verdict = judge(*looks("west-1", *[False] * 17), *looks("west-2", *[False] * 17))
+    verdict = judge(*series("west-1", *[False] * 17), *series("west-2", *[False] * 17))
     assert verdict.outcome is Outcome.VIOLATED
     assert verdict.observed == f"{BLOCK} at west-1 and west-2: still absent after 16.0 s"
 
 
 def test_change_overrides_layer():
-    never = [*looks("west-1", *[False] * 17), *looks("west-2", *[False] * 17)]
+    never = [*series("west-1", *[False] * 17), *series("west-2", *[False] * 17)]
     assert judge(*never).layer is None
-    assert judge(*never, changes=(replace(CAME, layer=Layer.RIB),)).layer is Layer.RIB
+    assert judge(*never, changes=(replace(ADDED, layer=Layer.RIB),)).layer is Layer.RIB
 
 
 def test_temporary_convergence_is_violated():
-    verdict = judge(*looks("west-1", True, True), *looks("west-2", True, *[False] * 20))
+    verdict = judge(*series("west-1", True, True), *series("west-2", True, *[False] * 20))
     assert verdict.outcome is Outcome.VIOLATED
 
 
 def test_flapping_extends_convergence_time():
-    verdict = judge(*looks("west-1", True), *looks("west-2", True, False, True, True))
+    verdict = judge(*series("west-1", True), *series("west-2", True, False, True, True))
     assert verdict.outcome is Outcome.MET
-    late = judge(*looks("west-1", True), *looks("west-2", True, *[False] * 16, True))
+    late = judge(*series("west-1", True), *series("west-2", True, *[False] * 16, True))
     assert late.outcome is Outcome.VIOLATED
 
 
 def test_short_sampling_is_inconclusive():
-    verdict = judge(*looks("west-1", True), *looks("west-2", False, False))
+    verdict = judge(*series("west-1", True), *series("west-2", False, False))
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "west-2" in verdict.observed
 
 
 def test_persistent_probe_error_is_inconclusive():
     failing = [Sample("west-2", BLOCK, 100 + n, 100 + n, None, "pod is gone") for n in range(20)]
-    verdict = judge(*looks("west-1", True), *failing)
+    verdict = judge(*series("west-1", True), *failing)
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "pod is gone" in verdict.observed
 
 
 def test_tolerates_transient_probe_errors():
-    verdict = judge(*looks("west-1", True), *looks("west-2", None, None, True, True))
+    verdict = judge(*series("west-1", True), *series("west-2", None, None, True, True))
     assert verdict.outcome is Outcome.MET
 
 
@@ -95,58 +104,58 @@ def test_no_samples_is_inconclusive():
 
 
 def test_ignores_samples_before_change():
-    verdict = judge(*looks("west-1", True), *looks("west-2", True, True, since=90))
+    verdict = judge(*series("west-1", True), *series("west-2", True, True, since=90))
     assert verdict.outcome is Outcome.INCONCLUSIVE
 
 
 @pytest.mark.parametrize(("delay", "outcome"), [(3, Outcome.MET), (18, Outcome.VIOLATED)])
 def test_budget_applies_to_removal(delay, outcome):
     verdict = judge(
-        *looks("west-1", True),
-        *looks("west-2", True),
-        *looks("west-1", *[True] * delay, False, since=200),
-        *looks("west-2", False, since=200),
-        changes=(CAME, WENT),
+        *series("west-1", True),
+        *series("west-2", True),
+        *series("west-1", *[True] * delay, False, since=200),
+        *series("west-2", False, since=200),
+        changes=(ADDED, REMOVED),
     )
     assert verdict.outcome is outcome
 
 
 def test_samples_apply_to_one_change():
     verdict = judge(
-        *looks("west-1", True), *looks("west-2", True), *looks("west-1", False, since=200), changes=(CAME, WENT)
+        *series("west-1", True), *series("west-2", True), *series("west-1", False, since=200), changes=(ADDED, REMOVED)
     )
     assert verdict.outcome is Outcome.INCONCLUSIVE
 
 
 def test_sample_order_is_irrelevant():
-    samples = [*looks("west-1", False, True), *looks("west-2", True)]
+    samples = [*series("west-1", False, True), *series("west-2", True)]
     assert judge(*samples) == judge(*reversed(samples))
 
 
 def test_reports_gaps_and_remarks():
-    verdict = judge(*looks("west-1", True), *looks("west-2", True), gaps=(Gap("west", "a second pod", "no address"),))
+    verdict = judge(*series("west-1", True), *series("west-2", True), gaps=(Gap("west", "a second pod", "no address"),))
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "no address" in verdict.observed
-    remarked = judge(*looks("west-1", True), *looks("west-2", True), remarks=("the block was kept",))
+    remarked = judge(*series("west-1", True), *series("west-2", True), remarks=("the block was kept",))
     assert remarked.outcome is Outcome.MET
     assert remarked.warnings == ("the block was kept",)
 
 
-STOOD = replace(CAME, budget=timedelta(0))
+INVARIANT = replace(ADDED, budget=timedelta(0))
 
 
-def undisturbed(*samples, gaps=()):
-    return judge(*samples, changes=(STOOD,), gaps=gaps)
+def judge_invariant(*samples, gaps=()):
+    return judge(*samples, changes=(INVARIANT,), gaps=gaps)
 
 
 def test_uninterrupted_invariant_is_met():
-    verdict = undisturbed(*looks("west-1", True, True, True), *looks("west-2", True, True))
+    verdict = judge_invariant(*series("west-1", True, True, True), *series("west-2", True, True))
     assert verdict.outcome is Outcome.MET
     assert verdict.examined == 2
 
 
 def test_single_failure_violates_invariant():
-    verdict = undisturbed(*looks("west-1", True, True), *looks("west-2", True, True, False, True))
+    verdict = judge_invariant(*series("west-1", True, True), *series("west-2", True, True, False, True))
     assert verdict.outcome is Outcome.VIOLATED
     assert verdict.observed == f"{BLOCK} at west-2: 1/4 samples failed, first after 2.0 s"
     assert verdict.cause == "a filter"
@@ -161,30 +170,30 @@ def test_single_failure_violates_invariant():
     ],
 )
 def test_invariant_with_probe_errors_is_not_met(states, outcome):
-    assert undisturbed(*looks("west-1", True), *looks("west-2", *states)).outcome is outcome
+    assert judge_invariant(*series("west-1", True), *series("west-2", *states)).outcome is outcome
 
 
 def test_unobserved_invariant_is_inconclusive():
     failing = Sample("west-2", BLOCK, 101, 102, None, "pod is gone")
-    verdict = undisturbed(*looks("west-1", True), failing)
+    verdict = judge_invariant(*series("west-1", True), failing)
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "pod is gone" in verdict.observed
-    assert undisturbed(*looks("west-1", True), *looks("west-2", True), gaps=[Gap("a", "b", "c")]).outcome is (
+    assert judge_invariant(*series("west-1", True), *series("west-2", True), gaps=[Gap("a", "b", "c")]).outcome is (
         Outcome.INCONCLUSIVE
     )
 
 
 def test_timeline():
-    added = Change("the pod 10.0.0.1", 100.0, True, 120.0, ("east", "west"), timedelta(seconds=5))
-    removed = Change("the pod 10.0.0.1", 120.0, False, 130.0, ("east",), timedelta(seconds=5))
+    added = ExpectedChange("the pod 10.0.0.1", 100.0, True, 120.0, ("east", "west"), timedelta(seconds=5))
+    removed = ExpectedChange("the pod 10.0.0.1", 120.0, False, 130.0, ("east",), timedelta(seconds=5))
     samples = (
         Sample("east", added.subject, 100.5, 100.6, False, "no answer"),
         Sample("east", added.subject, 101.0, 101.2, True),
         Sample("west", added.subject, 106.0, 106.1, False, "no route"),
         Sample("east", removed.subject, 121.0, 121.5, False),
     )
-    assert timeline(History((removed, added), samples)) == (
-        Noticed(0.0, "the pod 10.0.0.1 added", "east", 1.2, 5.0, "2 samples, 1 mismatched: no answer"),
-        Noticed(0.0, "the pod 10.0.0.1 added", "west", None, 5.0, "1 sample, 1 mismatched: no route"),
-        Noticed(20.0, "the pod 10.0.0.1 removed", "east", 1.5, 5.0, "1 sample"),
+    assert build_timeline(ConvergenceHistory((removed, added), samples)) == (
+        TimelineEntry(0.0, "the pod 10.0.0.1 added", "east", 1.2, 5.0, "2 samples, 1 mismatched: no answer"),
+        TimelineEntry(0.0, "the pod 10.0.0.1 added", "west", None, 5.0, "1 sample, 1 mismatched: no route"),
+        TimelineEntry(20.0, "the pod 10.0.0.1 removed", "east", 1.5, 5.0, "1 sample"),
     )

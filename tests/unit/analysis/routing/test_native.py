@@ -14,10 +14,10 @@ from analysis.facts import (
     CloudRoute,
     FibRoute,
     Forwarding,
-    Link,
+    NetworkDevice,
     RouteTarget,
     SecurityRule,
-    Trace,
+    Traceroute,
     Underlay,
 )
 from analysis.routing import native
@@ -25,9 +25,9 @@ from analysis.underlay import vpc
 from analysis.underlay.security_groups import rules
 from probes.observers.native import read_addressing, read_datapath
 from tests.unit.analysis.underlay.cloud_world import aws
-from tests.unit.analysis.world import address, network, perfect
+from tests.unit.analysis.world import address, healthy_world, network
 
-WORLD = perfect()
+WORLD = healthy_world()
 PLAN = replace(WORLD.plan, cni=Cni.NATIVE, encapsulation=Encapsulation.NONE, services_routed=False)
 EAST = PLAN.regions[0]
 NODE = WORLD.inventory.nodes[0]
@@ -82,14 +82,14 @@ def test_remote_pod_cidrs_need_peering_routes():
 def test_security_groups_must_allow_pod_addresses():
     rule = SecurityRule("pods", True, None, tuple(region.pod_cidr for region in PLAN.regions))
     opened = aws().edit("security_groups", lambda group: replace(group, rules=(*group.rules, rule)))
-    assert rules.judge_tunnels_let_in(PLAN, aws().networks).outcome is Outcome.VIOLATED
-    assert rules.judge_tunnels_let_in(PLAN, opened.networks).outcome is Outcome.MET
+    assert rules.judge_tunnel_rules(PLAN, aws().networks).outcome is Outcome.VIOLATED
+    assert rules.judge_tunnel_rules(PLAN, opened.networks).outcome is Outcome.MET
 
 
 @pytest.mark.parametrize(("ttl", "outcome"), [(60, Outcome.MET), (59, Outcome.VIOLATED), (None, Outcome.INCONCLUSIVE)])
 def test_hops_are_compared_with_a_traceroute_between_nodes(ttl, outcome):
     matrix = WORLD.edit("reachability", "probes", lambda probe: replace(probe, ttl=ttl)).reachability
-    traces = tuple(Trace(a, b, (None, None, b.address), True) for a in matrix.endpoints for b in matrix.endpoints)
+    traces = tuple(Traceroute(a, b, (None, None, b.address), True) for a in matrix.endpoints for b in matrix.endpoints)
     assert native.judge_hop_count(matrix, Underlay(traces)).outcome is outcome
 
 
@@ -100,7 +100,7 @@ def node(*cidrs):
 def test_blocks_are_the_pod_cidrs_of_nodes():
     addressing = read_addressing(EAST, [node("192.168.64.0/26", "fd00::/64")], [])
     assert [block.cidr for block in addressing.blocks] == [network("192.168.64.0/26")]
-    assert allocation.judge_blocks_in_own_range(PLAN, addressing).outcome is Outcome.VIOLATED
+    assert allocation.judge_blocks_in_pod_cidr(PLAN, addressing).outcome is Outcome.VIOLATED
 
 
 def test_addresses_from_the_vpc_must_be_declared():
@@ -109,12 +109,15 @@ def test_addresses_from_the_vpc_must_be_declared():
     region = replace(EAST, block_size=32, pod_cidr=EAST.node_cidr)
     addressing = read_addressing(region, [node()], [pod])
     assert [block.cidr for block in addressing.blocks] == [network("10.0.1.77/32")]
-    verdict = allocation.judge_ranges_apart(replace(PLAN, regions=(region,)), addressing, WORLD.configuration)
+    verdict = allocation.judge_cidrs_disjoint(replace(PLAN, regions=(region,)), addressing, WORLD.configuration)
     assert verdict.outcome is Outcome.MET
 
 
 def test_an_overlay_device_is_foreign_and_a_bridge_is_not():
-    links = [Link("r", "n", "cni0", "bridge", 1500, True), Link("r", "n", "tunl0", "ipip", 1480, False)]
+    links = [
+        NetworkDevice("r", "n", "cni0", "bridge", 1500, True),
+        NetworkDevice("r", "n", "tunl0", "ipip", 1480, False),
+    ]
     assert read_datapath("r", "n", links).encapsulation == "none"
-    overlay = read_datapath("r", "n", [*links, Link("r", "n", "flannel.1", "vxlan", 1450, True)])
+    overlay = read_datapath("r", "n", [*links, NetworkDevice("r", "n", "flannel.1", "vxlan", 1450, True)])
     assert (overlay.encapsulation, overlay.foreign_devices) == ("vxlan", ("flannel.1",))

@@ -7,18 +7,18 @@ from dataclasses import replace
 from analysis.core.fleet import OutageMode
 from analysis.core.plan import Budgets
 from analysis.facts.database import Database, DatabaseNode, Placement, Replica
-from analysis.facts.outage import Event, Moment, NodeSight, Outage, PathSample, PodEnd
+from analysis.facts.outage import Milestone, Outage, OutageEvent, PathSample, PodTermination, ReadinessSample
 from analysis.facts.workloads import DatabasePod
-from analysis.history.operation import Act, Operation, Result
+from analysis.history.operation import Operation, OperationResult, OperationType
 from lab.topology import aws_calico
 
 # The timelines below assume the default RTO of 30 s, not the lab's.
 PLAN = replace(aws_calico("demo", regions=3, nodes=2).plan, budgets=Budgets())
 REGIONS = tuple(region.name for region in PLAN.regions)
 A, B, C = REGIONS
-STEADY, BEGUN, EFFECTIVE, HEALING, HEALED, WHOLE, ENDED = 0.0, 10.0, 10.5, 50.0, 51.0, 53.0, 65.0
+STEADY, INJECTING, EFFECTIVE, HEALING, HEALED, RECOVERED, ENDED = 0.0, 10.0, 10.5, 50.0, 51.0, 53.0, 65.0
 FAILOVER = (10.2, 14.0)
-MEANWHILE = (EFFECTIVE - 0.3, HEALED)
+UNTIL_HEALED = (EFFECTIVE - 0.3, HEALED)
 
 
 def outage(
@@ -39,15 +39,15 @@ def outage(
         changes: overrides for the fields of the record.
     """
     if downtime is None:
-        downtime = {region: MEANWHILE if region in lost else FAILOVER for region in REGIONS}
+        downtime = {region: UNTIL_HEALED if region in lost else FAILOVER for region in REGIONS}
     name = f"{mode.value}-{'-'.join(lost)}"
     operations: list[Operation] = []
     written: list[int] = []
 
-    def add(client: int, op_type: Act, at: float, result: Result, **overrides: object) -> None:
+    def add(client: int, op_type: OperationType, at: float, result: OperationResult, **overrides: object) -> None:
         number = len(operations)
         fields = {"key": f"ledger of {name}", "value": (), "output": (), "region": REGIONS[client % 3]} | overrides
-        code = "" if result is Result.OK else "57P01"
+        code = "" if result is OperationResult.OK else "57P01"
         operations.append(
             Operation(
                 number, client, op_type=op_type, invoked=at, completed=at + 0.1, result=result, code=code, **fields
@@ -62,18 +62,24 @@ def outage(
         for index in range(3):
             if available[index]:
                 written.append(len(operations))
-            result = Result.OK if available[index] else Result.UNKNOWN
-            add(index if available[index] else 3 * tick + index + 30, Act.APPEND, at, result, value=(len(operations),))
+            result = OperationResult.OK if available[index] else OperationResult.UNKNOWN
+            add(
+                index if available[index] else 3 * tick + index + 30,
+                OperationType.APPEND,
+                at,
+                result,
+                value=(len(operations),),
+            )
         for index in range(3):
             if not available[index]:
-                add(3 + index, Act.READ, at + 0.15, Result.FAILED, key="register")
+                add(3 + index, OperationType.READ, at + 0.15, OperationResult.FAILED, key="register")
             elif tick % 20:
-                add(3 + index, Act.READ, at + 0.15, Result.OK, key="register")
+                add(3 + index, OperationType.READ, at + 0.15, OperationResult.OK, key="register")
             else:
-                add(3 + index, Act.READ_LEDGER, at + 0.15, Result.OK, output=tuple(written))
+                add(3 + index, OperationType.READ_LEDGER, at + 0.15, OperationResult.OK, output=tuple(written))
     finals = tuple(
-        Operation(len(operations) + n, 6 + n, region, Act.READ_LEDGER, f"ledger of {name}", (), tuple(written),
-                  ENDED + n, ENDED + n + 0.5, Result.OK)
+        Operation(len(operations) + n, 6 + n, region, OperationType.READ_LEDGER, f"ledger of {name}", (),
+                  tuple(written), ENDED + n, ENDED + n + 0.5, OperationResult.OK)
         for n, region in enumerate(REGIONS)
     )  # fmt: skip
     pods = tuple(pod(region) for region in REGIONS)
@@ -88,33 +94,33 @@ def outage(
         origin=0.0,
         wall=1_800_000_000.0,
         events=tuple(
-            Event(milestone, at)
+            OutageEvent(milestone, at)
             for milestone, at in {
-                Moment.STEADY: STEADY,
-                Moment.BEGUN: BEGUN,
-                Moment.EFFECTIVE: EFFECTIVE,
-                Moment.HEALING: HEALING,
-                Moment.HEALED: HEALED,
-                Moment.WHOLE: WHOLE,
-                Moment.ENDED: ENDED,
+                Milestone.STEADY: STEADY,
+                Milestone.INJECTING: INJECTING,
+                Milestone.EFFECTIVE: EFFECTIVE,
+                Milestone.HEALING: HEALING,
+                Milestone.HEALED: HEALED,
+                Milestone.RECOVERED: RECOVERED,
+                Milestone.ENDED: ENDED,
             }.items()
         ),
         operations=tuple(operations),
         finals=finals,
         paths=tuple(
-            PathSample(float(at), a, b, not (partitioned and BEGUN < at < HEALED and (a in lost) != (b in lost)))
+            PathSample(float(at), a, b, not (partitioned and INJECTING < at < HEALED and (a in lost) != (b in lost)))
             for at in range(int(ENDED))
             for a in REGIONS
             for b in REGIONS
         ),
         readiness=tuple(
-            NodeSight(float(at), region, "cockroachdb-0", not (region in lost and EFFECTIVE + 8 < at < HEALED))
+            ReadinessSample(float(at), region, "cockroachdb-0", not (region in lost and EFFECTIVE + 8 < at < HEALED))
             for at in range(int(ENDED))
             for region in REGIONS
         ),
         before=pods,
         after=pods,
-        ends=(PodEnd(A, "cockroachdb-0", 1.5, 0, 60.0),) if mode is OutageMode.SHUTDOWN else (),
+        ends=(PodTermination(A, "cockroachdb-0", 1.5, 0, 60.0),) if mode is OutageMode.SHUTDOWN else (),
     )
     return replace(record, **changes)
 
@@ -125,12 +131,12 @@ def pod(region: str, uid: str = "1", restarts: int = 0, started: str = "2026-11-
     )
 
 
-def without(record: Outage, *milestones: Moment) -> Outage:
+def without(record: Outage, *milestones: Milestone) -> Outage:
     """Return the record without these milestones."""
     return replace(record, events=tuple(event for event in record.events if event.milestone not in milestones))
 
 
-def moved(record: Outage, milestone: Moment, at: float) -> Outage:
+def moved(record: Outage, milestone: Milestone, at: float) -> Outage:
     """Return the record with a milestone moved to `at`."""
     return replace(record, events=tuple(replace(e, at=at) if e.milestone is milestone else e for e in record.events))
 

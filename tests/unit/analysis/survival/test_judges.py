@@ -11,23 +11,23 @@ from analysis.core.fleet import OutageMode
 from analysis.core.verdict import Outcome
 from analysis.facts import Gap
 from analysis.facts.database import Placement, Replica, SurvivalGoal
-from analysis.facts.outage import Event, Moment, PathSample, PodEnd
-from analysis.history.operation import Act, Result
-from analysis.survival.availability import errors
+from analysis.facts.outage import Milestone, OutageEvent, PathSample, PodTermination
+from analysis.history.operation import OperationResult, OperationType
+from analysis.survival.availability import format_errors
 from analysis.survival.control_plane import judge_control_plane, judge_no_restarts, judge_routing
-from analysis.survival.downtime import timetable
-from analysis.survival.failover import judge_isolation, judge_pods_lost, judge_primary_lost, judge_served_elsewhere
-from analysis.survival.quorum import judge_no_split_brain, judge_pod_each, judge_two_regions
-from analysis.survival.recovery import judge_nothing_lost, judge_rejoin, judge_shutdown
+from analysis.survival.downtime import downtime_rows
+from analysis.survival.failover import judge_client_failover, judge_isolation, judge_pods_lost, judge_primary_lost
+from analysis.survival.quorum import judge_no_split_brain, judge_pod_loss_per_region, judge_two_regions
+from analysis.survival.recovery import judge_durability, judge_rejoin, judge_shutdown
 from tests.unit.analysis.survival.outage_samples import (
-    BEGUN,
     DATABASE,
     EFFECTIVE,
     FAILOVER,
     HEALED,
-    MEANWHILE,
+    INJECTING,
     PLAN,
     REGIONS,
+    UNTIL_HEALED,
     A,
     B,
     C,
@@ -73,9 +73,9 @@ def drop_operations(region, since=0.0, until=1000.0, op_type=None):
 def staged_recovery(resumed_at):
     """Build a two-region outage with regions restored at 50 s and 60 s, and service resuming at `resumed_at`."""
     both = outage(OutageMode.POWER, (A, B), downtime=dict.fromkeys(REGIONS, (10.2, resumed_at)))
-    times = {Moment.HEALED: 60.5, Moment.WHOLE: 63.0}
+    times = {Milestone.HEALED: 60.5, Milestone.RECOVERED: 63.0}
     events = [replace(event, at=times.get(event.milestone, event.at)) for event in both.events]
-    return replace(both, events=(*events, Event(Moment.REST, 60.0)))
+    return replace(both, events=(*events, OutageEvent(Milestone.HEALING_REMAINDER, 60.0)))
 
 
 def stall(region, since, until):
@@ -94,15 +94,15 @@ CASES = {
     "002": (judge_isolation, [ISOLATED]),
     "003": (judge_no_split_brain, [ISOLATED]),
     "004": (judge_rejoin, [ISOLATED, *IN_TURN, TWO]),
-    "005": (judge_nothing_lost, [ISOLATED, *IN_TURN, TWO]),
+    "005": (judge_durability, [ISOLATED, *IN_TURN, TWO]),
     "006": (lambda plan, outages: judge_two_regions(plan, outages, DATABASE), [TWO]),
-    "007": (lambda plan, outages: judge_pod_each(plan, outages, DATABASE), [EACH]),
+    "007": (lambda plan, outages: judge_pod_loss_per_region(plan, outages, DATABASE), [EACH]),
     "008": (judge_control_plane, [CONTROL_PLANE]),
     "009": (judge_routing, [ROUTING]),
     "010": (judge_no_restarts, [ISOLATED, *IN_TURN]),
     "011": (lambda plan, outages: judge_primary_lost(plan, outages, DATABASE), [ISOLATED]),
     "013": (judge_shutdown, [SHUTDOWN]),
-    "014": (judge_served_elsewhere, IN_TURN),
+    "014": (judge_client_failover, IN_TURN),
 }
 ALL_OUTAGES = [*IN_TURN, ISOLATED, TWO, EACH, CONTROL_PLANE, ROUTING, SHUTDOWN]
 
@@ -126,7 +126,7 @@ def test_no_outage_is_inconclusive(requirement):
 
 
 @pytest.mark.parametrize("requirement", CASES)
-@pytest.mark.parametrize("milestone", [Moment.STEADY, Moment.EFFECTIVE, Moment.HEALING, Moment.ENDED])
+@pytest.mark.parametrize("milestone", [Milestone.STEADY, Milestone.EFFECTIVE, Milestone.HEALING, Milestone.ENDED])
 def test_missing_milestone_is_inconclusive(requirement, milestone):
     if requirement == "013":
         return  # termination does not depend on the timeline
@@ -146,7 +146,7 @@ def test_history_gap_is_inconclusive(requirement):
 
 @pytest.mark.parametrize("requirement", ["001", "002", "008", "009", "011"])
 @pytest.mark.parametrize(
-    ("since", "until"), [(0, BEGUN), (14, 1000), (HEALED, 1000)], ids=["before", "during", "after"]
+    ("since", "until"), [(0, INJECTING), (14, 1000), (HEALED, 1000)], ids=["before", "during", "after"]
 )
 def test_idle_clients_are_not_met(requirement, since, until):
     judge, outages = CASES[requirement]
@@ -175,7 +175,7 @@ class TestFailover:
 
     def test_rto_exceeded(self, requirement):
         judge, outages = CASES[requirement]
-        slow = replace(outage(outages[0].mode, downtime={A: MEANWHILE, B: FAILOVER, C: (10.2, 43.0)}))
+        slow = replace(outage(outages[0].mode, downtime={A: UNTIL_HEALED, B: FAILOVER, C: (10.2, 43.0)}))
         verdict = judge(PLAN, [slow, *outages[1:]])
         assert verdict.outcome is VIOLATED
         assert f"writes in {C}" in verdict.observed or f"reads in {C}" in verdict.observed
@@ -192,20 +192,24 @@ class TestFailover:
 
     def test_early_healing_is_inconclusive(self, requirement):
         judge, outages = CASES[requirement]
-        unavailable = moved(outage(outages[0].mode, downtime=dict.fromkeys(REGIONS, NEVER)), Moment.HEALING, 30.0)
+        unavailable = moved(outage(outages[0].mode, downtime=dict.fromkeys(REGIONS, NEVER)), Milestone.HEALING, 30.0)
         assert judge(PLAN, [unavailable, *outages[1:]]).outcome is INCONCLUSIVE
 
 
 def test_healing_between_acks_is_not_downtime():
-    quiet = moved(outage(downtime={A: MEANWHILE}), Moment.HEALING, 49.99)
+    quiet = moved(outage(downtime={A: UNTIL_HEALED}), Milestone.HEALING, 49.99)
     assert judge_pods_lost(PLAN, [quiet, *IN_TURN[1:]]).outcome is MET
-    assert all(row.served and row.kept for row in timetable(PLAN, quiet) if row.region != A)
+    assert all(row.resumed and row.within_budget for row in downtime_rows(PLAN, quiet) if row.region != A)
 
 
 def test_precondition_failures_are_not_errors():
     declined = with_operations(
         IN_TURN[0],
-        lambda o: replace(o, result=Result.FAILED, message="mismatch", code="") if o.result is not Result.OK else o,
+        lambda o: (
+            replace(o, result=OperationResult.FAILED, message="mismatch", code="")
+            if o.result is not OperationResult.OK
+            else o
+        ),
     )
     assert "no client errors" in judge_pods_lost(PLAN, [declined]).observed
 
@@ -233,30 +237,30 @@ def test_precondition_failures_are_not_errors():
     ],
 )
 def test_error_categories(code, message, kind):
-    operation = replace(ISOLATED.operations[0], result=Result.FAILED, code=code, message=message)
-    assert errors([operation]) == f"{kind} 1"
+    operation = replace(ISOLATED.operations[0], result=OperationResult.FAILED, code=code, message=message)
+    assert format_errors([operation]) == f"{kind} 1"
 
 
 def test_downtime_rows():
-    rows = timetable(PLAN, ISOLATED)
+    rows = downtime_rows(PLAN, ISOLATED)
     assert [(row.region, row.work.value) for row in rows] == [(r, w) for r in REGIONS for w in ("reads", "writes")]
     lost, other = rows[1], rows[3]
-    assert (lost.budget, lost.served, lost.kept) == (None, False, True)
-    assert (other.budget, other.served, other.kept) == (30.0, True, True)
-    assert other.gap == pytest.approx(4.0, abs=0.5)
-    assert other.rejoined == pytest.approx(2.0)
+    assert (lost.budget, lost.resumed, lost.within_budget) == (None, False, True)
+    assert (other.budget, other.resumed, other.within_budget) == (30.0, True, True)
+    assert other.downtime == pytest.approx(4.0, abs=0.5)
+    assert other.rejoin_time == pytest.approx(2.0)
     assert other.errors == "57P01 7"
-    assert not any(row.kept for row in timetable(with_budgets(rto=2), ISOLATED) if row.region == B)
-    assert timetable(PLAN, without(ISOLATED, Moment.HEALING)) == ()
+    assert not any(row.within_budget for row in downtime_rows(with_budgets(rto=2), ISOLATED) if row.region == B)
+    assert downtime_rows(PLAN, without(ISOLATED, Milestone.HEALING)) == ()
 
 
 def test_hitless_modes_use_stall_budget():
-    downtime = dict.fromkeys(REGIONS, (BEGUN, BEGUN + 5))
+    downtime = dict.fromkeys(REGIONS, (INJECTING, INJECTING + 5))
     for mode, bound in ((OutageMode.CONTROL_PLANE, (B, C)), (OutageMode.ROUTING, REGIONS)):
-        rows = [row for row in timetable(PLAN, outage(mode, downtime=downtime)) if row.budget is not None]
+        rows = [row for row in downtime_rows(PLAN, outage(mode, downtime=downtime)) if row.budget is not None]
         assert {row.region for row in rows} == set(bound)
-        assert {(row.budget, row.kept) for row in rows} == {(2.0, False)}
-        assert all(row.kept for row in timetable(PLAN, outage(mode, downtime={})))
+        assert {(row.budget, row.within_budget) for row in rows} == {(2.0, False)}
+        assert all(row.within_budget for row in downtime_rows(PLAN, outage(mode, downtime={})))
 
 
 def test_every_region_must_be_lost_in_turn():
@@ -269,8 +273,8 @@ def test_read_downtime_alone_violates():
     record = with_operations(
         IN_TURN[0],
         lambda operation: (
-            replace(operation, result=Result.FAILED, output=(), code="58C00")
-            if operation.op_type in (Act.READ, Act.READ_LEDGER)
+            replace(operation, result=OperationResult.FAILED, output=(), code="58C00")
+            if operation.op_type in (OperationType.READ, OperationType.READ_LEDGER)
             and operation.region == B
             and 10 < operation.invoked < 45
             else operation
@@ -291,8 +295,8 @@ class TestSplitBrain:
 
     def test_allows_write_acknowledged_after_healing(self):
         def hang(operation):
-            if operation.region == A and operation.op_type is Act.APPEND and 30 < operation.invoked < 30.6:
-                return replace(operation, result=Result.OK, completed=51.0)
+            if operation.region == A and operation.op_type is OperationType.APPEND and 30 < operation.invoked < 30.6:
+                return replace(operation, result=OperationResult.OK, completed=51.0)
             return operation
 
         assert judge_no_split_brain(PLAN, [with_operations(ISOLATED, hang)]).outcome is MET
@@ -308,10 +312,10 @@ class TestSplitBrain:
         assert judge_no_split_brain(PLAN, [idle]).outcome is INCONCLUSIVE
 
     def test_no_baseline(self):
-        idle = with_operations(ISOLATED, drop_operations(A, 0, BEGUN))
+        idle = with_operations(ISOLATED, drop_operations(A, 0, INJECTING))
         assert judge_no_split_brain(PLAN, [idle]).outcome is INCONCLUSIVE
 
-    @pytest.mark.parametrize(("since", "until"), [(0, BEGUN), (EFFECTIVE, HEALED)])
+    @pytest.mark.parametrize(("since", "until"), [(0, INJECTING), (EFFECTIVE, HEALED)])
     def test_readiness_not_sampled(self, since, until):
         unsampled = replace(ISOLATED, readiness=tuple(s for s in ISOLATED.readiness if not since <= s.at < until))
         assert judge_no_split_brain(PLAN, [unsampled]).outcome is INCONCLUSIVE
@@ -319,20 +323,20 @@ class TestSplitBrain:
 
 class TestRejoin:
     def test_budget_exceeded(self):
-        late = without(ISOLATED, Moment.WHOLE)
+        late = without(ISOLATED, Milestone.RECOVERED)
         assert judge_rejoin(with_budgets(rejoin=10), [late]).outcome is VIOLATED
         assert judge_rejoin(with_budgets(rejoin=1), [ISOLATED]).outcome is VIOLATED
 
     def test_no_rejoin_after_shutdown(self):
-        unrecovered = without(outage(OutageMode.SHUTDOWN), Moment.WHOLE)
+        unrecovered = without(outage(OutageMode.SHUTDOWN), Milestone.RECOVERED)
         assert judge_rejoin(with_budgets(rejoin=10), [ISOLATED, unrecovered]).outcome is VIOLATED
 
     def test_observation_too_short(self):
-        assert judge_rejoin(PLAN, [without(ISOLATED, Moment.WHOLE)]).outcome is INCONCLUSIVE
+        assert judge_rejoin(PLAN, [without(ISOLATED, Milestone.RECOVERED)]).outcome is INCONCLUSIVE
 
     def test_budget_exceeded_without_final_reads(self):
         unreadable = Gap("", "final reads", "session is read-only", ("finals",))
-        broken = replace(without(ISOLATED, Moment.WHOLE), gaps=(unreadable,))
+        broken = replace(without(ISOLATED, Milestone.RECOVERED), gaps=(unreadable,))
         assert judge_rejoin(with_budgets(rejoin=1), [broken]).outcome is VIOLATED
 
     def test_divergent_regions(self):
@@ -348,7 +352,7 @@ class TestRejoin:
         assert judge_rejoin(PLAN, [idle]).outcome is INCONCLUSIVE
 
     def test_stall_during_rejoin(self):
-        stalled = outage(OutageMode.ISOLATION, downtime={A: MEANWHILE, B: (50.5, 56.0)})
+        stalled = outage(OutageMode.ISOLATION, downtime={A: UNTIL_HEALED, B: (50.5, 56.0)})
         verdict = judge_rejoin(PLAN, [stalled])
         assert verdict.outcome is MET
         assert any("stalled for" in warning for warning in verdict.warnings)
@@ -360,7 +364,7 @@ class TestDurability:
         return replace(record, finals=tuple(replace(final, output=final.output[count:]) for final in record.finals))
 
     def test_lost_write(self):
-        verdict = judge_nothing_lost(PLAN, [*IN_TURN, self.lose(ISOLATED)])
+        verdict = judge_durability(PLAN, [*IN_TURN, self.lose(ISOLATED)])
         assert verdict.outcome is VIOLATED
         assert "acknowledged" in verdict.observed
         assert "lost write" in verdict.observed
@@ -370,17 +374,19 @@ class TestDurability:
         rereads = [replace(final, output=final.output[3:]) for final in first.finals]
         later = [replace(f, invoked=f.invoked + 100, completed=f.completed + 100) for f in rereads]
         second = replace(others[0], rereads=tuple(later))
-        assert judge_nothing_lost(PLAN, [first, others[0]]).outcome is MET
-        verdict = judge_nothing_lost(PLAN, [first, second])
+        assert judge_durability(PLAN, [first, others[0]]).outcome is MET
+        verdict = judge_durability(PLAN, [first, second])
         assert verdict.outcome is VIOLATED
         assert {finding.subject for finding in verdict.findings} == {f"{first.name}: lost write"}
 
     def test_no_final_read(self):
-        assert judge_nothing_lost(PLAN, [replace(ISOLATED, finals=())]).outcome is INCONCLUSIVE
+        assert judge_durability(PLAN, [replace(ISOLATED, finals=())]).outcome is INCONCLUSIVE
 
     def test_no_writes(self):
-        idle = with_operations(ISOLATED, lambda operation: None if operation.op_type is Act.APPEND else operation)
-        assert judge_nothing_lost(PLAN, [idle]).outcome is not MET
+        idle = with_operations(
+            ISOLATED, lambda operation: None if operation.op_type is OperationType.APPEND else operation
+        )
+        assert judge_durability(PLAN, [idle]).outcome is not MET
 
 
 class TestTwoRegions:
@@ -393,7 +399,7 @@ class TestTwoRegions:
         assert judge_two_regions(PLAN, [late], DATABASE).outcome is INCONCLUSIVE
 
     def test_write_without_quorum(self):
-        sample = outage(OutageMode.POWER, (A, B), downtime={A: MEANWHILE, B: MEANWHILE})
+        sample = outage(OutageMode.POWER, (A, B), downtime={A: UNTIL_HEALED, B: UNTIL_HEALED})
         verdict = judge_two_regions(PLAN, [sample], DATABASE)
         assert verdict.outcome is VIOLATED
         assert f"writes in {C}" in verdict.observed
@@ -424,7 +430,7 @@ class TestTwoRegions:
         replicas = tuple(Replica(f"{number}", region, True) for number, region in enumerate(voters))
         placement = (Placement("range 1", "meta", replicas, system=True),) if voters else ()
         database = replace(DATABASE, engine="cockroachdb", placement=placement)
-        served = outage(OutageMode.POWER, (A, B), downtime={A: MEANWHILE, B: MEANWHILE})
+        served = outage(OutageMode.POWER, (A, B), downtime={A: UNTIL_HEALED, B: UNTIL_HEALED})
         assert judge_two_regions(plan, [served], database).outcome is outcome
 
 
@@ -444,22 +450,22 @@ class TestPodOfEachRegion:
 
     def test_rto_applies_with_quorum(self):
         kept = self.placed(f"{A}-0", f"{B}-1", f"{C}-2")
-        assert judge_pod_each(with_budgets(rto=15), [EACH], kept).outcome is MET
-        assert judge_pod_each(with_budgets(rto=5), [EACH], kept).outcome is VIOLATED
+        assert judge_pod_loss_per_region(with_budgets(rto=15), [EACH], kept).outcome is MET
+        assert judge_pod_loss_per_region(with_budgets(rto=5), [EACH], kept).outcome is VIOLATED
 
     def test_rejoin_budget_applies_without_quorum(self):
         lost = self.placed(f"{A}-0", f"{B}-0", f"{C}-2")
-        verdict = judge_pod_each(with_budgets(rto=5, rejoin=15), [EACH], lost)
+        verdict = judge_pod_loss_per_region(with_budgets(rto=5, rejoin=15), [EACH], lost)
         assert verdict.outcome is MET
         assert "range 1 of system" in verdict.observed
-        assert judge_pod_each(with_budgets(rejoin=5), [EACH], lost).outcome is VIOLATED
+        assert judge_pod_loss_per_region(with_budgets(rejoin=5), [EACH], lost).outcome is VIOLATED
 
     def test_unknown_placement(self):
-        assert judge_pod_each(PLAN, [EACH], replace(DATABASE, placement=())).outcome is INCONCLUSIVE
+        assert judge_pod_loss_per_region(PLAN, [EACH], replace(DATABASE, placement=())).outcome is INCONCLUSIVE
 
     def test_data_loss(self):
         lost = replace(EACH, finals=tuple(replace(final, output=final.output[:-1]) for final in EACH.finals))
-        assert judge_pod_each(PLAN, [lost], DATABASE).outcome is VIOLATED
+        assert judge_pod_loss_per_region(PLAN, [lost], DATABASE).outcome is VIOLATED
 
 
 @pytest.mark.parametrize(("judge", "record"), [(judge_control_plane, CONTROL_PLANE), (judge_routing, ROUTING)])
@@ -471,10 +477,10 @@ class TestControlPlanes:
         assert "stalled for" in verdict.observed
 
     def test_allows_short_idle_period(self, judge, record):
-        assert judge(PLAN, [with_operations(record, drop_operations(B, 20, 21.5, Act.READ))]).outcome is MET
+        assert judge(PLAN, [with_operations(record, drop_operations(B, 20, 21.5, OperationType.READ))]).outcome is MET
 
     def test_repeated_failures_count_as_stall(self, judge, record):
-        refused = {"result": Result.FAILED, "code": "40001"}
+        refused = {"result": OperationResult.FAILED, "code": "40001"}
         failing = with_operations(
             record, lambda o: replace(o, **refused) if o.region == B and 20 < o.invoked < 25 else o
         )
@@ -488,7 +494,9 @@ class TestControlPlanes:
     def test_broken_session(self, judge, record):
         broken = with_operations(
             record,
-            lambda o: replace(o, result=Result.UNKNOWN, code="08006") if o.invoked == 20.0 and o.region == B else o,
+            lambda o: (
+                replace(o, result=OperationResult.UNKNOWN, code="08006") if o.invoked == 20.0 and o.region == B else o
+            ),
         )
         verdict = judge(PLAN, [broken])
         assert verdict.outcome is VIOLATED
@@ -504,14 +512,14 @@ class TestControlPlanes:
 
     def test_allows_precondition_failures(self, judge, record):
         fields = {
-            "op_type": Act.COMPARE_AND_SET,
+            "op_type": OperationType.COMPARE_AND_SET,
             "key": "r",
             "value": (1, 2),
-            "result": Result.FAILED,
+            "result": OperationResult.FAILED,
             "message": "mismatch",
         }
         declined = with_operations(
-            record, lambda o: replace(o, **fields) if o.op_type is Act.READ and not int(o.invoked) % 4 else o
+            record, lambda o: replace(o, **fields) if o.op_type is OperationType.READ and not int(o.invoked) % 4 else o
         )
         assert judge(PLAN, [declined]).outcome is MET
 
@@ -558,19 +566,19 @@ class TestPrimaryRegion:
     )
     def test_cockroachdb_survival_goal(self, goals, accepts, outcome):
         plan = replace(PLAN, database=replace(PLAN.database, must_survive=("bank",)))
-        database = replace(DATABASE, engine="cockroachdb", synchronous=None, goals=goals, accepts_region=accepts)
+        database = replace(DATABASE, engine="cockroachdb", synchronous=None, goals=goals, accepts_region_goal=accepts)
         assert judge_primary_lost(plan, [ISOLATED], database).outcome is outcome
 
 
 @pytest.mark.parametrize(
     ("end", "outcome"),
     [
-        (PodEnd(A, "cockroachdb-0", 1.5, 0, 60.0), MET),
-        (PodEnd(A, "cockroachdb-0", 1.5, 1, 60.0), VIOLATED),
-        (PodEnd(A, "cockroachdb-0", 60.5, 137, 60.0), VIOLATED),
-        (PodEnd(A, "cockroachdb-0", None, None, 60.0), INCONCLUSIVE),
-        (PodEnd(A, "cockroachdb-0", 2.0, None, 60.0), INCONCLUSIVE),
-        (PodEnd(A, "cockroachdb-0", 0.5, None, 0.0), VIOLATED),
+        (PodTermination(A, "cockroachdb-0", 1.5, 0, 60.0), MET),
+        (PodTermination(A, "cockroachdb-0", 1.5, 1, 60.0), VIOLATED),
+        (PodTermination(A, "cockroachdb-0", 60.5, 137, 60.0), VIOLATED),
+        (PodTermination(A, "cockroachdb-0", None, None, 60.0), INCONCLUSIVE),
+        (PodTermination(A, "cockroachdb-0", 2.0, None, 60.0), INCONCLUSIVE),
+        (PodTermination(A, "cockroachdb-0", 0.5, None, 0.0), VIOLATED),
     ],
 )
 def test_pod_termination(end, outcome):
@@ -585,10 +593,10 @@ def test_shutdown_ignores_other_modes():
 class TestClientFailover:
     def test_no_failover(self):
         sample = [outage(lost=(region,)) for region in REGIONS]
-        verdict = judge_served_elsewhere(PLAN, sample)
+        verdict = judge_client_failover(PLAN, sample)
         assert verdict.outcome is VIOLATED
         assert len(verdict.findings) == 6
 
     def test_no_operation_attempted(self):
         idle = [with_operations(IN_TURN[0], drop_operations(A, EFFECTIVE, HEALED)), *IN_TURN[1:]]
-        assert judge_served_elsewhere(PLAN, idle).outcome is INCONCLUSIVE
+        assert judge_client_failover(PLAN, idle).outcome is INCONCLUSIVE

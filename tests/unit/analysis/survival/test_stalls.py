@@ -4,14 +4,25 @@ from __future__ import annotations
 
 import pytest
 
-from analysis.history.operation import Act, Operation, Result
-from analysis.survival.stalls import longest_silence, longest_wait
+from analysis.history.operation import Operation, OperationResult, OperationType
+from analysis.survival.stalls import longest_idle, longest_stall
 
 
 def build_history(*operations):
     """Build operations from (invoked, completed, acknowledged), sorted by completion."""
     history = [
-        Operation(n, n, "east", Act.READ, "r", (), (), invoked, completed, Result.OK if ok else Result.FAILED)
+        Operation(
+            n,
+            n,
+            "east",
+            OperationType.READ,
+            "r",
+            (),
+            (),
+            invoked,
+            completed,
+            OperationResult.OK if ok else OperationResult.FAILED,
+        )
         for n, (invoked, completed, ok) in enumerate(operations)
     ]
     return sorted(history, key=lambda operation: operation.completed)
@@ -30,7 +41,7 @@ def build_history(*operations):
     ],
 )
 def test_longest_stall(operations, stall):
-    assert longest_wait(build_history(*operations), 0, 10) == pytest.approx(stall)
+    assert longest_stall(build_history(*operations), 0, 10) == pytest.approx(stall)
 
 
 @pytest.mark.parametrize(
@@ -44,4 +55,4 @@ def test_longest_stall(operations, stall):
     ],
 )
 def test_longest_idle(operations, idle):
-    assert longest_silence(build_history(*operations), 0, 10) == pytest.approx(idle)
+    assert longest_idle(build_history(*operations), 0, 10) == pytest.approx(idle)

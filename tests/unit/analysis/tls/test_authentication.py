@@ -6,16 +6,16 @@ from datetime import timedelta
 import pytest
 
 from analysis.core.verdict import Outcome
-from analysis.facts import Attempt, DatabaseDoor, Gap
+from analysis.facts import DatabasePort, Gap, LoginKind
 from analysis.tls.authentication import (
-    covers,
+    chains_to,
     judge_console,
     judge_credentials,
-    judge_demonstration_users,
+    judge_demo_users,
     judge_foreign_node,
     judge_names_served,
     judge_plaintext,
-    leads_to,
+    matches_hostname,
 )
 from tests.unit.analysis.tls.tls_world import (
     AT,
@@ -25,17 +25,17 @@ from tests.unit.analysis.tls.tls_world import (
     PLAN,
     certificate,
     change,
+    conforming_tls,
     digest,
-    perfect_tls,
     without,
 )
 
 JUDGE_BY_ATTEMPT = {
-    Attempt.PLAINTEXT: judge_plaintext,
-    Attempt.WITHOUT_CREDENTIALS: judge_credentials,
-    Attempt.FOREIGN_CERTIFICATE: judge_credentials,
-    Attempt.PUBLISHED_PASSWORD: judge_demonstration_users,
-    Attempt.FOREIGN_NODE: judge_foreign_node,
+    LoginKind.PLAINTEXT: judge_plaintext,
+    LoginKind.WITHOUT_CREDENTIALS: judge_credentials,
+    LoginKind.FOREIGN_CERTIFICATE: judge_credentials,
+    LoginKind.PUBLISHED_PASSWORD: judge_demo_users,
+    LoginKind.FOREIGN_NODE: judge_foreign_node,
 }
 JUDGES = (*dict.fromkeys(JUDGE_BY_ATTEMPT.values()), judge_console, judge_names_served)
 LOGIN_JUDGES = tuple(dict.fromkeys(JUDGE_BY_ATTEMPT.values()))
@@ -46,32 +46,32 @@ def outcome(judge, tls):
 
 
 def console(fact):
-    return fact.door is DatabaseDoor.CONSOLE
+    return fact.port is DatabasePort.CONSOLE
 
 
 @pytest.mark.parametrize("judge", JUDGES)
 def test_conforming_facts_are_met(judge):
-    assert outcome(judge, perfect_tls()) is Outcome.MET
+    assert outcome(judge, conforming_tls()) is Outcome.MET
 
 
 @pytest.mark.parametrize("judge", JUDGES)
 def test_empty_facts_are_inconclusive(judge):
-    assert outcome(judge, replace(perfect_tls(), presented=(), logins=())) is Outcome.INCONCLUSIVE
+    assert outcome(judge, replace(conforming_tls(), presented=(), logins=())) is Outcome.INCONCLUSIVE
 
 
 @pytest.mark.parametrize("judge", JUDGES)
 def test_region_without_probe_is_inconclusive(judge):
     gap = Gap(EAST, "a probe", "no probe pod is running", ("presented", "logins"))
-    assert outcome(judge, replace(perfect_tls(), gaps=(gap,))) is Outcome.INCONCLUSIVE
+    assert outcome(judge, replace(conforming_tls(), gaps=(gap,))) is Outcome.INCONCLUSIVE
 
 
 @pytest.mark.parametrize("attempt", JUDGE_BY_ATTEMPT)
 def test_one_accepted_login_is_violated(attempt):
     tls = change(
-        perfect_tls(),
+        conforming_tls(),
         "logins",
         lambda login: (
-            (login.attempt, login.source, login.region, login.door) == (attempt, OTHER, EAST, DatabaseDoor.SQL)
+            (login.attempt, login.source, login.region, login.port) == (attempt, OTHER, EAST, DatabasePort.SQL)
         ),
         accepted=True,
     )
@@ -84,65 +84,67 @@ def test_one_accepted_login_is_violated(attempt):
 
 @pytest.mark.parametrize("attempt", JUDGE_BY_ATTEMPT)
 def test_undetermined_attempt_is_inconclusive(attempt):
-    tls = change(perfect_tls(), "logins", lambda login: login.attempt is attempt, accepted=None, detail="dropped")
+    tls = change(conforming_tls(), "logins", lambda login: login.attempt is attempt, accepted=None, detail="dropped")
     assert outcome(JUDGE_BY_ATTEMPT[attempt], tls) is Outcome.INCONCLUSIVE
 
 
 @pytest.mark.parametrize("judge", LOGIN_JUDGES)
 @pytest.mark.parametrize("accepted", [False, None])
 def test_failed_control_is_inconclusive(judge, accepted):
-    where = lambda login: login.attempt is Attempt.AUTHORIZED and login.region == EAST  # noqa: E731
-    assert outcome(judge, change(perfect_tls(), "logins", where, accepted=accepted)) is Outcome.INCONCLUSIVE
+    where = lambda login: login.attempt is LoginKind.AUTHORIZED and login.region == EAST  # noqa: E731
+    assert outcome(judge, change(conforming_tls(), "logins", where, accepted=accepted)) is Outcome.INCONCLUSIVE
 
 
 @pytest.mark.parametrize("judge", LOGIN_JUDGES)
 def test_missing_control_is_inconclusive(judge):
-    tls = without(perfect_tls(), "logins", lambda login: login.attempt is Attempt.AUTHORIZED)
+    tls = without(conforming_tls(), "logins", lambda login: login.attempt is LoginKind.AUTHORIZED)
     assert outcome(judge, tls) is Outcome.INCONCLUSIVE
 
 
 def test_violation_needs_no_control():
-    tls = without(perfect_tls(), "logins", lambda login: login.attempt is Attempt.AUTHORIZED)
-    tls = change(tls, "logins", lambda login: login.attempt is Attempt.PLAINTEXT, accepted=True)
+    tls = without(conforming_tls(), "logins", lambda login: login.attempt is LoginKind.AUTHORIZED)
+    tls = change(tls, "logins", lambda login: login.attempt is LoginKind.PLAINTEXT, accepted=True)
     assert outcome(judge_plaintext, tls) is Outcome.VIOLATED
 
 
 def test_console_with_untrusted_ca():
     foreign = certificate("node", owner="foreign", names=NODES[EAST].names, issuer="another")
     tls = change(
-        perfect_tls(), "presented", lambda s: console(s) and s.region == EAST, chain=(foreign,), verified=False
+        conforming_tls(), "presented", lambda s: console(s) and s.region == EAST, chain=(foreign,), verified=False
     )
     assert outcome(judge_console, tls) is Outcome.VIOLATED
     assert outcome(judge_names_served, tls) is Outcome.MET
 
 
 def test_console_without_tls():
-    tls = change(perfect_tls(), "presented", console, chain=(), verified=False, detail="wrong version number")
+    tls = change(conforming_tls(), "presented", console, chain=(), verified=False, detail="wrong version number")
     assert outcome(judge_console, tls) is Outcome.VIOLATED
 
 
 def test_console_serves_plain_http():
-    tls = change(perfect_tls(), "logins", console, accepted=True, detail="HTTP/1.1 200 OK")
+    tls = change(conforming_tls(), "logins", console, accepted=True, detail="HTTP/1.1 200 OK")
     assert outcome(judge_console, tls) is Outcome.VIOLATED
 
 
 def test_unreachable_console_is_inconclusive():
-    tls = change(perfect_tls(), "presented", console, chain=(), verified=None, detail="TCP refused")
+    tls = change(conforming_tls(), "presented", console, chain=(), verified=None, detail="TCP refused")
     assert outcome(judge_console, tls) is Outcome.INCONCLUSIVE
 
 
-@pytest.mark.parametrize("port", DatabaseDoor)
+@pytest.mark.parametrize("port", DatabasePort)
 def test_reports_hostname_mismatch(port):
     served = replace(NODES[EAST], names=("localhost", f"cockroachdb-0.{EAST}.svc.cluster.local"))
-    where = lambda handshake: handshake.region == EAST and handshake.door is port  # noqa: E731
-    tls = change(perfect_tls(), "presented", where, chain=(served,), verified=False)
+    where = lambda handshake: handshake.region == EAST and handshake.port is port  # noqa: E731
+    tls = change(conforming_tls(), "presented", where, chain=(served,), verified=False)
     verdict = judge_names_served(PLAN, tls)
     assert verdict.outcome is Outcome.VIOLATED
     assert port.value in verdict.findings[0].subject.lower()
 
 
 def test_reports_unexplained_verification_failure():
-    tls = change(perfect_tls(), "presented", lambda s: bool(s.verified), verified=False, detail="unsupported purpose")
+    tls = change(
+        conforming_tls(), "presented", lambda s: bool(s.verified), verified=False, detail="unsupported purpose"
+    )
     assert outcome(judge_names_served, tls) is Outcome.VIOLATED
 
 
@@ -152,7 +154,7 @@ def test_reports_unexplained_verification_failure():
 )
 def test_other_defects_are_not_hostname_errors(fields):
     served = replace(NODES[EAST], **fields)
-    tls = change(perfect_tls(), "presented", lambda s: s.region == EAST, chain=(served,), verified=False)
+    tls = change(conforming_tls(), "presented", lambda s: s.region == EAST, chain=(served,), verified=False)
     assert outcome(judge_names_served, tls) is Outcome.MET
 
 
@@ -168,12 +170,12 @@ def test_other_defects_are_not_hostname_errors(fields):
 )
 def test_wildcard_matches_one_label(name, covered):
     served = certificate("node", owner="x", names=("localhost", "*.cockroachdb.east.svc.cluster.local"))
-    assert covers(served, name) is covered
+    assert matches_hostname(served, name) is covered
 
 
 def test_chain_uses_presented_intermediates():
     intermediate = certificate("intermediate", owner="intermediate", is_ca=True)
     leaf = certificate("node", owner="leaf", issuer="intermediate")
-    assert leads_to((leaf, intermediate), {digest("ca")})
-    assert not leads_to((leaf,), {digest("ca")})
-    assert not leads_to((certificate("ca", owner="own", issuer="own"),), {digest("ca")})
+    assert chains_to((leaf, intermediate), {digest("ca")})
+    assert not chains_to((leaf,), {digest("ca")})
+    assert not chains_to((certificate("ca", owner="own", issuer="own"),), {digest("ca")})

@@ -8,11 +8,11 @@ import pytest
 from analysis.core.verdict import Outcome
 from analysis.facts import Gap, SecretEntry
 from analysis.tls.certificates import (
-    judge_authority_key,
+    judge_ca_bundles,
+    judge_ca_key,
     judge_key_modes,
-    judge_one_authority,
-    judge_own_certificates,
-    judge_planned_names,
+    judge_node_sans,
+    judge_regional_certificates,
     judge_root_key,
     judge_secrets,
     judge_subjects,
@@ -29,18 +29,18 @@ from tests.unit.analysis.tls.tls_world import (
     ROOT,
     certificate,
     change,
+    conforming_tls,
     digest,
-    perfect_tls,
     serve,
     without,
 )
 
 JUDGES = (
-    judge_authority_key,
+    judge_ca_key,
     judge_key_modes,
-    judge_one_authority,
-    judge_own_certificates,
-    judge_planned_names,
+    judge_ca_bundles,
+    judge_regional_certificates,
+    judge_node_sans,
     judge_root_key,
     judge_secrets,
     judge_subjects,
@@ -65,155 +65,155 @@ def at(region, entry, secret=NODE_SECRET):
 
 @pytest.mark.parametrize("judge", JUDGES)
 def test_conforming_facts_are_met(judge):
-    assert verdict_of(judge, perfect_tls()).outcome is Outcome.MET
+    assert verdict_of(judge, conforming_tls()).outcome is Outcome.MET
 
 
 @pytest.mark.parametrize("judge", JUDGES)
 def test_empty_facts_are_never_met(judge):
-    empty = replace(perfect_tls(), secrets=(), files=(), presented=(), gaps=(Gap(EAST, "all", "forbidden"),))
+    empty = replace(conforming_tls(), secrets=(), files=(), presented=(), gaps=(Gap(EAST, "all", "forbidden"),))
     assert verdict_of(judge, empty).outcome is not Outcome.MET
 
 
 @pytest.mark.parametrize("judge", [judge for judge in JUDGES if judge is not judge_key_modes])
 def test_forbidden_secrets_are_inconclusive(judge):
-    tls = without(perfect_tls(), "secrets", lambda entry: entry.region == EAST)
+    tls = without(conforming_tls(), "secrets", lambda entry: entry.region == EAST)
     gap = Gap(EAST, "Secrets", "403: forbidden", ("secrets",))
     assert verdict_of(judge, replace(tls, gaps=(gap,))).outcome is Outcome.INCONCLUSIVE
 
 
-@pytest.mark.parametrize("judge", [judge_authority_key, judge_key_modes, judge_root_key])
+@pytest.mark.parametrize("judge", [judge_ca_key, judge_key_modes, judge_root_key])
 def test_missing_files_are_inconclusive(judge):
-    tls = without(perfect_tls(), "files", lambda file: file.region == EAST)
+    tls = without(conforming_tls(), "files", lambda file: file.region == EAST)
     assert verdict_of(judge, tls).outcome is Outcome.INCONCLUSIVE
 
 
 @pytest.mark.parametrize("secret", [NODE_SECRET, CLIENT_SECRET])
 def test_reports_different_ca(secret):
     foreign = certificate("ca", owner="another", is_ca=True)
-    tls = change(perfect_tls(), "secrets", at(OTHER, "ca.crt", secret), certificates=(foreign,))
-    assert OTHER in violated(judge_one_authority, tls)
+    tls = change(conforming_tls(), "secrets", at(OTHER, "ca.crt", secret), certificates=(foreign,))
+    assert OTHER in violated(judge_ca_bundles, tls)
 
 
 def test_allows_planned_ca_rotation():
-    both = (*perfect_tls().authorities, certificate("ca", owner="next", is_ca=True))
-    tls = change(perfect_tls(), "secrets", lambda entry: entry.entry == "ca.crt", certificates=both)
-    assert verdict_of(judge_one_authority, replace(tls, authorities=both)).outcome is Outcome.MET
-    assert verdict_of(judge_one_authority, tls).outcome is Outcome.VIOLATED
+    both = (*conforming_tls().trusted_cas, certificate("ca", owner="next", is_ca=True))
+    tls = change(conforming_tls(), "secrets", lambda entry: entry.entry == "ca.crt", certificates=both)
+    assert verdict_of(judge_ca_bundles, replace(tls, trusted_cas=both)).outcome is Outcome.MET
+    assert verdict_of(judge_ca_bundles, tls).outcome is Outcome.VIOLATED
 
 
 @pytest.mark.parametrize("name", NODES[EAST].names)
 def test_a_planned_name_is_missing(name):
     incomplete = replace(NODES[EAST], names=tuple(other for other in NODES[EAST].names if other != name))
-    assert f"{name} missing" in violated(judge_planned_names, serve(perfect_tls(), EAST, incomplete))
+    assert f"{name} missing" in violated(judge_node_sans, serve(conforming_tls(), EAST, incomplete))
 
 
 def test_the_loopback_address_is_missing():
     incomplete = replace(NODES[EAST], addresses=())
-    assert "127.0.0.1 missing" in violated(judge_planned_names, serve(perfect_tls(), EAST, incomplete))
+    assert "127.0.0.1 missing" in violated(judge_node_sans, serve(conforming_tls(), EAST, incomplete))
 
 
 def test_checks_served_certificate():
     old = replace(NODES[EAST], fingerprint="old", names=("localhost",))
-    tls = change(perfect_tls(), "presented", lambda handshake: handshake.region == EAST, chain=(old,))
-    assert "served by" in violated(judge_planned_names, tls)
+    tls = change(conforming_tls(), "presented", lambda handshake: handshake.region == EAST, chain=(old,))
+    assert "served by" in violated(judge_node_sans, tls)
 
 
 def test_reports_shared_key():
     shared = replace(NODES[OTHER], key=NODES[EAST].key)
-    assert "shared key" in violated(judge_own_certificates, serve(perfect_tls(), OTHER, shared))
+    assert "shared key" in violated(judge_regional_certificates, serve(conforming_tls(), OTHER, shared))
 
 
 def test_reports_sans_of_other_region():
     overbroad = replace(NODES[EAST], names=(*NODES[EAST].names, *NODES[OTHER].names))
-    assert f".{OTHER}." in violated(judge_own_certificates, serve(perfect_tls(), EAST, overbroad))
+    assert f".{OTHER}." in violated(judge_regional_certificates, serve(conforming_tls(), EAST, overbroad))
 
 
 def test_reports_successful_impersonation():
-    foreign_name = PLAN.database.pod_name(OTHER, "cockroachdb-0")
+    foreign_name = PLAN.database.pod_fqdn(OTHER, "cockroachdb-0")
     tls = change(
-        perfect_tls(),
+        conforming_tls(),
         "presented",
         lambda handshake: (handshake.region, handshake.source, handshake.name) == (EAST, OTHER, foreign_name),
         verified=True,
     )
-    assert "verified as" in violated(judge_own_certificates, tls)
+    assert "verified as" in violated(judge_regional_certificates, tls)
 
 
 def test_impersonation_without_handshake_is_inconclusive():
-    tls = change(perfect_tls(), "presented", lambda handshake: not handshake.verified, verified=None, chain=())
-    assert verdict_of(judge_own_certificates, tls).outcome is Outcome.INCONCLUSIVE
+    tls = change(conforming_tls(), "presented", lambda handshake: not handshake.verified, verified=None, chain=())
+    assert verdict_of(judge_regional_certificates, tls).outcome is Outcome.INCONCLUSIVE
 
 
 @pytest.mark.parametrize("fields", [{"subject": "cockroach"}, {"server": False}, {"client": False}])
 def test_reports_wrong_node_subject_or_usage(fields):
-    tls = serve(perfect_tls(), EAST, replace(NODES[EAST], **fields))
+    tls = serve(conforming_tls(), EAST, replace(NODES[EAST], **fields))
     assert "node.crt" in violated(judge_subjects, tls)
 
 
 @pytest.mark.parametrize("fields", [{"subject": "admin"}, {"client": False}])
 def test_reports_wrong_client_subject_or_usage(fields):
     where = at(EAST, "client.root.crt", CLIENT_SECRET)
-    tls = change(perfect_tls(), "secrets", where, certificates=(replace(ROOT, **fields),))
+    tls = change(conforming_tls(), "secrets", where, certificates=(replace(ROOT, **fields),))
     assert "client.root.crt" in violated(judge_subjects, tls)
 
 
 def test_the_consoles_own_certificate_may_have_any_subject():
     console = replace(NODES[EAST], subject="console", client=False)
     entry = SecretEntry(EAST, EAST, NODE_SECRET, "ui.crt", (console,), "")
-    tls = replace(perfect_tls(), secrets=(*perfect_tls().secrets, entry))
+    tls = replace(conforming_tls(), secrets=(*conforming_tls().secrets, entry))
     assert verdict_of(judge_subjects, tls).outcome is Outcome.MET
 
 
 def test_finds_ca_key_in_any_secret():
     entry = SecretEntry(EAST, EAST, "backup", "notes.txt", (), digest("ca"))
-    tls = replace(perfect_tls(), secrets=(*perfect_tls().secrets, entry))
-    assert "backup" in violated(judge_authority_key, tls)
+    tls = replace(conforming_tls(), secrets=(*conforming_tls().secrets, entry))
+    assert "backup" in violated(judge_ca_key, tls)
 
 
 def test_finds_ca_key_in_pod():
     tls = change(
-        perfect_tls(), "files", lambda file: (file.region, file.private_key) == (EAST, True), authority_key=True
+        conforming_tls(), "files", lambda file: (file.region, file.private_key) == (EAST, True), is_ca_key=True
     )
-    assert "node.key" in violated(judge_authority_key, tls)
+    assert "node.key" in violated(judge_ca_key, tls)
 
 
 def test_region_without_keys_is_inconclusive():
-    tls = without(perfect_tls(), "secrets", lambda entry: entry.private_key and entry.region == EAST)
-    assert verdict_of(judge_authority_key, tls).outcome is Outcome.INCONCLUSIVE
+    tls = without(conforming_tls(), "secrets", lambda entry: entry.private_key and entry.region == EAST)
+    assert verdict_of(judge_ca_key, tls).outcome is Outcome.INCONCLUSIVE
 
 
 @pytest.mark.parametrize("secret", [NODE_SECRET, CLIENT_SECRET])
 def test_a_secret_is_missing(secret):
-    tls = without(perfect_tls(), "secrets", lambda entry: (entry.region, entry.secret) == (EAST, secret))
+    tls = without(conforming_tls(), "secrets", lambda entry: (entry.region, entry.secret) == (EAST, secret))
     assert "not found" in violated(judge_secrets, tls)
 
 
 def test_a_secret_lacks_an_entry():
-    tls = without(perfect_tls(), "secrets", at(EAST, "node.key"))
+    tls = without(conforming_tls(), "secrets", at(EAST, "node.key"))
     assert "node.key missing" in violated(judge_secrets, tls)
 
 
 def test_reports_mismatched_key():
-    tls = change(perfect_tls(), "secrets", at(EAST, "node.key"), private_key=digest("unrelated"))
+    tls = change(conforming_tls(), "secrets", at(EAST, "node.key"), private_key=digest("unrelated"))
     assert "node.key does not match node.crt" in violated(judge_secrets, tls)
 
 
 @pytest.mark.parametrize("mode", [0o440, 0o444, 0o620, 0o640, 0o644])
 def test_reports_permissive_key_mode(mode):
-    tls = change(perfect_tls(), "files", lambda file: file.region == EAST and file.private_key, mode=mode)
+    tls = change(conforming_tls(), "files", lambda file: file.region == EAST and file.private_key, mode=mode)
     assert f"{mode:04o}" in violated(judge_key_modes, tls)
     causes = {finding.cause for finding in verdict_of(judge_key_modes, tls).findings}
     assert all("fsGroup" in cause for cause in causes) if mode == 0o440 else causes == {None}
 
 
 def test_certificates_may_be_world_readable():
-    tls = change(perfect_tls(), "files", lambda file: not file.private_key, mode=0o644)
+    tls = change(conforming_tls(), "files", lambda file: not file.private_key, mode=0o644)
     assert verdict_of(judge_key_modes, tls).outcome is Outcome.MET
 
 
 def test_finds_root_key_under_any_name():
-    mounted = replace(perfect_tls().files[1], path="/cockroach/cockroach-certs/x", key=digest("root"))
-    tls = replace(perfect_tls(), files=(*perfect_tls().files, mounted))
+    mounted = replace(conforming_tls().files[1], path="/cockroach/cockroach-certs/x", key=digest("root"))
+    tls = replace(conforming_tls(), files=(*conforming_tls().files, mounted))
     assert "the root client key" in violated(judge_root_key, tls)
 
 
@@ -226,31 +226,31 @@ def test_finds_root_key_under_any_name():
     ],
 )
 def test_a_certificate_is_not_valid_for_long_enough(fields, message):
-    assert message in violated(judge_validity, serve(perfect_tls(), EAST, replace(NODES[EAST], **fields)))
+    assert message in violated(judge_validity, serve(conforming_tls(), EAST, replace(NODES[EAST], **fields)))
 
 
 def test_reports_expiring_ca():
-    expiring = replace(perfect_tls().authorities[0], not_after=AT + timedelta(days=3))
-    assert "expires at" in violated(judge_validity, replace(perfect_tls(), authorities=(expiring,)))
+    expiring = replace(conforming_tls().trusted_cas[0], not_after=AT + timedelta(days=3))
+    assert "expires at" in violated(judge_validity, replace(conforming_tls(), trusted_cas=(expiring,)))
 
 
 @pytest.mark.parametrize("name", [f"*.cockroachdb.{OTHER}", f"cockroachdb-public.{OTHER}.svc.cluster.local"])
 def test_any_name_of_another_region_counts(name):
-    tls = serve(perfect_tls(), EAST, replace(NODES[EAST], names=(*NODES[EAST].names, name)))
-    assert judge_own_certificates(PLAN, tls).outcome is Outcome.VIOLATED
+    tls = serve(conforming_tls(), EAST, replace(NODES[EAST], names=(*NODES[EAST].names, name)))
+    assert judge_regional_certificates(PLAN, tls).outcome is Outcome.VIOLATED
 
 
 @pytest.mark.parametrize(
     ("path", "outcome"), [("/c/client.root.key", Outcome.VIOLATED), ("/c/tls.key", Outcome.INCONCLUSIVE)]
 )
 def test_root_key_without_root_certificate(path, outcome):
-    tls = without(perfect_tls(), "secrets", lambda entry: entry.secret == CLIENT_SECRET)
+    tls = without(conforming_tls(), "secrets", lambda entry: entry.secret == CLIENT_SECRET)
     tls = change(tls, "files", lambda file: file.private_key, path=path, key=ROOT.key)
     assert judge_root_key(PLAN, tls).outcome is outcome
 
 
 def test_the_key_must_be_that_of_the_leaf():
     tls = change(
-        perfect_tls(), "secrets", lambda entry: entry.entry == "client.root.crt", certificates=(NODES[EAST], ROOT)
+        conforming_tls(), "secrets", lambda entry: entry.entry == "client.root.crt", certificates=(NODES[EAST], ROOT)
     )
     assert judge_secrets(PLAN, tls).outcome is Outcome.VIOLATED

@@ -6,16 +6,16 @@ from hashlib import sha256
 from ipaddress import IPv4Address
 
 from analysis.facts import (
-    Attempt,
     Certificate,
-    DatabaseDoor,
+    DatabasePort,
     Login,
+    LoginKind,
     MountedFile,
-    Presented,
+    PresentedChain,
     SecretEntry,
     Tls,
 )
-from analysis.tls.certificates import planned_names
+from analysis.tls.certificates import planned_sans
 from lab.topology import aws_calico
 
 AT = datetime(2026, 11, 22, 9, tzinfo=UTC)
@@ -25,11 +25,11 @@ EAST, OTHER = REGIONS[:2]
 POD = "cockroachdb-0"
 NODE_SECRET, CLIENT_SECRET = PLAN.database.node_secret, PLAN.database.client_secret
 MUST_FAIL = {
-    Attempt.PLAINTEXT: ("root",),
-    Attempt.WITHOUT_CREDENTIALS: ("root",),
-    Attempt.FOREIGN_CERTIFICATE: ("root",),
-    Attempt.PUBLISHED_PASSWORD: ("craig", "cockroach"),
-    Attempt.FOREIGN_NODE: ("node",),
+    LoginKind.PLAINTEXT: ("root",),
+    LoginKind.WITHOUT_CREDENTIALS: ("root",),
+    LoginKind.FOREIGN_CERTIFICATE: ("root",),
+    LoginKind.PUBLISHED_PASSWORD: ("craig", "cockroach"),
+    LoginKind.FOREIGN_NODE: ("node",),
 }
 
 
@@ -50,20 +50,20 @@ def certificate(subject, *, owner, names=(), issuer="ca", is_ca=False, server=Tr
         not_after=AT + timedelta(days=365),
         names=tuple(names),
         addresses=(IPv4Address("127.0.0.1"),) if names else (),
-        authority=is_ca,
+        is_ca=is_ca,
         server=server,
         client=True,
     )
 
 
-AUTHORITY = certificate("ca", owner="ca", is_ca=True)
+CA = certificate("ca", owner="ca", is_ca=True)
 ROOT = certificate("root", owner="root", server=False)
-NODES = {name: certificate("node", owner=f"node of {name}", names=planned_names(PLAN, name)) for name in REGIONS}
+NODES = {name: certificate("node", owner=f"node of {name}", names=planned_sans(PLAN, name)) for name in REGIONS}
 
 
-def perfect_tls():
+def conforming_tls():
     """Return conforming facts, observed from every region."""
-    return Tls(AT, (AUTHORITY,), _secrets(), _files(), _presented(), _logins())
+    return Tls(AT, (CA,), _secrets(), _files(), _presented(), _logins())
 
 
 def change(tls, part, where, **fields):
@@ -95,7 +95,7 @@ def _secrets():
             (CLIENT_SECRET, "client.root", ROOT, digest("root")),
         )
         for entry in (
-            SecretEntry(region, region, secret, "ca.crt", (AUTHORITY,)),
+            SecretEntry(region, region, secret, "ca.crt", (CA,)),
             SecretEntry(region, region, secret, f"{name}.crt", (leaf,)),
             SecretEntry(region, region, secret, f"{name}.key", (), key),
         )
@@ -116,12 +116,12 @@ def _files():
 
 def _presented():
     return tuple(
-        Presented(
+        PresentedChain(
             source,
             region,
             POD,
             port,
-            PLAN.database.pod_name(name_region, POD),
+            PLAN.database.pod_fqdn(name_region, POD),
             (NODES[region],),
             name_region == region,
             "TLSv1.3",
@@ -130,9 +130,9 @@ def _presented():
         for region in REGIONS
         if source != region
         for port, name_region in (
-            (DatabaseDoor.SQL, region),
-            (DatabaseDoor.CONSOLE, region),
-            (DatabaseDoor.SQL, source),
+            (DatabasePort.SQL, region),
+            (DatabasePort.CONSOLE, region),
+            (DatabasePort.SQL, source),
         )
     )
 
@@ -143,12 +143,12 @@ def _logins():
         for source in REGIONS
         for region in REGIONS
         for login in (
-            Login(source, region, POD, DatabaseDoor.SQL, Attempt.AUTHORIZED, "root", True, "logged in"),
+            Login(source, region, POD, DatabasePort.SQL, LoginKind.AUTHORIZED, "root", True, "logged in"),
             *(
-                Login(source, region, POD, DatabaseDoor.SQL, attempt, user, False, "28000")
+                Login(source, region, POD, DatabasePort.SQL, attempt, user, False, "28000")
                 for attempt, users in MUST_FAIL.items()
                 for user in users
             ),
-            Login(source, region, POD, DatabaseDoor.CONSOLE, Attempt.PLAINTEXT, "", False, "connection closed"),
+            Login(source, region, POD, DatabasePort.CONSOLE, LoginKind.PLAINTEXT, "", False, "connection closed"),
         )
     )

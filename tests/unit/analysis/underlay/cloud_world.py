@@ -12,15 +12,15 @@ from analysis.core.plan import Plan
 from analysis.core.verdict import Outcome, Verdict
 from analysis.facts import (
     Addressing,
+    AddressPool,
+    CloudNetworks,
     CloudRoute,
+    CloudVpc,
     Instance,
     InternetGateway,
     Inventory,
-    Network,
-    Networks,
     Node,
     PeeringEnd,
-    Pool,
     RouteTable,
     RouteTarget,
     SecurityRule,
@@ -31,7 +31,7 @@ from analysis.underlay.security_groups import rules as rulesets
 from lab.network.cloud import gateway_name, peering_name, security_group
 from lab.topology import AZURE, LabTopology, aws_calico, azure_cilium
 
-ANYBODY = IPv4Network("0.0.0.0/0")
+ANY_SOURCE = IPv4Network("0.0.0.0/0")
 
 
 @dataclass(frozen=True)
@@ -39,7 +39,7 @@ class CloudWorld:
     """The inputs of the VPC and security group judges."""
 
     plan: Plan
-    networks: Networks
+    networks: CloudNetworks
     inventory: Inventory
     addressing: Addressing
 
@@ -48,13 +48,13 @@ class CloudWorld:
         items = getattr(self.networks, collection)
         assert any(where(item) for item in items), f"nothing to change in {collection}"
         changed = (change(item) if where(item) else item for item in items)
-        return self.telling(**{collection: tuple(item for item in changed if item is not None)})
+        return self.with_facts(**{collection: tuple(item for item in changed if item is not None)})
 
-    def telling(self, **facts: Any) -> CloudWorld:
+    def with_facts(self, **facts: Any) -> CloudWorld:
         """Replace fields of the cloud facts."""
         return replace(self, networks=replace(self.networks, **facts))
 
-    def planned(self, **fields: Any) -> CloudWorld:
+    def with_underlay(self, **fields: Any) -> CloudWorld:
         """Replace fields of the underlay plan."""
         return replace(self, plan=replace(self.plan, underlay=replace(self.plan.underlay, **fields)))
 
@@ -66,29 +66,31 @@ class CloudWorld:
 
 
 JUDGES: dict[str, Callable[[CloudWorld], Verdict]] = {
-    "NET-UNDR-001": lambda w: vpc.judge_one_network_each(w.plan, w.networks),
-    "NET-UNDR-002": lambda w: vpc.judge_ways_out(w.plan, w.networks),
+    "NET-UNDR-001": lambda w: vpc.judge_vpc_count(w.plan, w.networks),
+    "NET-UNDR-002": lambda w: vpc.judge_internet_routes(w.plan, w.networks),
     "NET-UNDR-003": lambda w: vpc.judge_peerings(w.plan, w.networks),
     "NET-UNDR-004": lambda w: vpc.judge_routes_to_regions(w.plan, w.networks),
-    "NET-UNDR-005": lambda w: vpc.judge_peerings_permit(w.plan, w.networks),
-    "NET-UNDR-006": lambda w: rulesets.judge_pings_let_in(w.plan, w.networks),
-    "NET-UNDR-009": lambda w: rulesets.judge_reflectors_let_in(w.plan, w.inventory, w.networks),
-    "NET-UNDR-010": lambda w: rulesets.judge_tunnels_let_in(w.plan, w.networks),
-    "NET-UNDR-011": lambda w: rulesets.judge_stores_let_in(w.plan, w.inventory, w.networks),
-    "NET-UNDR-013": lambda w: rulesets.judge_rules_as_planned(w.plan, w.networks),
-    "NET-UNDR-014": lambda w: rulesets.judge_closed_to_the_internet(w.plan, w.inventory, w.networks),
-    "NET-UNDR-015": lambda w: rulesets.judge_administration_limited(w.plan, w.networks),
-    "NET-UNDR-016": lambda w: vpc.judge_foreign_addresses(w.plan, w.networks, w.addressing),
-    "NET-UNDR-018": lambda w: rulesets.judge_neighbours_let_in(w.plan, w.inventory, w.networks),
-    "NET-MTU-002": lambda w: rulesets.judge_size_reports_let_in(w.plan, w.networks),
+    "NET-UNDR-005": lambda w: vpc.judge_peering_options(w.plan, w.networks),
+    "NET-UNDR-006": lambda w: rulesets.judge_ping_rules(w.plan, w.networks),
+    "NET-UNDR-009": lambda w: rulesets.judge_bgp_rules(w.plan, w.inventory, w.networks),
+    "NET-UNDR-010": lambda w: rulesets.judge_tunnel_rules(w.plan, w.networks),
+    "NET-UNDR-011": lambda w: rulesets.judge_mesh_control_plane_rules(w.plan, w.inventory, w.networks),
+    "NET-UNDR-013": lambda w: rulesets.judge_custom_rules(w.plan, w.networks),
+    "NET-UNDR-014": lambda w: rulesets.judge_rule_exposure(w.plan, w.inventory, w.networks),
+    "NET-UNDR-015": lambda w: rulesets.judge_admin_sources(w.plan, w.networks),
+    "NET-UNDR-016": lambda w: vpc.judge_source_dest_check(w.plan, w.networks, w.addressing),
+    "NET-UNDR-018": lambda w: rulesets.judge_intra_cluster_rules(w.plan, w.inventory, w.networks),
+    "NET-MTU-002": lambda w: rulesets.judge_pmtud_rules(w.plan, w.networks),
 }
-ONLY = {"aws": {"NET-UNDR-009", "NET-UNDR-016"}, "azure": {"NET-UNDR-005", "NET-UNDR-013"}}
+CLOUD_SPECIFIC = {"aws": {"NET-UNDR-009", "NET-UNDR-016"}, "azure": {"NET-UNDR-005", "NET-UNDR-013"}}
 """Requirements that apply to only one of the two lab profiles."""
 
 
 def verdicts(world: CloudWorld) -> dict[str, Verdict]:
     """Run the judges that apply to the world's cloud."""
-    others = set().union(*(names for cloud_name, names in ONLY.items() if cloud_name != world.plan.underlay.cloud))
+    others = set().union(
+        *(names for cloud_name, names in CLOUD_SPECIFIC.items() if cloud_name != world.plan.underlay.cloud)
+    )
     return {name: judge(world) for name, judge in JUDGES.items() if name not in others}
 
 
@@ -116,9 +118,9 @@ def world_of(lab: LabTopology) -> CloudWorld:
     others = {region.name: [other for other in lab.regions if other is not region] for region in lab.regions}
     return CloudWorld(
         plan=lab.plan,
-        networks=Networks(
+        networks=CloudNetworks(
             networks=tuple(
-                Network(region.name, cidrs[region.name], (region.plan.node_cidr,)) for region in lab.regions
+                CloudVpc(region.name, cidrs[region.name], (region.plan.node_cidr,)) for region in lab.regions
             ),
             route_tables=tuple(
                 RouteTable(
@@ -127,7 +129,7 @@ def world_of(lab: LabTopology) -> CloudWorld:
                     (region.plan.node_cidr,),
                     (
                         CloudRoute(cidrs[region.name], RouteTarget.LOCAL),
-                        CloudRoute(ANYBODY, RouteTarget.INTERNET, gateway_name(lab, region.name)),
+                        CloudRoute(ANY_SOURCE, RouteTarget.INTERNET, gateway_name(lab, region.name)),
                         *(
                             CloudRoute(
                                 cidrs[other.name], RouteTarget.PEERING, peering_name(lab, region.name, other.name)
@@ -190,7 +192,7 @@ def world_of(lab: LabTopology) -> CloudWorld:
                     "clustermesh-apiserver",
                     region.plan.service_cidr[7],
                     "NodePort",
-                    node_ports=(region.store_port,),
+                    node_ports=(region.kvstore_port,),
                 )
                 for region in lab.regions
                 if lab.cloud == AZURE
@@ -198,7 +200,7 @@ def world_of(lab: LabTopology) -> CloudWorld:
         ),
         addressing=Addressing(
             tuple(
-                Pool(region.name, name, owner.plan.pod_cidr, owner is not region, True, "vxlan", "always", 26)
+                AddressPool(region.name, name, owner.plan.pod_cidr, owner is not region, True, "vxlan", "always", 26)
                 for region in lab.regions
                 for owner in lab.regions
                 for name in (f"pool-{owner.name}",)

@@ -6,43 +6,43 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from analysis.core.fleet import Stand
+from analysis.core.fleet import VantageKind
 from analysis.core.plan import Cni
 from analysis.core.verdict import Outcome
 from analysis.facts import (
     ClockOffset,
-    Door,
+    CloudNetworks,
+    ExternalPortProbe,
     Gap,
     Instance,
     KernelSetting,
-    Knock,
-    Networks,
-    OutsideKnock,
     Pod,
+    PortRole,
     ProbeOutcome,
     ProbeProtocol,
     Service,
-    Trace,
+    Traceroute,
     Underlay,
+    UnderlayPortProbe,
 )
 from analysis.underlay.nodes import (
-    PairTrial,
     PeeringLoss,
-    Phase,
-    judge_administration,
+    PeeringPhase,
+    RegionPing,
+    judge_admin_access,
+    judge_allocatable_resources,
     judge_clocks,
-    judge_closed_to_the_internet,
     judge_cluster_ports,
     judge_kernel_settings,
     judge_mesh_ports,
-    judge_node_sizes,
-    judge_nodes_answer,
+    judge_node_pings,
     judge_peering_lost,
+    judge_port_exposure,
     judge_private_paths,
     judge_reflector_ports,
 )
-from analysis.underlay.ports import CONTROL_PLANE, TYPHA_LABEL, plan_doors
-from tests.unit.analysis.world import gone, perfect, where
+from analysis.underlay.ports import CONTROL_PLANE, TYPHA_LABEL, plan_port_probes
+from tests.unit.analysis.world import healthy_world, remove_item, where
 
 OPEN, REFUSED, DROPPED = ProbeOutcome.OPEN, ProbeOutcome.REFUSED, ProbeOutcome.DROPPED
 INCONCLUSIVE = ProbeOutcome.INCONCLUSIVE
@@ -51,12 +51,12 @@ GIB = 1 << 30
 
 
 @dataclass(frozen=True)
-class Scene:
+class UnderlayCase:
     """The inputs of the node judges."""
 
     world: object
     underlay: Underlay
-    networks: Networks
+    networks: CloudNetworks
 
     def edit(self, collection, change, where=lambda item: True):
         items = getattr(self.underlay, collection)
@@ -70,9 +70,9 @@ class Scene:
 
 
 @cache
-def scene(cni=Cni.CALICO_BGP):
+def healthy_case(cni=Cni.CALICO_BGP):
     """Build conforming facts."""
-    world = perfect()
+    world = healthy_world()
     world = world.edit(
         "inventory",
         "nodes",
@@ -110,14 +110,14 @@ def scene(cni=Cni.CALICO_BGP):
         ),
     )
     world = replace(world, plan=replace(world.plan, cni=cni))
-    port_plan = plan_doors(world.plan, world.inventory)
+    port_plan = plan_port_probes(world.plan, world.inventory)
     nodes = port_plan.endpoints
     public = {end: IPv4Address(f"198.18.0.{index}") for index, end in enumerate(nodes, 1)}
     outside = [
-        OutsideKnock(vantage, end.region, end.node, str(public[end]), role, ProbeProtocol.TCP, port, outcome)
-        for vantage, outcome in ((Stand.OPERATOR, OPEN), (Stand.INTERNET, DROPPED))
+        ExternalPortProbe(vantage, end.region, end.node, str(public[end]), role, ProbeProtocol.TCP, port, outcome)
+        for vantage, outcome in ((VantageKind.ADMIN, OPEN), (VantageKind.INTERNET, DROPPED))
         for end in nodes
-        for role, port in port_plan.outside(vantage, end.address)
+        for role, port in port_plan.external_ports(vantage, end.address)
     ]
     settings = (
         ("net.ipv4.ip_forward", "1"),
@@ -126,37 +126,40 @@ def scene(cni=Cni.CALICO_BGP):
     )
     underlay = Underlay(
         traces=tuple(
-            Trace(a, b, (IPv4Address("10.0.1.1"), None, b.address), reached=True)
+            Traceroute(a, b, (IPv4Address("10.0.1.1"), None, b.address), reached=True)
             for a in nodes
             for b in nodes
             if a.region != b.region
         ),
         port_probes=tuple(
-            Knock(probe.source, probe.target, probe.role, probe.port, OPEN) for probe in port_plan.knockers
+            UnderlayPortProbe(probe.source, probe.target, probe.role, probe.port, OPEN)
+            for probe in port_plan.probe_specs
         ),
         outside=tuple(outside),
-        vantages=(Stand.OPERATOR, Stand.INTERNET),
+        vantages=(VantageKind.ADMIN, VantageKind.INTERNET),
         settings=tuple(
             KernelSetting(end.region, end.node, name, value, value) for end in nodes for name, value in settings
         ),
         clocks=tuple(ClockOffset(end.region, end.node, 0.001 * index, 0.004) for index, end in enumerate(nodes)),
     )
-    networks = Networks((), instances=tuple(Instance(end.region, end.node, end.address, public[end]) for end in nodes))
-    return Scene(world, underlay, networks)
+    networks = CloudNetworks(
+        (), instances=tuple(Instance(end.region, end.node, end.address, public[end]) for end in nodes)
+    )
+    return UnderlayCase(world, underlay, networks)
 
 
 JUDGES = {
-    6: lambda s: judge_nodes_answer(s.world.plan, s.world.inventory, s.world.reachability),
+    6: lambda s: judge_node_pings(s.world.plan, s.world.inventory, s.world.reachability),
     7: lambda s: judge_private_paths(s.world.plan, s.underlay),
     9: lambda s: judge_reflector_ports(
         s.world.plan, s.world.inventory, s.world.configuration, s.world.routing, s.underlay
     ),
     11: lambda s: judge_mesh_ports(s.world.plan, s.world.inventory, s.underlay),
-    12: lambda s: judge_administration(s.world.plan, s.underlay),
-    14: lambda s: judge_closed_to_the_internet(s.underlay, s.networks),
+    12: lambda s: judge_admin_access(s.world.plan, s.underlay),
+    14: lambda s: judge_port_exposure(s.underlay, s.networks),
     17: lambda s: judge_kernel_settings(s.world.plan, s.world.inventory, s.underlay),
     18: lambda s: judge_cluster_ports(s.world.plan, s.world.inventory, s.underlay),
-    19: lambda s: judge_node_sizes(s.world.plan, s.world.inventory),
+    19: lambda s: judge_allocatable_resources(s.world.plan, s.world.inventory),
     20: lambda s: judge_clocks(s.world.plan, s.world.inventory, s.underlay),
 }
 
@@ -165,24 +168,30 @@ def outcomes(case):
     return {number: judge(case).outcome for number, judge in JUDGES.items()}
 
 
-def only(case):
+def unmet(case):
     """Return the outcomes other than met, by requirement number."""
     return {number: outcome.value for number, outcome in outcomes(case).items() if outcome is not Outcome.MET}
 
 
-def found(case, number):
+def finding_texts(case, number):
     return [f"{finding.subject}: {finding.observed}" for finding in JUDGES[number](case).findings]
 
 
 @pytest.mark.parametrize("cni", [Cni.CALICO_BGP, Cni.CILIUM_CLUSTERMESH])
 def test_conforming_facts_are_met(cni):
-    assert only(scene(cni)) == {9: "inconclusive"} if cni is Cni.CILIUM_CLUSTERMESH else not only(scene(cni))
+    assert (
+        unmet(healthy_case(cni)) == {9: "inconclusive"}
+        if cni is Cni.CILIUM_CLUSTERMESH
+        else not unmet(healthy_case(cni))
+    )
 
 
 def test_empty_facts_are_inconclusive():
-    case = replace(scene(), underlay=Underlay(gaps=(Gap(EAST, "the underlay", "no probe pod"),)), networks=Networks(()))
+    case = replace(
+        healthy_case(), underlay=Underlay(gaps=(Gap(EAST, "the underlay", "no probe pod"),)), networks=CloudNetworks(())
+    )
     case = replace(case, world=case.world.edit("inventory", "nodes", lambda node: replace(node, cpu=None)))
-    case = replace(case, world=case.world.edit("reachability", "probes", gone))
+    case = replace(case, world=case.world.edit("reachability", "probes", remove_item))
     assert set(outcomes(case).values()) == {Outcome.INCONCLUSIVE}
 
 
@@ -199,15 +208,15 @@ def ping_between(a, b, case):
 
 
 def test_names_disconnected_node_pair():
-    case = scene()
+    case = healthy_case()
     pair = ping_between("us-east-1-node-2", "us-east-2-node-3", case)
     case = case.world_edit("reachability", "probes", lambda probe: replace(probe, outcome=DROPPED), pair)
-    assert only(case) == {6: "violated"}
-    assert found(case, 6) == ["us-east-1-node-2 -> us-east-2-node-3: no answer"]
+    assert unmet(case) == {6: "violated"}
+    assert finding_texts(case, 6) == ["us-east-1-node-2 -> us-east-2-node-3: no answer"]
 
 
 def test_groups_disconnected_region_into_one_finding():
-    case = scene()
+    case = healthy_case()
     endpoints = case.world.reachability.endpoints
     case = case.world_edit(
         "reachability",
@@ -219,11 +228,11 @@ def test_groups_disconnected_region_into_one_finding():
             and endpoints[probe.target].region == OHIO
         ),
     )
-    assert found(case, 6) == ["all 4 nodes of us-east-1 -> all 4 nodes of us-east-2: no answer"]
+    assert finding_texts(case, 6) == ["all 4 nodes of us-east-1 -> all 4 nodes of us-east-2: no answer"]
 
 
 def test_unhealthy_agent_is_inconclusive():
-    case = scene()
+    case = healthy_case()
     pair = ping_between("us-east-1-node-2", "us-east-2-node-3", case)
     case = case.world_edit("reachability", "probes", lambda probe: replace(probe, outcome=DROPPED), pair)
     endpoints = case.world.reachability.endpoints
@@ -233,47 +242,49 @@ def test_unhealthy_agent_is_inconclusive():
         lambda agent: replace(agent, loopback_ok=False),
         lambda agent: endpoints[agent.endpoint].on_host and endpoints[agent.endpoint].node == "us-east-1-node-2",
     )
-    assert only(case) == {6: "inconclusive"}
+    assert unmet(case) == {6: "inconclusive"}
 
 
 def test_missing_ping_is_inconclusive():
-    case = scene()
-    case = case.world_edit("reachability", "probes", gone, ping_between("us-east-1-node-2", "us-east-2-node-3", case))
-    assert only(case) == {6: "inconclusive"}
+    case = healthy_case()
+    case = case.world_edit(
+        "reachability", "probes", remove_item, ping_between("us-east-1-node-2", "us-east-2-node-3", case)
+    )
+    assert unmet(case) == {6: "inconclusive"}
 
 
 @pytest.mark.parametrize("hop", ["203.0.113.9", "8.8.8.8"])
 def test_public_hop_is_violation(hop):
-    case = scene().edit(
+    case = healthy_case().edit(
         "traces",
         lambda trace: replace(trace, hops=(trace.hops[0], IPv4Address(hop), trace.hops[2])),
         lambda trace: (trace.source.region, trace.target.region) == (EAST, WEST),
     )
-    assert only(case) == {7: "violated"}
-    (finding,) = found(case, 7)
+    assert unmet(case) == {7: "violated"}
+    (finding,) = finding_texts(case, 7)
     assert finding.startswith(f"us-east-1 -> us-west-1: public hop {hop}")
 
 
 def test_public_hop_in_incomplete_trace_is_violation():
-    case = scene().edit(
+    case = healthy_case().edit(
         "traces", lambda trace: replace(trace, hops=(IPv4Address("203.0.113.9"),), reached=False), lambda trace: True
     )
     assert JUDGES[7](case).outcome is Outcome.VIOLATED
 
 
 def test_ignores_unresponsive_hops():
-    case = scene().edit("traces", lambda trace: replace(trace, hops=(None, None, trace.hops[2])))
-    assert not only(case)
+    case = healthy_case().edit("traces", lambda trace: replace(trace, hops=(None, None, trace.hops[2])))
+    assert not unmet(case)
 
 
 def test_incomplete_traces_are_inconclusive():
-    case = scene().edit(
+    case = healthy_case().edit(
         "traces",
         lambda trace: replace(trace, hops=trace.hops[:1], reached=False),
         lambda trace: (trace.source.region, trace.target.region) == (EAST, WEST),
     )
-    assert only(case) == {7: "inconclusive"}
-    assert found(case, 7) == ["us-east-1 -> us-west-1: 10.0.1.1, and no reply from 10.2.1.10"]
+    assert unmet(case) == {7: "inconclusive"}
+    assert finding_texts(case, 7) == ["us-east-1 -> us-west-1: 10.0.1.1, and no reply from 10.2.1.10"]
 
 
 # --- ports ----------------------------------------------------------------------------------------------------------
@@ -282,10 +293,14 @@ def test_incomplete_traces_are_inconclusive():
 @pytest.mark.parametrize(
     ("role", "number", "message"),
     [
-        (Door.MESH_STORE, 11, "all 4 nodes of us-east-1 -> us-east-2-node-1 (mesh-control-plane, 6443): no answer"),
-        (Door.KUBELET, 18, None),
-        (Door.TYPHA, 18, None),
-        (Door.API_SERVER, 18, None),
+        (
+            PortRole.MESH_CONTROL_PLANE,
+            11,
+            "all 4 nodes of us-east-1 -> us-east-2-node-1 (mesh-control-plane, 6443): no answer",
+        ),
+        (PortRole.KUBELET, 18, None),
+        (PortRole.TYPHA, 18, None),
+        (PortRole.API_SERVER, 18, None),
     ],
 )
 def test_filtered_port_violates_its_requirement(role, number, message):
@@ -294,22 +309,23 @@ def test_filtered_port_violates_its_requirement(role, number, message):
             return False
         return message is None or (probe.source.region, probe.target.region) == (EAST, OHIO)
 
-    case = scene().edit("port_probes", lambda probe: replace(probe, outcome=DROPPED), selects)
-    assert only(case) == {number: "violated"}
+    case = healthy_case().edit("port_probes", lambda probe: replace(probe, outcome=DROPPED), selects)
+    assert unmet(case) == {number: "violated"}
     if message:
-        assert found(case, number) == [message]
+        assert finding_texts(case, number) == [message]
 
 
-def with_store_at(region, *balancers):
+def with_load_balancers(region, *balancers):
     """Build a Cilium mesh where one region's clustermesh-apiserver has these load balancers and no NodePort."""
-    case = scene(Cni.CILIUM_CLUSTERMESH).world_edit(
+    case = healthy_case(Cni.CILIUM_CLUSTERMESH).world_edit(
         "inventory",
         "services",
         lambda service: replace(service, kind="LoadBalancer", node_ports=(), balancers=balancers),
         lambda service: service.region == region,
     )
     port_probes = tuple(
-        Knock(probe.source, probe.target, probe.role, probe.port, OPEN) for probe in plan_doors(*planned(case)).knockers
+        UnderlayPortProbe(probe.source, probe.target, probe.role, probe.port, OPEN)
+        for probe in plan_port_probes(*planned(case)).probe_specs
     )
     return replace(case, underlay=replace(case.underlay, port_probes=port_probes))
 
@@ -320,52 +336,60 @@ def planned(case):
 
 def test_probes_clustermesh_load_balancer():
     balancer = IPv4Address("10.2.1.200")
-    case = with_store_at(WEST, balancer)
+    case = with_load_balancers(WEST, balancer)
     assert JUDGES[11](case).outcome is Outcome.MET
     filtered = case.edit(
         "port_probes", lambda probe: replace(probe, outcome=DROPPED), lambda probe: probe.target.address == balancer
     )
     assert JUDGES[11](filtered).outcome is Outcome.VIOLATED
-    assert f"load balancer {balancer} (mesh-control-plane, 2379)" in found(filtered, 11)[0]
+    assert f"load balancer {balancer} (mesh-control-plane, 2379)" in finding_texts(filtered, 11)[0]
 
 
 def test_unexposed_clustermesh_service_is_inconclusive():
-    case = with_store_at(WEST)
+    case = with_load_balancers(WEST)
     assert JUDGES[11](case).outcome is Outcome.INCONCLUSIVE
-    assert WEST in found(case, 11)[0]
+    assert WEST in finding_texts(case, 11)[0]
 
 
-@pytest.mark.parametrize("role", [Door.MESH_STORE, Door.KUBELET, Door.BGP])
+@pytest.mark.parametrize("role", [PortRole.MESH_CONTROL_PLANE, PortRole.KUBELET, PortRole.BGP])
 def test_refused_connection_counts_as_unfiltered(role):
-    case = scene().edit("port_probes", lambda probe: replace(probe, outcome=REFUSED), where(role=role))
-    assert not only(case)
+    case = healthy_case().edit("port_probes", lambda probe: replace(probe, outcome=REFUSED), where(role=role))
+    assert not unmet(case)
     assert any("no listener" in warning for judge in JUDGES.values() for warning in judge(case).warnings)
 
 
 def test_probes_cilium_ports():
-    case = scene(Cni.CILIUM_CLUSTERMESH)
-    ports = {(probe.target.region, probe.port) for probe in case.underlay.port_probes if probe.role is Door.MESH_STORE}
+    case = healthy_case(Cni.CILIUM_CLUSTERMESH)
+    ports = {
+        (probe.target.region, probe.port)
+        for probe in case.underlay.port_probes
+        if probe.role is PortRole.MESH_CONTROL_PLANE
+    }
     assert ports == {(EAST, 32379), (OHIO, 32380), (WEST, 32381)}
-    case = case.edit("port_probes", lambda probe: replace(probe, outcome=DROPPED), where(role=Door.HEALTH, port=4240))
+    case = case.edit(
+        "port_probes", lambda probe: replace(probe, outcome=DROPPED), where(role=PortRole.HEALTH, port=4240)
+    )
     assert JUDGES[18](case).outcome is Outcome.VIOLATED
 
 
 def test_missing_port_probe_is_inconclusive():
-    case = scene().edit(
-        "port_probes", gone, lambda probe: probe.role is Door.KUBELET and probe.source.node == "us-east-1-node-2"
+    case = healthy_case().edit(
+        "port_probes",
+        remove_item,
+        lambda probe: probe.role is PortRole.KUBELET and probe.source.node == "us-east-1-node-2",
     )
-    assert only(case) == {18: "inconclusive"}
+    assert unmet(case) == {18: "inconclusive"}
 
 
-def silent_bgp(case, selects=lambda probe: True):
+def drop_bgp_probes(case, selects=lambda probe: True):
     return case.edit(
         "port_probes",
         lambda probe: replace(probe, outcome=DROPPED),
-        lambda probe: probe.role is Door.BGP and selects(probe),
+        lambda probe: probe.role is PortRole.BGP and selects(probe),
     )
 
 
-def signed(case):
+def with_tcp_md5(case):
     return case.world_edit("configuration", "peerings", lambda peering: replace(peering, authenticated=True))
 
 
@@ -374,24 +398,24 @@ def from_reflectors(probe):
 
 
 def test_bgp_timeout_without_md5_is_violation():
-    case = silent_bgp(scene(), from_reflectors)
-    assert only(case) == {9: "violated"}
+    case = drop_bgp_probes(healthy_case(), from_reflectors)
+    assert unmet(case) == {9: "violated"}
 
 
 def test_md5_uses_probes_from_non_peers():
-    assert not only(silent_bgp(signed(scene()), from_reflectors))
+    assert not unmet(drop_bgp_probes(with_tcp_md5(healthy_case()), from_reflectors))
 
 
 def test_md5_timeout_from_all_nodes_is_violation():
-    case = silent_bgp(signed(scene()), lambda probe: probe.target.region == WEST)
-    assert only(case) == {9: "violated"}
+    case = drop_bgp_probes(with_tcp_md5(healthy_case()), lambda probe: probe.target.region == WEST)
+    assert unmet(case) == {9: "violated"}
 
 
 def test_md5_falls_back_to_session_state():
-    case = signed(scene())
-    case = case.world_edit("inventory", "nodes", gone, lambda node: not node.name.endswith("-1"))
-    case = case.edit("port_probes", gone, lambda probe: not from_reflectors(probe))
-    case = silent_bgp(case)
+    case = with_tcp_md5(healthy_case())
+    case = case.world_edit("inventory", "nodes", remove_item, lambda node: not node.name.endswith("-1"))
+    case = case.edit("port_probes", remove_item, lambda probe: not from_reflectors(probe))
+    case = drop_bgp_probes(case)
     assert JUDGES[9](case).outcome is Outcome.MET
     case = case.world_edit("routing", "sessions", lambda session: replace(session, state="Active"))
     assert JUDGES[9](case).outcome is Outcome.INCONCLUSIVE
@@ -402,50 +426,52 @@ def test_md5_falls_back_to_session_state():
 
 @pytest.mark.parametrize(("outcome", "verdict"), [(DROPPED, "violated"), (REFUSED, "violated"), (INCONCLUSIVE, None)])
 def test_administrator_must_connect(outcome, verdict):
-    case = scene().edit(
+    case = healthy_case().edit(
         "outside",
         lambda probe: replace(probe, outcome=outcome),
-        where(vantage=Stand.OPERATOR, node="us-west-1-node-3", role=Door.SSH),
+        where(vantage=VantageKind.ADMIN, node="us-west-1-node-3", role=PortRole.SSH),
     )
-    assert only(case).get(12) == verdict
+    assert unmet(case).get(12) == verdict
 
 
 def test_missing_admin_probe_is_inconclusive():
-    case = scene().edit("outside", gone, where(vantage=Stand.OPERATOR, region=WEST, role=Door.API_SERVER))
-    assert only(case) == {12: "inconclusive"}
-    assert found(case, 12) == ["us-west-1: the Kubernetes API: not probed"]
+    case = healthy_case().edit(
+        "outside", remove_item, where(vantage=VantageKind.ADMIN, region=WEST, role=PortRole.API_SERVER)
+    )
+    assert unmet(case) == {12: "inconclusive"}
+    assert finding_texts(case, 12) == ["us-west-1: the Kubernetes API: not probed"]
 
 
 @pytest.mark.parametrize("outcome", [OPEN, REFUSED])
 def test_response_to_internet_is_violation(outcome):
-    case = scene().edit(
+    case = healthy_case().edit(
         "outside",
         lambda probe: replace(probe, outcome=outcome),
-        where(vantage=Stand.INTERNET, node="us-east-2-node-1", port=2379),
+        where(vantage=VantageKind.INTERNET, node="us-east-2-node-1", port=2379),
     )
-    assert only(case) == {14: "violated"}
-    assert found(case, 14)[0].startswith("us-east-2-node-1: etcd, 2379")
+    assert unmet(case) == {14: "violated"}
+    assert finding_texts(case, 14)[0].startswith("us-east-2-node-1: etcd, 2379")
 
 
 def test_internet_timeout_needs_admin_control():
-    case = scene().edit(
-        "outside", lambda probe: replace(probe, outcome=DROPPED), where(vantage=Stand.OPERATOR, region=EAST)
+    case = healthy_case().edit(
+        "outside", lambda probe: replace(probe, outcome=DROPPED), where(vantage=VantageKind.ADMIN, region=EAST)
     )
-    assert only(case) == {12: "violated", 14: "inconclusive"}
+    assert unmet(case) == {12: "violated", 14: "inconclusive"}
 
 
 def test_exposure_of_unlisted_nodes_is_inconclusive():
-    case = scene().edit("outside", gone, where(region=EAST))
+    case = healthy_case().edit("outside", remove_item, where(region=EAST))
     case = replace(case, underlay=replace(case.underlay, gaps=(Gap(EAST, "nodes", "API timeout"),)))
     assert JUDGES[14](case).outcome is Outcome.INCONCLUSIVE
 
 
 def test_private_nodes_need_no_internet_probe():
-    case = scene()
+    case = healthy_case()
     case = replace(
         case,
         underlay=replace(
-            case.underlay, outside=tuple(probe for probe in case.underlay.outside if probe.vantage is Stand.OPERATOR)
+            case.underlay, outside=tuple(probe for probe in case.underlay.outside if probe.vantage is VantageKind.ADMIN)
         ),
         networks=replace(
             case.networks, instances=tuple(replace(i, public_address=None) for i in case.networks.instances)
@@ -455,9 +481,9 @@ def test_private_nodes_need_no_internet_probe():
 
 
 def test_reports_missing_internet_vantage_point():
-    case = scene().edit("outside", gone, where(vantage=Stand.INTERNET))
-    case = replace(case, underlay=replace(case.underlay, vantages=(Stand.OPERATOR,)))
-    assert found(case, 14) == ["the internet: no vantage point"]
+    case = healthy_case().edit("outside", remove_item, where(vantage=VantageKind.INTERNET))
+    case = replace(case, underlay=replace(case.underlay, vantages=(VantageKind.ADMIN,)))
+    assert finding_texts(case, 14) == ["the internet: no vantage point"]
 
 
 # --- settings, sizes, clocks ----------------------------------------------------------------------------------------
@@ -477,46 +503,48 @@ BRIDGE = {"name": "net.bridge.bridge-nf-call-iptables", "node": "us-east-2-node-
     ],
 )
 def test_detects_disabled_or_volatile_sysctl(selector, change, message):
-    case = scene().edit("settings", lambda setting: replace(setting, **change), where(**selector))
-    assert only(case) == {17: "violated"}
-    assert found(case, 17) == [message]
+    case = healthy_case().edit("settings", lambda setting: replace(setting, **change), where(**selector))
+    assert unmet(case) == {17: "violated"}
+    assert finding_texts(case, 17) == [message]
 
 
 def test_br_netfilter_may_be_absent():
-    case = scene().edit("settings", lambda setting: replace(setting, value="", persistent=None), where(**BRIDGE))
-    assert not only(case)
+    case = healthy_case().edit("settings", lambda setting: replace(setting, value="", persistent=None), where(**BRIDGE))
+    assert not unmet(case)
 
 
 def test_unread_sysctl_files_are_inconclusive():
-    case = scene().edit("settings", lambda setting: replace(setting, persistent=None, persistence_known=False))
-    assert only(case) == {17: "inconclusive"}
+    case = healthy_case().edit("settings", lambda setting: replace(setting, persistent=None, persistence_known=False))
+    assert unmet(case) == {17: "inconclusive"}
 
 
 @pytest.mark.parametrize("size", [{"cpu": 400}, {"memory": GIB // 2}])
 def test_detects_insufficient_capacity(size):
-    case = scene().world_edit("inventory", "nodes", lambda node: replace(node, **size), where(name="us-west-1-node-4"))
-    assert only(case) == {19: "violated"}
-    assert found(case, 19)[0].startswith("us-west-1-node-4: ")
+    case = healthy_case().world_edit(
+        "inventory", "nodes", lambda node: replace(node, **size), where(name="us-west-1-node-4")
+    )
+    assert unmet(case) == {19: "violated"}
+    assert finding_texts(case, 19)[0].startswith("us-west-1-node-4: ")
 
 
 def test_capacity_ignores_database_and_probe_pods():
-    case = scene()
+    case = healthy_case()
     large = Pod(WEST, "kube-system", "large", "us-west-1-node-4", None, False, "Running", True, cpu=3800)
     assert JUDGES[19](replace(case, world=case.world.add("inventory", "pods", large))).outcome is Outcome.VIOLATED
     database = replace(large, namespace=WEST, name="cockroachdb-0")
     probe = replace(large, labels=(("meshproof/owned", "true"),))
-    assert not only(replace(case, world=case.world.add("inventory", "pods", database, probe)))
+    assert not unmet(replace(case, world=case.world.add("inventory", "pods", database, probe)))
 
 
 def test_ignores_unschedulable_node():
-    case = scene().world_edit(
-        "inventory", "nodes", lambda node: replace(node, cpu=400, takes_pods=False), where(name="us-west-1-node-1")
+    case = healthy_case().world_edit(
+        "inventory", "nodes", lambda node: replace(node, cpu=400, schedulable=False), where(name="us-west-1-node-1")
     )
-    assert not only(case)
+    assert not unmet(case)
 
 
 def test_capacity_is_not_tested_without_requests():
-    case = scene()
+    case = healthy_case()
     database = replace(case.world.plan.database, cpu=None, memory=None)
     case = replace(case, world=replace(case.world, plan=replace(case.world.plan, database=database)))
     assert JUDGES[19](case).outcome is Outcome.NOT_TESTED
@@ -524,22 +552,22 @@ def test_capacity_is_not_tested_without_requests():
 
 @pytest.mark.parametrize(("offset", "message"), [(1.5, "1.49 s ahead of"), (-0.3, "304 ms behind")])
 def test_reports_clock_offset_and_uncertainty(offset, message):
-    case = scene().edit("clocks", lambda clock: replace(clock, offset=offset), where(node="us-east-2-node-3"))
-    assert only(case) == {20: "violated"}
-    (finding,) = found(case, 20)
+    case = healthy_case().edit("clocks", lambda clock: replace(clock, offset=offset), where(node="us-east-2-node-3"))
+    assert unmet(case) == {20: "violated"}
+    (finding,) = finding_texts(case, 20)
     assert finding == f"us-east-2-node-3: {message} the median (uncertainty 4 ms)"
 
 
 def test_uncertain_offset_is_inconclusive():
-    case = scene().edit("clocks", lambda clock: replace(clock, uncertainty=0.4), where(node="us-east-2-node-3"))
-    assert only(case) == {20: "inconclusive"}
+    case = healthy_case().edit("clocks", lambda clock: replace(clock, uncertainty=0.4), where(node="us-east-2-node-3"))
+    assert unmet(case) == {20: "inconclusive"}
 
 
 def test_offset_beyond_uncertainty_is_violation():
-    case = scene().edit(
+    case = healthy_case().edit(
         "clocks", lambda clock: replace(clock, offset=9.0, uncertainty=0.4), where(node="us-east-2-node-3")
     )
-    assert only(case) == {20: "violated"}
+    assert unmet(case) == {20: "violated"}
 
 
 # --- a lost peering -------------------------------------------------------------------------------------------------
@@ -547,13 +575,13 @@ def test_offset_beyond_uncertainty_is_violation():
 
 def loss(**changes):
     """Judge a conforming experiment, with outcomes overridden by "PHASE SOURCE TARGET"."""
-    plan = scene().world.plan
+    plan = healthy_case().world.plan
     pings = []
-    for phase in Phase:
+    for phase in PeeringPhase:
         for a, b in plan.ordered_pairs():
-            cut = phase is Phase.WITHOUT and {a.name, b.name} == {EAST, OHIO}
+            cut = phase is PeeringPhase.WITHOUT and {a.name, b.name} == {EAST, OHIO}
             pings.append(
-                PairTrial(
+                RegionPing(
                     phase, a.name, b.name, changes.get(f"{phase.name} {a.name} {b.name}", DROPPED if cut else OPEN)
                 )
             )
@@ -576,7 +604,7 @@ def test_peering_loss_disconnects_only_its_pair(change, outcome, verdict):
 
 
 def test_every_port_of_a_node_needs_its_own_probe():
-    case = scene()
-    for attempt in (probe for probe in case.underlay.port_probes if probe.role is Door.KUBELET):
-        underlay = case.edit("port_probes", gone, attempt.__eq__).underlay
+    case = healthy_case()
+    for attempt in (probe for probe in case.underlay.port_probes if probe.role is PortRole.KUBELET):
+        underlay = case.edit("port_probes", remove_item, attempt.__eq__).underlay
         assert judge_cluster_ports(case.world.plan, case.world.inventory, underlay).outcome is Outcome.INCONCLUSIVE

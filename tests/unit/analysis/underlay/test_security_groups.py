@@ -9,23 +9,23 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from analysis.facts import SecurityGroup, SecurityRule
-from analysis.underlay.security_groups.evaluation import Part, decide, flows_of
+from analysis.underlay.security_groups.evaluation import RuleDecision, decide, flows_of
 from analysis.underlay.security_groups.flow_sets import (
     ANYWHERE,
     ICMP,
     IPIP,
-    NOTHING,
+    NO_FLOWS,
     TCP,
     UDP,
-    Box,
-    Flows,
+    FlowBox,
+    FlowSet,
     flows,
     icmp_detail,
-    networks_of,
+    summarize_intervals,
     union,
 )
 
-EVERYTHING = flows([ANYWHERE])
+ALL_FLOWS = flows([ANYWHERE])
 
 # Boundary values of the generated rules, few enough to enumerate every combination.
 ADDRESSES = [int(IPv4Address("10.0.0.0")) + offset for offset in (0, 1, 3, 4, 7, 8, 15, 16)] + [0]
@@ -44,7 +44,7 @@ PACKETS = [
 ]
 Packet = tuple[int, int, int]
 
-A_FEW = settings(max_examples=30, deadline=None, suppress_health_check=list(HealthCheck))
+FEW_EXAMPLES = settings(max_examples=30, deadline=None, suppress_health_check=list(HealthCheck))
 
 networks = st.sampled_from(
     [
@@ -82,13 +82,13 @@ def groups(*, azure: bool) -> st.SearchStrategy[SecurityGroup]:
 
 
 @st.composite
-def flow_sets(draw: st.DrawFn) -> Flows:
+def flow_sets(draw: st.DrawFn) -> FlowSet:
     return union(map(flows_of, draw(st.lists(rules(azure=False), max_size=2))))
 
 
-def holds(flow_set: Flows, packet: Packet) -> bool:
+def contains(flow_set: FlowSet, packet: Packet) -> bool:
     return any(
-        all(first <= number <= last for number, (first, last) in zip(packet, box.sides, strict=True))
+        all(first <= number <= last for number, (first, last) in zip(packet, box.intervals, strict=True))
         for box in flow_set.boxes
     )
 
@@ -108,64 +108,64 @@ def matches(rule: SecurityRule, packet: Packet) -> bool:
     return True
 
 
-def one_group_lets_in(group: SecurityGroup, packet: Packet) -> bool:
+def group_allows(group: SecurityGroup, packet: Packet) -> bool:
     ordered = sorted(group.rules, key=lambda rule: rule.priority or 0)
     return next((rule.allow for rule in ordered if matches(rule, packet)), False)
 
 
-def let_in(decisions: list[Part]) -> Flows:
+def allowed_flows(decisions: list[RuleDecision]) -> FlowSet:
     return union(decision.flows for decision in decisions if decision.allowed)
 
 
-@A_FEW
+@FEW_EXAMPLES
 @given(groups(azure=True))
 def test_first_match_by_priority_decides(group: SecurityGroup) -> None:
-    allowed = let_in(decide([group], EVERYTHING))
+    allowed = allowed_flows(decide([group], ALL_FLOWS))
     for packet in PACKETS:
-        assert holds(allowed, packet) is one_group_lets_in(group, packet)
+        assert contains(allowed, packet) is group_allows(group, packet)
 
 
-@A_FEW
+@FEW_EXAMPLES
 @given(st.lists(groups(azure=False), min_size=1, max_size=3))
 def test_aws_rules_are_additive(attached: list[SecurityGroup]) -> None:
-    allowed = let_in(decide(attached, EVERYTHING))
+    allowed = allowed_flows(decide(attached, ALL_FLOWS))
     for packet in PACKETS:
-        assert holds(allowed, packet) is any(one_group_lets_in(group, packet) for group in attached)
+        assert contains(allowed, packet) is any(group_allows(group, packet) for group in attached)
 
 
-@A_FEW
+@FEW_EXAMPLES
 @given(groups(azure=True), groups(azure=True))
 def test_every_azure_group_must_allow(first: SecurityGroup, second: SecurityGroup) -> None:
-    allowed = let_in(decide([first, second], EVERYTHING))
+    allowed = allowed_flows(decide([first, second], ALL_FLOWS))
     for packet in PACKETS:
-        assert holds(allowed, packet) is (one_group_lets_in(first, packet) and one_group_lets_in(second, packet))
+        assert contains(allowed, packet) is (group_allows(first, packet) and group_allows(second, packet))
 
 
-@A_FEW
+@FEW_EXAMPLES
 @given(groups(azure=True), flow_sets())
-def test_each_flow_has_one_deciding_rule(group: SecurityGroup, traffic: Flows) -> None:
+def test_each_flow_has_one_deciding_rule(group: SecurityGroup, traffic: FlowSet) -> None:
     decisions = decide([group], traffic)
     ordered = sorted(group.rules, key=lambda rule: rule.priority or 0)
     for packet in PACKETS:
-        deciding = [decision for decision in decisions if holds(decision.flows, packet)]
-        assert len(deciding) == holds(traffic, packet)
+        deciding = [decision for decision in decisions if contains(decision.flows, packet)]
+        assert len(deciding) == contains(traffic, packet)
         for decision in deciding:
             assert decision.rule == next((rule for rule in ordered if matches(rule, packet)), None)
 
 
-@A_FEW
+@FEW_EXAMPLES
 @given(flow_sets(), flow_sets())
-def test_set_operations_match_membership(a: Flows, b: Flows) -> None:
+def test_set_operations_match_membership(a: FlowSet, b: FlowSet) -> None:
     for packet in PACKETS:
-        in_a, in_b = holds(a, packet), holds(b, packet)
-        assert holds(a | b, packet) is (in_a or in_b)
-        assert holds(a & b, packet) is (in_a and in_b)
-        assert holds(a - b, packet) is (in_a and not in_b)
+        in_a, in_b = contains(a, packet), contains(b, packet)
+        assert contains(a | b, packet) is (in_a or in_b)
+        assert contains(a & b, packet) is (in_a and in_b)
+        assert contains(a - b, packet) is (in_a and not in_b)
 
 
-@A_FEW
+@FEW_EXAMPLES
 @given(flow_sets(), flow_sets())
-def test_set_operations_match_cardinality(a: Flows, b: Flows) -> None:
+def test_set_operations_match_cardinality(a: FlowSet, b: FlowSet) -> None:
     """Cardinalities cover the entire flow space, unlike the sampled packets."""
     assert size(a | b) == size(a) + size(b) - size(a & b)
     assert size(a - b) == size(a) - size(a & b)
@@ -173,34 +173,34 @@ def test_set_operations_match_cardinality(a: Flows, b: Flows) -> None:
     assert not (a - (a | b))
 
 
-def size(flow_set: Flows) -> int:
+def size(flow_set: FlowSet) -> int:
     total = 0
     for box in flow_set.boxes:
         volume = 1
-        for first, last in box.sides:
+        for first, last in box.intervals:
             volume *= last - first + 1
         total += volume
     return total
 
 
 def test_subtracting_inner_box_leaves_six() -> None:
-    remainder = list(Box((0, 9), (0, 9), (0, 9)).without(Box((4, 5), (4, 5), (4, 5))))
+    remainder = list(FlowBox((0, 9), (0, 9), (0, 9)).difference(FlowBox((4, 5), (4, 5), (4, 5))))
     assert len(remainder) == 6
-    assert size(Flows(tuple(remainder))) == 1000 - 8
+    assert size(FlowSet(tuple(remainder))) == 1000 - 8
 
 
-@A_FEW
+@FEW_EXAMPLES
 @given(st.lists(st.tuples(st.integers(0, 300), st.integers(0, 40)).map(lambda pair: (pair[0], sum(pair)))))
 def test_summarized_cidrs_cover_intervals_exactly(intervals: list[tuple[int, int]]) -> None:
-    covered = sorted(int(address) for network in networks_of(intervals) for address in network)
+    covered = sorted(int(address) for network in summarize_intervals(intervals) for address in network)
     assert covered == sorted({number for first, last in intervals for number in range(first, last + 1)})
 
 
 @pytest.mark.parametrize(
     ("flow_set", "text"),
     [
-        (NOTHING, "nothing"),
-        (EVERYTHING, "all traffic from 0.0.0.0/0"),
+        (NO_FLOWS, "nothing"),
+        (ALL_FLOWS, "all traffic from 0.0.0.0/0"),
         (flows([IPv4Network("10.0.0.0/24")], TCP, (179, 179)), "TCP 179 from 10.0.0.0/24"),
         (
             flows([IPv4Network("10.0.0.0/25"), IPv4Network("10.0.0.128/25")], IPIP),
@@ -214,10 +214,10 @@ def test_summarized_cidrs_cover_intervals_exactly(intervals: list[tuple[int, int
             "TCP 22 and TCP 6443 from 10.0.0.0/24",
         ),
         (flows([IPv4Network("10.0.0.0/24")], 50), "IP protocol 50 from 10.0.0.0/24"),
-        (EVERYTHING - flows([ANYWHERE], 4), "IP protocols 0 to 3 and IP protocols 5 to 255 from 0.0.0.0/0"),
+        (ALL_FLOWS - flows([ANYWHERE], 4), "IP protocols 0 to 3 and IP protocols 5 to 255 from 0.0.0.0/0"),
     ],
 )
-def test_formats_flow_sets(flow_set: Flows, text: str) -> None:
+def test_formats_flow_sets(flow_set: FlowSet, text: str) -> None:
     assert str(flow_set) == text
 
 

@@ -11,14 +11,14 @@ from pydantic import TypeAdapter
 from analysis.core.layer import Layer
 from analysis.core.plan import Encapsulation
 from analysis.core.verdict import Outcome
-from analysis.facts import CloudRoute, Gap, Instance, Network, RouteTarget, SecurityRule
+from analysis.facts import CloudRoute, CloudVpc, Gap, Instance, RouteTarget, SecurityRule
 from analysis.underlay.security_groups.flow_sets import ICMP, IPIP, TCP, UDP
-from tests.unit.analysis.underlay.cloud_world import ANYBODY, JUDGES, CloudWorld, aws, azure, verdicts, violated
-from tests.unit.analysis.world import address, gone, network, where
+from tests.unit.analysis.underlay.cloud_world import ANY_SOURCE, JUDGES, CloudWorld, aws, azure, verdicts, violated
+from tests.unit.analysis.world import address, network, remove_item, where
 
 EAST, OHIO, WEST = "us-east-1", "us-east-2", "us-west-1"
 EASTUS, WESTUS, EUROPE = "eastus", "westus", "northeurope"
-OPERATOR = network("198.51.100.20/32")
+ADMIN_CIDR = network("198.51.100.20/32")
 
 
 def rerouted(region: str, *routes: CloudRoute, without: str = "") -> Callable[[CloudWorld], CloudWorld]:
@@ -53,63 +53,65 @@ def with_sources(region: str, name: str, *sources: str) -> Callable[[CloudWorld]
 
 
 @dataclass(frozen=True)
-class Fault:
+class CloudFault:
     """A misconfiguration, all requirements that it violates, and texts expected in the findings of the first."""
 
     name: str
     world: Callable[[], CloudWorld]
-    break_it: Callable[[CloudWorld], CloudWorld]
+    inject: Callable[[CloudWorld], CloudWorld]
     violates: tuple[str, ...]
-    says: tuple[str, ...]
+    messages: tuple[str, ...]
 
 
 FAULTS = [
     # VPCs and internet routes
-    Fault(
+    CloudFault(
         "second VPC",
         aws,
-        lambda w: w.telling(networks=(*w.networks.networks, Network(OHIO, network("10.77.0.0/16"), ()))),
+        lambda w: w.with_facts(networks=(*w.networks.networks, CloudVpc(OHIO, network("10.77.0.0/16"), ()))),
         ("NET-UNDR-001",),
         (f"region {OHIO}", "10.1.0.0/16 and 10.77.0.0/16"),
     ),
-    Fault("no VPC", aws, lambda w: w.edit("networks", gone, where(region=OHIO)), ("NET-UNDR-001",), ("no VPC",)),
-    Fault("no default route", aws, rerouted(WEST, without="0.0.0.0/0"), ("NET-UNDR-002",), ("no default route",)),
-    Fault(
+    CloudFault(
+        "no VPC", aws, lambda w: w.edit("networks", remove_item, where(region=OHIO)), ("NET-UNDR-001",), ("no VPC",)
+    ),
+    CloudFault("no default route", aws, rerouted(WEST, without="0.0.0.0/0"), ("NET-UNDR-002",), ("no default route",)),
+    CloudFault(
         "default route to a peering",
         aws,
         rerouted(WEST, route("0.0.0.0/0", RouteTarget.PEERING, f"pcx-{EAST}-{WEST}"), without="0.0.0.0/0"),
         ("NET-UNDR-002",),
         (f"targets peering pcx-{EAST}-{WEST}",),
     ),
-    Fault(
+    CloudFault(
         "gateway of another region",
         aws,
         rerouted(WEST, route("0.0.0.0/0", RouteTarget.INTERNET, f"igw-{EAST}"), without="0.0.0.0/0"),
         ("NET-UNDR-002",),
         (f"igw-{EAST} of {EAST}",),
     ),
-    Fault(
+    CloudFault(
         "deleted gateway",
         aws,
         rerouted(WEST, route("0.0.0.0/0", RouteTarget.INTERNET, "igw-old"), without="0.0.0.0/0"),
         ("NET-UNDR-002",),
         ("igw-old, which does not exist",),
     ),
-    Fault(
+    CloudFault(
         "gateway detached",
         aws,
         lambda w: w.edit("gateways", lambda g: replace(g, network_attached=False), where(region=OHIO)),
         ("NET-UNDR-002",),
         ("not attached",),
     ),
-    Fault(
+    CloudFault(
         "no public address",
         azure,
         lambda w: w.edit("instances", lambda i: replace(i, public_address=None), where(node="crdb-westus-node2")),
         ("NET-UNDR-002",),
         ("crdb-westus-node2", "only the private address 10.2.1.5"),
     ),
-    Fault(
+    CloudFault(
         "no table for the subnet",
         aws,
         lambda w: w.edit("route_tables", lambda t: replace(t, subnets=()), where(region=EAST)),
@@ -117,7 +119,7 @@ FAULTS = [
         ("10.0.1.0/24", "main table"),
     ),
     # Peerings
-    Fault(
+    CloudFault(
         "peering not accepted",
         aws,
         lambda w: w.edit(
@@ -126,10 +128,10 @@ FAULTS = [
         ("NET-UNDR-003",),
         (f"pcx-{EAST}-{OHIO} is pending-acceptance", "has not accepted it"),
     ),
-    Fault(
+    CloudFault(
         "peering at one end only",
         azure,
-        lambda w: w.edit("peerings", gone, where(region=WESTUS, peer_region=EASTUS)).edit(
+        lambda w: w.edit("peerings", remove_item, where(region=WESTUS, peer_region=EASTUS)).edit(
             "peerings",
             lambda p: replace(p, active=False, state="Initiated"),
             where(region=EASTUS, peer_region=WESTUS),
@@ -137,7 +139,7 @@ FAULTS = [
         ("NET-UNDR-003", "NET-UNDR-004"),
         ("eastus-westus-peer is Initiated",),
     ),
-    Fault(
+    CloudFault(
         "peering with a recreated VPC",
         aws,
         lambda w: w.edit(
@@ -148,7 +150,7 @@ FAULTS = [
         ("NET-UNDR-003",),
         ("connects to 10.9.0.0/16", "10.1.1.0/24"),
     ),
-    Fault(
+    CloudFault(
         "forwarded traffic forbidden",
         azure,
         lambda w: w.edit(
@@ -157,7 +159,7 @@ FAULTS = [
         ("NET-UNDR-005",),
         ("eastus-northeurope-peer", "allowForwardedTraffic is off"),
     ),
-    Fault(
+    CloudFault(
         "traffic forbidden",
         azure,
         lambda w: w.edit("peerings", lambda p: replace(p, allows_traffic=False), where(region=WESTUS)),
@@ -165,43 +167,45 @@ FAULTS = [
         ("allowVirtualNetworkAccess is off",),
     ),
     # Routes to the other regions
-    Fault("no route", aws, rerouted(EAST, without="10.1.0.0/16"), ("NET-UNDR-004",), ("igw-us-east-1", "is missing")),
-    Fault(
+    CloudFault(
+        "no route", aws, rerouted(EAST, without="10.1.0.0/16"), ("NET-UNDR-004",), ("igw-us-east-1", "is missing")
+    ),
+    CloudFault(
         "wrong peering",
         aws,
         rerouted(EAST, route("10.1.0.0/16", RouteTarget.PEERING, f"pcx-{EAST}-{WEST}"), without="10.1.0.0/16"),
         ("NET-UNDR-004",),
         (f"pcx-{EAST}-{WEST}, which connects to {WEST}", "10.1.1.0/24 of us-east-2"),
     ),
-    Fault(
+    CloudFault(
         "wrong peering for a part of the subnet",
         aws,
         rerouted(EAST, route("10.1.1.128/25", RouteTarget.PEERING, f"pcx-{EAST}-{WEST}")),
         ("NET-UNDR-004",),
         ("10.1.1.128/25 of us-east-2", f"connects to {WEST}"),
     ),
-    Fault(
+    CloudFault(
         "deleted peering",
         aws,
         rerouted(EAST, route("10.1.0.0/16", RouteTarget.PEERING, "pcx-old"), without="10.1.0.0/16"),
         ("NET-UNDR-004",),
         (f"pcx-old, which {EAST} does not have",),
     ),
-    Fault(
+    CloudFault(
         "black hole",
         aws,
-        rerouted(EAST, route("10.1.1.0/24", RouteTarget.NOWHERE)),
+        rerouted(EAST, route("10.1.1.0/24", RouteTarget.BLACKHOLE)),
         ("NET-UNDR-004",),
         ("10.1.1.0/24 is a blackhole route",),
     ),
-    Fault(
+    CloudFault(
         "black hole for an unused CIDR",
         azure,
-        rerouted(EASTUS, route("10.78.0.0/16", RouteTarget.NOWHERE)),
+        rerouted(EASTUS, route("10.78.0.0/16", RouteTarget.BLACKHOLE)),
         ("NET-UNDR-004",),
         ("10.78.0.0/16 is a blackhole route",),
     ),
-    Fault(
+    CloudFault(
         "route via an instance",
         aws,
         rerouted(EAST, route("10.1.1.0/24", RouteTarget.INSTANCE, "nat-1")),
@@ -209,22 +213,22 @@ FAULTS = [
         ("targets instance nat-1",),
     ),
     # Required ingress
-    Fault("no rule for pings", aws, without_rule(EAST, "ping"), ("NET-UNDR-006",), ("ICMP type 8 code 0", EAST)),
-    Fault(
+    CloudFault("no rule for pings", aws, without_rule(EAST, "ping"), ("NET-UNDR-006",), ("ICMP type 8 code 0", EAST)),
+    CloudFault(
         "no rule for the tunnel",
         aws,
         without_rule(OHIO, "vxlan"),
         ("NET-UNDR-010",),
         ("UDP 4789 from 10.0.1.0/24, 10.1.1.0/24 and 10.2.1.0/24 denied by default",),
     ),
-    Fault(
+    CloudFault(
         "tunnel from a part of a subnet only",
         aws,
         with_sources(OHIO, "vxlan", "10.0.1.0/24", "10.1.1.0/24", "10.2.1.0/25"),
         ("NET-UNDR-010",),
         ("UDP 4789 from 10.2.1.128/25 denied", "rule vxlan allows it only from"),
     ),
-    Fault(
+    CloudFault(
         "another tunnel's port",
         aws,
         lambda w: with_rule(OHIO, SecurityRule("vxlan", True, UDP, (network("10.0.0.0/8"),), ports=(8472, 8472)))(
@@ -233,7 +237,7 @@ FAULTS = [
         ("NET-UNDR-010",),
         ("opens UDP 8472, which is another tunnel's port",),
     ),
-    Fault(
+    CloudFault(
         "port 4 instead of protocol 4",
         aws,
         lambda w: with_rule(OHIO, SecurityRule("tunnel", True, TCP, (network("10.0.0.0/8"),), ports=(4, 4)))(
@@ -242,81 +246,83 @@ FAULTS = [
         ("NET-UNDR-010",),
         ("IP-in-IP (protocol 4)", "rule tunnel opens port 4 of TCP or UDP"),
     ),
-    Fault("no rule for BGP", aws, without_rule(OHIO, "bgp"), ("NET-UNDR-009", "NET-UNDR-018"), ("TCP 179",)),
-    Fault(
+    CloudFault("no rule for BGP", aws, without_rule(OHIO, "bgp"), ("NET-UNDR-009", "NET-UNDR-018"), ("TCP 179",)),
+    CloudFault(
         "BGP from the local region only",
         aws,
         with_sources(OHIO, "bgp", "10.1.1.0/24"),
         ("NET-UNDR-009",),
         ("TCP 179 from 10.0.1.0/24 and 10.2.1.0/24 denied", "allows it only from 10.1.1.0/24"),
     ),
-    Fault(
+    CloudFault(
         "API for administrators only",
         aws,
         with_sources(WEST, "kubernetes-api", "198.51.100.20/32", "10.2.1.0/24"),
         ("NET-UNDR-011",),
         ("TCP 6443 from 10.0.1.0/24 and 10.1.1.0/24",),
     ),
-    Fault("no rule for kubelets", aws, without_rule(WEST, "kubelet"), ("NET-UNDR-018",), ("kubelet", "TCP 10250")),
-    Fault("no rule for PMTU discovery", aws, without_rule(WEST, "path-mtu"), ("NET-MTU-002",), ("ICMP type 3 code 4",)),
-    Fault(
+    CloudFault("no rule for kubelets", aws, without_rule(WEST, "kubelet"), ("NET-UNDR-018",), ("kubelet", "TCP 10250")),
+    CloudFault(
+        "no rule for PMTU discovery", aws, without_rule(WEST, "path-mtu"), ("NET-MTU-002",), ("ICMP type 3 code 4",)
+    ),
+    CloudFault(
         "custom deny overrides the default VNet rule",
         azure,
-        with_rule(EASTUS, SecurityRule("Harden", False, UDP, (ANYBODY,), priority=4000)),
+        with_rule(EASTUS, SecurityRule("Harden", False, UDP, (ANY_SOURCE,), priority=4000)),
         ("NET-UNDR-010",),
         ("UDP 8472", "denied by rule Harden"),
     ),
     # Forbidden ingress
-    Fault(
+    CloudFault(
         "etcd open to the internet",
         aws,
-        with_rule(OHIO, SecurityRule("debug", True, TCP, (ANYBODY,), ports=(2379, 2379))),
+        with_rule(OHIO, SecurityRule("debug", True, TCP, (ANY_SOURCE,), ports=(2379, 2379))),
         ("NET-UNDR-014",),
         ("rule debug allows TCP 2379 (etcd) from 0.0.0.0/0", "any source"),
     ),
-    Fault(
+    CloudFault(
         "one half of the internet",
         aws,
         with_rule(OHIO, SecurityRule("debug", True, TCP, (network("128.0.0.0/1"),), ports=(2000, 3000))),
         ("NET-UNDR-014",),
         ("TCP 2379 (etcd) and TCP 2380 (etcd) from 128.0.0.0/1",),
     ),
-    Fault(
+    CloudFault(
         "IP-in-IP from the internet",
         aws,
-        with_rule(OHIO, SecurityRule("tunnel", True, IPIP, (ANYBODY,))),
+        with_rule(OHIO, SecurityRule("tunnel", True, IPIP, (ANY_SOURCE,))),
         ("NET-UNDR-014",),
         ("IP-in-IP (protocol 4) (the tunnel)",),
     ),
-    Fault(
+    CloudFault(
         "all traffic from any source",
         aws,
-        with_rule(OHIO, SecurityRule("allow-all", True, None, (ANYBODY,))),
+        with_rule(OHIO, SecurityRule("allow-all", True, None, (ANY_SOURCE,))),
         ("NET-UNDR-014", "NET-UNDR-015"),
         ("TCP 26257 (the database)", "UDP 8472 (the tunnel)", "TCP 179 (BGP)"),
     ),
-    Fault(
+    CloudFault(
         "SSH open to the internet",
         azure,
         with_sources(EUROPE, "NsgRuleSSH", "0.0.0.0/0"),
         ("NET-UNDR-015", "NET-UNDR-013"),
         ("SSH", "open to 0.0.0.0/0", "any source"),
     ),
-    Fault(
+    CloudFault(
         "API open to a supernet of the administrator CIDR",
         aws,
         with_sources(WEST, "kubernetes-api", "198.51.100.16/28", "10.0.0.0/8"),
         ("NET-UNDR-015",),
         ("the Kubernetes API", "198.51.100.16/28", "wider than planned"),
     ),
-    Fault(
+    CloudFault(
         "extra rule",
         azure,
-        with_rule(EASTUS, SecurityRule("Debug", True, TCP, (OPERATOR,), ports=(8080, 8081), priority=350)),
+        with_rule(EASTUS, SecurityRule("Debug", True, TCP, (ADMIN_CIDR,), ports=(8080, 8081), priority=350)),
         ("NET-UNDR-013",),
         ("rule Debug", "allows TCP 8080-8081 from 198.51.100.20/32"),
     ),
-    Fault(
+    CloudFault(
         "extra port",
         azure,
         lambda w: w.rules(
@@ -325,22 +331,22 @@ FAULTS = [
         ("NET-UNDR-013",),
         ("allows TCP 32768 from",),
     ),
-    Fault(
+    CloudFault(
         "missing rule",
         azure,
         without_rule(EASTUS, "NsgRulek8sAPI"),
         ("NET-UNDR-013",),
         ("denies TCP 6443", "missing"),
     ),
-    Fault(
+    CloudFault(
         "a planned rule behind a deny",
         azure,
-        with_rule(EASTUS, SecurityRule("NoSsh", False, TCP, (OPERATOR,), ports=(22, 22), priority=99)),
+        with_rule(EASTUS, SecurityRule("NoSsh", False, TCP, (ADMIN_CIDR,), ports=(22, 22), priority=99)),
         ("NET-UNDR-013",),
         ("denies TCP 22 from 198.51.100.20/32", "rule NoSsh"),
     ),
     # Source/destination check
-    Fault(
+    CloudFault(
         "CrossSubnet pool",
         aws,
         lambda w: replace(
@@ -356,7 +362,7 @@ FAULTS = [
         ("NET-UNDR-016",),
         (OHIO, "cross-subnet", "drops every packet with a pod address"),
     ),
-    Fault(
+    CloudFault(
         "pods of another region are not encapsulated",
         aws,
         lambda w: replace(
@@ -384,12 +390,12 @@ def test_conforming_facts_are_met(world: Callable[[], CloudWorld]) -> None:
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=[fault.name for fault in FAULTS])
-def test_fault_violates_expected_requirements(fault: Fault) -> None:
-    world = fault.break_it(fault.world())
+def test_fault_violates_expected_requirements(fault: CloudFault) -> None:
+    world = fault.inject(fault.world())
     assert violated(world) == set(fault.violates)
     verdict = verdicts(world)[fault.violates[0]]
     text = " ".join(f"{f.subject} {f.expected} {f.observed} {f.cause or ''}" for f in verdict.findings)
-    for message in fault.says:
+    for message in fault.messages:
         assert message in text
 
 
@@ -400,7 +406,7 @@ def test_every_judge_has_a_fault() -> None:
 @pytest.mark.parametrize("requirement", JUDGES)
 def test_empty_facts_are_inconclusive(requirement: str) -> None:
     world = azure() if requirement in ("NET-UNDR-005", "NET-UNDR-013") else aws()
-    empty = world.telling(**{family.name: () for family in fields(world.networks)})
+    empty = world.with_facts(**{family.name: () for family in fields(world.networks)})
     assert JUDGES[requirement](empty).outcome is Outcome.INCONCLUSIVE
 
 
@@ -408,13 +414,13 @@ def test_empty_facts_are_inconclusive(requirement: str) -> None:
 def test_unreadable_region_is_inconclusive(requirement: str) -> None:
     world = azure() if requirement in ("NET-UNDR-005", "NET-UNDR-013") else aws()
     region = world.plan.regions[1].name
-    unread = world.telling(
+    unread = world.with_facts(
         **{
             family.name: tuple(item for item in getattr(world.networks, family.name) if item.region != region)
             for family in fields(world.networks)
             if family.name != "gaps"
         }
-    ).telling(gaps=(Gap(region, "the network and its subnets", "AccessDenied"),))
+    ).with_facts(gaps=(Gap(region, "the network and its subnets", "AccessDenied"),))
     verdict = JUDGES[requirement](unread)
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "AccessDenied" in " ".join(finding.observed for finding in verdict.findings)
@@ -430,7 +436,7 @@ def test_unreadable_region_is_inconclusive(requirement: str) -> None:
     ],
 )
 def test_gap_affects_only_dependent_requirements(part: str, dependent: set[str]) -> None:
-    world = azure().telling(gaps=(Gap(azure().plan.regions[0].name, "a part", "AccessDenied", (part,)),))
+    world = azure().with_facts(gaps=(Gap(azure().plan.regions[0].name, "a part", "AccessDenied", (part,)),))
     assert {name for name, verdict in verdicts(world).items() if verdict.outcome is Outcome.INCONCLUSIVE} == dependent
 
 
@@ -451,14 +457,14 @@ def test_unreported_field_is_inconclusive(requirement: str, collection: str, cha
 
 
 def test_missing_instance_is_inconclusive() -> None:
-    world = aws().edit("instances", gone, where(node="us-east-1-node-2"))
+    world = aws().edit("instances", remove_item, where(node="us-east-1-node-2"))
     verdict = verdicts(world)["NET-UNDR-010"]
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "3 observed" in verdict.findings[0].observed
 
 
 def test_only_wide_sources_violate_without_administrators() -> None:
-    unplanned = azure().planned(operators=())
+    unplanned = azure().with_underlay(operators=())
     assert {name for name, verdict in verdicts(unplanned).items() if verdict.outcome is not Outcome.MET} == {
         "NET-UNDR-013",
         "NET-UNDR-015",
@@ -488,18 +494,18 @@ def test_accepts_route_to_node_subnet(destination: str) -> None:
 
 
 def test_ignores_azure_default_blackholes() -> None:
-    unused = [route(text, RouteTarget.NOWHERE) for text in ("10.0.0.0/8", "192.168.0.0/16", "100.64.0.0/10")]
+    unused = [route(text, RouteTarget.BLACKHOLE) for text in ("10.0.0.0/8", "192.168.0.0/16", "100.64.0.0/10")]
     assert not violated(rerouted(EASTUS, *unused)(azure()))
 
 
 def test_private_instance_is_not_exposed() -> None:
-    opened = with_rule(OHIO, SecurityRule("debug", True, TCP, (ANYBODY,), ports=(2379, 2379)))(aws())
+    opened = with_rule(OHIO, SecurityRule("debug", True, TCP, (ANY_SOURCE,), ports=(2379, 2379)))(aws())
     private = opened.edit("instances", lambda i: replace(i, public_address=None), where(region=OHIO))
     assert "NET-UNDR-014" not in violated(private)
 
 
 def test_warns_about_unplanned_vpc() -> None:
-    world = aws().telling(networks=(*aws().networks.networks, Network("eu-west-1", network("10.9.0.0/16"), ())))
+    world = aws().with_facts(networks=(*aws().networks.networks, CloudVpc("eu-west-1", network("10.9.0.0/16"), ())))
     verdict = verdicts(world)["NET-UNDR-001"]
     assert verdict.outcome is Outcome.MET
     assert "eu-west-1" in verdict.warnings[0]
@@ -510,8 +516,8 @@ def test_judges_each_group_set_separately() -> None:
     world = aws()
     first = world.networks.instances[0]
     group = next(group for group in world.networks.security_groups if group.region == first.region)
-    extra = replace(group, name="bastion", rules=(SecurityRule("any", True, None, (ANYBODY,)),))
-    world = world.telling(security_groups=(*world.networks.security_groups, extra)).edit(
+    extra = replace(group, name="bastion", rules=(SecurityRule("any", True, None, (ANY_SOURCE,)),))
+    world = world.with_facts(security_groups=(*world.networks.security_groups, extra)).edit(
         "instances", lambda i: replace(i, groups=(*i.groups, "bastion")), lambda i: i == first
     )
     findings = verdicts(world)["NET-UNDR-014"].findings
@@ -526,7 +532,7 @@ def test_tunnel_rule_not_applicable_without_encapsulation() -> None:
 def test_private_bastion_violates_only_internet_access() -> None:
     """A bastion host that is not a node is judged like one."""
     bastion = Instance(EAST, "", address("10.0.1.99"), None, ip_forwarding=True, groups=("mesh-nodes",))
-    world = aws().telling(instances=(*aws().networks.instances, bastion))
+    world = aws().with_facts(instances=(*aws().networks.instances, bastion))
     assert violated(world) == {"NET-UNDR-002"}
 
 
@@ -546,7 +552,7 @@ def test_icmp_wildcard_allows_all_types() -> None:
 
 def test_custom_rule_may_allow_inter_region_traffic() -> None:
     networks = tuple(region.network or region.node_cidr for region in azure().plan.regions)
-    closed = with_rule(EASTUS, SecurityRule("DenyAll", False, None, (ANYBODY,), priority=4000))
+    closed = with_rule(EASTUS, SecurityRule("DenyAll", False, None, (ANY_SOURCE,), priority=4000))
     opened = with_rule(EASTUS, SecurityRule("Regions", True, None, networks, priority=3900))
     assert "NET-UNDR-010" in violated(closed(azure()))
     assert not violated(opened(closed(azure())))
@@ -567,4 +573,4 @@ def test_node_groups_do_not_cover_load_balancers(balancers, outcome):
 
 @pytest.mark.parametrize("spelling", ["blackhole", "nowhere"])
 def test_accepts_both_spellings_of_blackhole_target(spelling: str) -> None:
-    assert TypeAdapter(RouteTarget).validate_python(spelling) is RouteTarget.NOWHERE
+    assert TypeAdapter(RouteTarget).validate_python(spelling) is RouteTarget.BLACKHOLE

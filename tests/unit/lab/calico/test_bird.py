@@ -9,14 +9,14 @@ from lab.calico import bird
 GREETING = b"0001 BIRD 2.0.12 ready.\n"
 
 
-def ask(folder, answer, command="show protocols"):
+def query_fake_bird(folder, response, command="show protocols"):
     """Send a command to a fake BIRD that returns `response`."""
 
     async def exchange():
         async def serve(reader, writer):
             writer.write(GREETING)
             await reader.readline()
-            writer.write(answer)
+            writer.write(response)
             writer.close()
 
         socket = folder / "bird.ctl"
@@ -30,22 +30,22 @@ def ask(folder, answer, command="show protocols"):
 
 def test_parses_multiline_reply(tmp_path):
     response = b"2002-Name Proto\n1002-static1 Static\n kernel1 Kernel\n0000 \n"
-    reply = ask(tmp_path, response)
-    assert reply == bird.Reply(0, ("Name Proto", "static1 Static", "kernel1 Kernel"))
+    reply = query_fake_bird(tmp_path, response)
+    assert reply == bird.BirdReply(0, ("Name Proto", "static1 Static", "kernel1 Kernel"))
 
 
 def test_reports_configuration_error(tmp_path):
-    with pytest.raises(bird.BirdRefusedError, match=r"bird\.cfg:3 syntax error"):
-        ask(tmp_path, b"0002-Reading configuration\n8002 bird.cfg:3 syntax error\n", "configure")
+    with pytest.raises(bird.BirdConfigError, match=r"bird\.cfg:3 syntax error"):
+        query_fake_bird(tmp_path, b"0002-Reading configuration\n8002 bird.cfg:3 syntax error\n", "configure")
 
 
 def test_accepts_valid_configuration(tmp_path):
-    ask(tmp_path, b"0002-Reading configuration\n0003 Reconfigured\n", "configure")
+    query_fake_bird(tmp_path, b"0002-Reading configuration\n0003 Reconfigured\n", "configure")
 
 
 def test_rejects_truncated_reply(tmp_path):
     with pytest.raises(bird.BirdError, match=r"bird\.ctl"):
-        ask(tmp_path, b"2002-Name Proto\n")
+        query_fake_bird(tmp_path, b"2002-Name Proto\n")
 
 
 def test_connection_error_names_socket(tmp_path):

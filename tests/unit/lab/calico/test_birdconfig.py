@@ -8,7 +8,7 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from lab.calico.birdconfig import render, sessions
+from lab.calico.birdconfig import node_sessions, render
 from lab.calico.resources import BgpConfiguration, BgpPeer, BlockAffinity
 from provision.lab_options import Timers
 
@@ -29,13 +29,13 @@ def worker(cluster):
 
 
 def test_worker_peers_only_with_reflector(cluster, worker):
-    (session,) = sessions(cluster, worker)
+    (session,) = node_sessions(cluster, worker)
     assert (session.name, session.as_number, session.reflector_client) == ("Node_10_0_1_10", 64512, False)
 
 
 def test_reflector_peers_with_clients_and_remote_reflectors(cluster, reflector):
     by_name = {
-        s.name: (s.as_number, s.reflector_client, s.keep_next_hop, s.passive) for s in sessions(cluster, reflector)
+        s.name: (s.as_number, s.reflector_client, s.keep_next_hop, s.passive) for s in node_sessions(cluster, reflector)
     }
     assert by_name == {
         "Node_10_0_1_11": (64512, True, False, False),
@@ -49,14 +49,14 @@ def test_reflector_peers_with_clients_and_remote_reflectors(cluster, reflector):
 def test_reflectors_with_same_cluster_id_are_not_clients(cluster, reflector, worker):
     second = replace(worker, labels=reflector.labels, reflector_cluster_id=reflector.reflector_cluster_id)
     redundant = replace(cluster, nodes=(reflector, second, *cluster.nodes[2:]))
-    (session,) = (s for s in sessions(redundant, second) if s.address == reflector.address.ip)
+    (session,) = (s for s in node_sessions(redundant, second) if s.address == reflector.address.ip)
     assert not session.reflector_client
 
 
 def test_node_mesh_skips_reflectors_and_is_passive_to_higher_ips(cluster, reflector, worker):
     meshed = replace(cluster, peers=(), bgp=BgpConfiguration(64512, node_mesh=True))
-    assert sessions(meshed, reflector) == ()
-    assert [(s.name, s.passive) for s in sessions(meshed, worker)] == [
+    assert node_sessions(meshed, reflector) == ()
+    assert [(s.name, s.passive) for s in node_sessions(meshed, worker)] == [
         ("Mesh_10_0_1_12", True),
         ("Mesh_10_0_1_13", True),
     ]
@@ -65,14 +65,14 @@ def test_node_mesh_skips_reflectors_and_is_passive_to_higher_ips(cluster, reflec
 def test_global_peer_gets_reverse_peerings(cluster, worker):
     to_worker = BgpPeer("g", None, None, worker.address.ip, None, 64512, False)
     peered = replace(cluster, peers=(to_worker,))
-    assert [s.name for s in sessions(peered, cluster.nodes[2])] == ["Global_10_0_1_11"]
-    assert {s.name for s in sessions(peered, worker)} == {"Node_10_0_1_10", "Node_10_0_1_12", "Node_10_0_1_13"}
+    assert [s.name for s in node_sessions(peered, cluster.nodes[2])] == ["Global_10_0_1_11"]
+    assert {s.name for s in node_sessions(peered, worker)} == {"Node_10_0_1_10", "Node_10_0_1_12", "Node_10_0_1_13"}
 
 
 def test_per_node_asn_makes_sessions_ebgp(cluster, reflector, worker):
     ebgp_node = replace(worker, as_number=64600)
     mixed = replace(cluster, nodes=(reflector, ebgp_node, *cluster.nodes[2:]))
-    (session,) = (s for s in sessions(mixed, reflector) if s.address == ebgp_node.address.ip)
+    (session,) = (s for s in node_sessions(mixed, reflector) if s.address == ebgp_node.address.ip)
     assert (session.as_number, session.reflector_client) == (64600, False)
 
 

@@ -7,10 +7,10 @@ from dataclasses import replace
 import pytest
 
 from lab.calico import credentials
-from lab.calico.birdconfig import render, sessions
-from lab.calico.operator import health
-from lab.calico.resources import BadObjectError, SecretKey, read_passwords
-from lab.calico.typha import UnusableError, read_access
+from lab.calico.birdconfig import node_sessions, render
+from lab.calico.operator import check_workloads
+from lab.calico.resources import BadObjectError, SecretKeyRef, read_passwords
+from lab.calico.typha import RemoteConfigError, read_access
 from lab.kube.pki import create_cluster_pki
 
 
@@ -22,7 +22,7 @@ def issued(lab, tmp_path_factory):
     return credentials.create(folder, lab, pki)
 
 
-class Listed:
+class StaticReflector:
     """A reflector with fixed contents."""
 
     def __init__(self, objects):
@@ -39,7 +39,7 @@ def of_kind(objects, kind):
 def test_each_cluster_references_all_remotes(lab, issued):
     for region in lab.regions:
         remotes = of_kind(issued[region.name], "RemoteClusterConfiguration")
-        secrets = Listed(of_kind(issued[region.name], "Secret"))
+        secrets = StaticReflector(of_kind(issued[region.name], "Secret"))
         servers = {read_access(remote, secrets).server for remote in remotes}
         assert servers == {f"https://{other.nodes[0].address}:6443" for other in lab.regions if other is not region}
 
@@ -50,7 +50,7 @@ def test_kubeconfig_has_remote_service_account_token(lab, issued):
         obj for obj in of_kind(issued[second], "Secret") if obj["type"] == "kubernetes.io/service-account-token"
     )
     (remote,) = (r for r in of_kind(issued[first], "RemoteClusterConfiguration") if second in r["metadata"]["name"])
-    access = read_access(remote, Listed(of_kind(issued[first], "Secret")))
+    access = read_access(remote, StaticReflector(of_kind(issued[first], "Secret")))
     assert access.token == b64decode(secret["data"]["token"]).decode()
     assert access.token not in repr(access)
 
@@ -85,20 +85,20 @@ def test_rejects_invalid_access_secret(data, message):
     remote = {"metadata": {"name": "r"}, "spec": {"clusterAccessSecret": {"name": "s", "namespace": "calico-system"}}}
     encoded = {key: b64encode(value.encode()).decode() for key, value in (data or {}).items()}
     secret = {"metadata": {"name": "s", "namespace": "calico-system"}, "data": encoded}
-    with pytest.raises(UnusableError, match=message):
-        read_access(remote, Listed([] if data is None else [secret]))
+    with pytest.raises(RemoteConfigError, match=message):
+        read_access(remote, StaticReflector([] if data is None else [secret]))
 
 
-def workload(kind, name, *, wanted=2, ready=2):
+def workload(kind, name, *, desired=2, ready=2):
     status = (
-        {"desiredNumberScheduled": wanted, "numberReady": ready}
+        {"desiredNumberScheduled": desired, "numberReady": ready}
         if kind == "DaemonSet"
-        else {"readyReplicas": ready, "updatedReplicas": wanted}
+        else {"readyReplicas": ready, "updatedReplicas": desired}
     )
-    return {"kind": kind, "metadata": {"name": name}, "spec": {"replicas": wanted}, "status": status}
+    return {"kind": kind, "metadata": {"name": name}, "spec": {"replicas": desired}, "status": status}
 
 
-WELL = (
+HEALTHY = (
     workload("DaemonSet", "calico-node"),
     workload("Deployment", "calico-typha"),
     workload("Deployment", "calico-kube-controllers"),
@@ -108,14 +108,19 @@ WELL = (
 @pytest.mark.parametrize(
     ("workloads", "available", "progressing", "degraded"),
     [
-        (WELL, "True", "False", "False"),
-        ((workload("DaemonSet", "calico-node", ready=1), *WELL[1:]), "False", "True", "False"),
-        ((*WELL[:1], workload("Deployment", "calico-typha", wanted=0, ready=0), *WELL[2:]), "False", "True", "False"),
-        (WELL[1:], "False", "False", "True"),
+        (HEALTHY, "True", "False", "False"),
+        ((workload("DaemonSet", "calico-node", ready=1), *HEALTHY[1:]), "False", "True", "False"),
+        (
+            (*HEALTHY[:1], workload("Deployment", "calico-typha", desired=0, ready=0), *HEALTHY[2:]),
+            "False",
+            "True",
+            "False",
+        ),
+        (HEALTHY[1:], "False", "False", "True"),
     ],
 )
 def test_tigera_status_reflects_workloads(workloads, available, progressing, degraded):
-    statuses = {condition["type"]: condition["status"] for condition in health(workloads).conditions}
+    statuses = {condition["type"]: condition["status"] for condition in check_workloads(workloads).conditions}
     assert statuses == {"Available": available, "Progressing": progressing, "Degraded": degraded}
 
 
@@ -124,15 +129,15 @@ def test_all_sessions_use_secret_password(clusters, issued):
     passwords = read_passwords(secret)
     cluster = replace(clusters["us-east-1"], passwords=passwords)
     for node in cluster.nodes:
-        assert {session.password for session in sessions(cluster, node)} == {passwords[0][1]}
+        assert {session.password for session in node_sessions(cluster, node)} == {passwords[0][1]}
         text = render(cluster, node, cluster.nodes)
-        assert text.count(f'password "{passwords[0][1]}";') == len(sessions(cluster, node))
-        assert passwords[0][1] not in repr(sessions(cluster, node)) + repr(cluster)
+        assert text.count(f'password "{passwords[0][1]}";') == len(node_sessions(cluster, node))
+        assert passwords[0][1] not in repr(node_sessions(cluster, node)) + repr(cluster)
 
 
 def test_sessions_have_no_password_without_secret(clusters):
     cluster = clusters["us-east-1"]
-    assert {session.password for session in sessions(cluster, cluster.nodes[0])} == {None}
+    assert {session.password for session in node_sessions(cluster, cluster.nodes[0])} == {None}
 
 
 def test_rejects_password_with_quotation_mark():
@@ -140,4 +145,4 @@ def test_rejects_password_with_quotation_mark():
     with pytest.raises(BadObjectError, match="quotation mark"):
         read_passwords(secret)
     valid = {"kind": "Secret", "metadata": {"name": "s"}, "data": {"k": b64encode(b"good\n").decode()}}
-    assert read_passwords(valid) == ((SecretKey("s", "k"), "good"),)
+    assert read_passwords(valid) == ((SecretKeyRef("s", "k"), "good"),)

@@ -76,7 +76,7 @@ def test_mtu_change_keeps_device(clusters, all_nodes, monkeypatch):
     monkeypatch.setattr(felix.kernel, "ip", lambda _netns, commands: executed.extend(commands))
     monkeypatch.setattr(felix.kernel, "bridge", lambda _netns, _commands: None)
     monkeypatch.setattr(felix.kernel, "load_rules", lambda _netns, _table, _rules: None)
-    monkeypatch.setattr(felix.kernel, "forget", lambda _program, _netns, commands: deleted.extend(commands))
+    monkeypatch.setattr(felix.kernel, "delete_if_present", lambda _program, _netns, commands: deleted.extend(commands))
     state = desired_state(clusters["us-east-1"], clusters["us-east-1"].nodes[0], all_nodes)
     assert state.device is not None
     dataplane = Dataplane("node")

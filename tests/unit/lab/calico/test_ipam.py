@@ -6,13 +6,13 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from lab.calico.ipam import Ipam, NoAddressError, Owner, allocate, ordinals, release
+from lab.calico.ipam import AllocationOwner, Ipam, NoAddressError, allocate, ordinals, release
 from lab.calico.resources import block_affinity, empty_block
 from lab.kube.client import Change, ChangeKind, Conflict
 
-A = Owner("handle-a", "default", "a", "node-1")
+A = AllocationOwner("handle-a", "default", "a", "node-1")
 FIRST = IPv4Network("192.168.0.4/30")
-B = Owner("handle-b", "default", "b", "node-1")
+B = AllocationOwner("handle-b", "default", "b", "node-1")
 
 
 @pytest.fixture
@@ -57,7 +57,7 @@ def test_edits_are_idempotent(spec):
     assert sorted(spec["unallocated"]) == list(range(8))
 
 
-class Api:
+class FakeApi:
     """An in-memory API client whose next `conflicts` updates fail with 409."""
 
     def __init__(self):
@@ -96,10 +96,10 @@ class Api:
         return deepcopy(self.objects[resource.kind, name])
 
     def reflector(self, kind):
-        return Mirror(self, kind)
+        return FakeReflector(self, kind)
 
 
-class Mirror:
+class FakeReflector:
     """A reflector that is always up to date."""
 
     def __init__(self, api, kind):
@@ -121,7 +121,7 @@ class Mirror:
 
 @pytest.fixture
 def api():
-    api = Api()
+    api = FakeApi()
     pool = {"kind": "IPPool", "metadata": {"name": "own"}, "spec": {"cidr": "192.168.0.0/28", "blockSize": 30}}
     api.put(pool)
     api.put({"kind": "Node", "metadata": {"name": "node-1", "labels": {"zone": "a"}}})
@@ -148,10 +148,10 @@ def with_ipam(api, scenario):
 
 
 def owner(name):
-    return Owner(f"handle-{name}", "default", name, "node-1")
+    return AllocationOwner(f"handle-{name}", "default", name, "node-1")
 
 
-async def written(api, handle):
+async def wait_until_stored(api, handle):
     async with asyncio.timeout(5):
         while not list(ordinals(api.objects["IPAMBlock", "192-168-0-4-30"]["spec"], handle)):
             await asyncio.sleep(0.01)
@@ -171,7 +171,7 @@ def test_retries_write_after_conflict(api):
 
     async def scenario(ipam):
         await ipam.assign(owner("a"))
-        await written(api, "handle-a")
+        await wait_until_stored(api, "handle-a")
 
     with_ipam(api, scenario)
 
@@ -207,7 +207,7 @@ def test_fails_when_pool_is_exhausted(api):
 
 def test_requested_ip_claims_its_block(api):
     async def scenario(ipam):
-        await ipam.assign_given(owner("a"), IPv4Address("192.168.0.13"))
+        await ipam.assign_requested(owner("a"), IPv4Address("192.168.0.13"))
 
     with_ipam(api, scenario)
     assert api.objects["BlockAffinity", "node-1-192-168-0-12-30"]["spec"]["node"] == "node-1"
@@ -215,7 +215,7 @@ def test_requested_ip_claims_its_block(api):
 
 def test_ignores_requested_ip_outside_pools(api):
     before = dict(api.objects)
-    with_ipam(api, lambda ipam: ipam.assign_given(owner("a"), IPv4Address("10.9.9.9")))
+    with_ipam(api, lambda ipam: ipam.assign_requested(owner("a"), IPv4Address("10.9.9.9")))
     assert api.objects == before
 
 
@@ -226,7 +226,7 @@ def claims(api):
 def test_releases_empty_blocks_except_last(api):
     async def scenario(ipam):
         await ipam.assign(owner("a"))
-        await ipam.assign_given(owner("b"), IPv4Address("192.168.0.13"))
+        await ipam.assign_requested(owner("b"), IPv4Address("192.168.0.13"))
         assert len(claims(api)) == 2
         ipam.release("handle-a")
         ipam.release("handle-b")

@@ -4,8 +4,8 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from lab.calico.policy.endpoints import endpoints
-from lab.calico.policy.remote import RemotePods
+from lab.calico.policy.endpoints import pod_endpoints
+from lab.calico.policy.remote import RemoteEndpointCache
 from lab.kube.client import NAMESPACES, NODES, PODS, SERVICE_ACCOUNTS, ChangeKind
 
 NAMESPACE = {"metadata": {"name": "web", "labels": {"team": "front"}}}
@@ -20,12 +20,12 @@ def pod(address="10.0.0.1", *, name="a", labels=None, phase="Running", **spec):
     }
 
 
-def known(*pods):
-    return [endpoint for _, endpoint in endpoints(pods, [NAMESPACE], [ACCOUNT])]
+def to_endpoints(*pods):
+    return [endpoint for _, endpoint in pod_endpoints(pods, [NAMESPACE], [ACCOUNT])]
 
 
 def test_pod_inherits_namespace_and_account_labels():
-    (endpoint,) = known(pod())
+    (endpoint,) = to_endpoints(pod())
     assert endpoint.nets == (IPv4Network("10.0.0.1"),)
     assert endpoint.labels == {
         "app": "a",
@@ -40,24 +40,24 @@ def test_pod_inherits_namespace_and_account_labels():
 
 
 def test_pod_cannot_forge_inherited_labels():
-    (endpoint,) = known(pod(labels={"pcns.team": "root", "projectcalico.org/namespace": "kube-system"}))
+    (endpoint,) = to_endpoints(pod(labels={"pcns.team": "root", "projectcalico.org/namespace": "kube-system"}))
     assert (endpoint.labels["pcns.team"], endpoint.labels["projectcalico.org/namespace"]) == ("front", "web")
 
 
 @pytest.mark.parametrize("ignored", [pod(hostNetwork=True), pod(address=""), pod(phase="Succeeded"), pod(nodeName="")])
 def test_skips_pods_that_are_not_endpoints(ignored):
-    assert known(ignored) == []
+    assert to_endpoints(ignored) == []
 
 
 def test_collects_named_ports():
     ports = [{"name": "dns", "protocol": "UDP", "containerPort": 53}, {"containerPort": 80}]
-    (endpoint,) = known(pod(containers=[{"ports": ports}]))
+    (endpoint,) = to_endpoints(pod(containers=[{"ports": ports}]))
     assert endpoint.ports == (("dns", "udp", 53),)
 
 
 @pytest.fixture
 def remote():
-    pods = RemotePods()
+    pods = RemoteEndpointCache()
     pods.replace("ohio", {PODS: (pod(),), NAMESPACES: (NAMESPACE,), SERVICE_ACCOUNTS: (ACCOUNT,), NODES: ()})
     return pods
 
@@ -67,23 +67,23 @@ def addresses(remote):
 
 
 def test_remote_cache_applies_watch_events(remote):
-    remote.take("ohio", PODS, ChangeKind.ADDED, pod("10.0.0.2", name="b"))
+    remote.apply_event("ohio", PODS, ChangeKind.ADDED, pod("10.0.0.2", name="b"))
     assert addresses(remote) == {"10.0.0.1", "10.0.0.2"}
-    remote.take("ohio", PODS, ChangeKind.DELETED, pod())
+    remote.apply_event("ohio", PODS, ChangeKind.DELETED, pod())
     assert addresses(remote) == {"10.0.0.2"}
 
 
 def test_notifies_only_of_policy_relevant_changes(remote):
     notifications = []
     remote.on_change(lambda: notifications.append(1))
-    remote.take("ohio", PODS, ChangeKind.MODIFIED, pod() | {"other": "value"})
+    remote.apply_event("ohio", PODS, ChangeKind.MODIFIED, pod() | {"other": "value"})
     assert notifications == []
-    remote.take("ohio", PODS, ChangeKind.MODIFIED, pod("10.0.0.9"))
+    remote.apply_event("ohio", PODS, ChangeKind.MODIFIED, pod("10.0.0.9"))
     assert notifications == [1]
 
 
 def test_removed_cluster_has_no_endpoints(remote):
-    remote.forget("ohio")
+    remote.remove_cluster("ohio")
     assert list(remote) == []
-    remote.take("ohio", PODS, ChangeKind.ADDED, pod())
+    remote.apply_event("ohio", PODS, ChangeKind.ADDED, pod())
     assert list(remote) == [], "a late watch event must be ignored"

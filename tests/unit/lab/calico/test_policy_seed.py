@@ -6,7 +6,7 @@ import pytest
 
 from lab.calico.policy.objects import read_network_set, read_policy
 from lab.calico.policy.schemas import schema_of
-from lab.calico.policy.seed import isolation, objects
+from lab.calico.policy.seed import isolation_policy, objects
 from lab.kube.apiserver.schemas import check, prune
 from lab.topology import aws_calico, azure_cilium
 from provision.lab_options import PolicyPeers
@@ -24,21 +24,21 @@ def test_seeded_objects_match_schema(region):
 
 
 def test_policy_selects_database_pods_of_its_region():
-    policy = read_policy(isolation(LAB, EAST))
+    policy = read_policy(isolation_policy(LAB, EAST))
     assert policy.selects({"app": "cockroachdb", "geography": EAST.name})
     assert not policy.selects({"app": "cockroachdb", "geography": OHIO.name})
     assert not policy.selects({"app": "cockroachdb"})
 
 
 def test_schema_prunes_misspelled_field():
-    policy = isolation(LAB, EAST)
+    policy = isolation_policy(LAB, EAST)
     rule = policy["spec"]["ingress"][0]
     rule["sources"] = rule.pop("source")
     assert prune(schema_of(policy["kind"]), policy) == ["spec.ingress[0].sources"]
 
 
 def test_schema_rejects_invalid_action():
-    policy = isolation(LAB, EAST)
+    policy = isolation_policy(LAB, EAST)
     policy["spec"]["ingress"][0]["action"] = "allow"
     (path, _), *more = check(schema_of(policy["kind"]), policy)
     assert (path, more) == ("spec.ingress[0].action", [])

@@ -5,18 +5,18 @@ from ipaddress import IPv4Address
 import pytest
 
 from analysis.policy.model import Endpoint, EndpointKind, Engine, World
-from lab.calico.policy.endpoints import endpoints, inherited
+from lab.calico.policy.compiler import PolicyCompiler, WorkloadEndpoint, selectable_set
+from lab.calico.policy.endpoints import inherited_labels, pod_endpoints
 from lab.calico.policy.kubernetes import read_network_policy
 from lab.calico.policy.objects import (
     NAMESPACE_LABEL,
     NAMESPACE_PREFIX,
+    builtin_tiers,
     read_network_set,
     read_policy,
     read_tier,
-    standing_tiers,
 )
-from lab.calico.policy.translate import LocalPod, Translation, known_set
-from lab.policy.rules import Action, Chain, Match
+from lab.policy.rules import FilterAction, FilterChain, PacketMatch
 from tests.unit.analysis.policy.vectors import flow_vectors
 
 HOSTS = (EndpointKind.NODE, EndpointKind.HOST_POD)
@@ -36,63 +36,63 @@ def _pod(endpoint: Endpoint):
     }
 
 
-def _named(name, labels, namespace=None):
+def _object(name, labels, namespace=None):
     return {"metadata": {"name": name, "labels": dict(labels), **({"namespace": namespace} if namespace else {})}}
 
 
 def _cluster(world: World, cluster: str):
     pods = [_pod(item) for item in world.endpoints if item.kind is EndpointKind.POD and item.cluster == cluster]
-    namespaces = [_named(name, labels) for (owner, name), labels in world.namespaces.items() if owner == cluster]
+    namespaces = [_object(name, labels) for (owner, name), labels in world.namespaces.items() if owner == cluster]
     accounts = [
-        _named(name, labels, namespace)
+        _object(name, labels, namespace)
         for (owner, namespace, name), labels in world.service_accounts.items()
         if owner == cluster
     ]
     return pods, namespaces, accounts
 
 
-def _translation(world: World, cluster: str):
-    local = list(endpoints(*_cluster(world, cluster)))
+def _build_compiler(world: World, cluster: str):
+    local = list(pod_endpoints(*_cluster(world, cluster)))
     selectables = [item for _, item in local]
     if world.options.federation:
         others = {item.cluster for item in world.endpoints} - {cluster, ""}
-        selectables += [item for other in others for _, item in endpoints(*_cluster(world, other))]
+        selectables += [item for other in others for _, item in pod_endpoints(*_cluster(world, other))]
     namespace_labels = {
-        item["metadata"]["name"]: inherited(NAMESPACE_PREFIX, item) for item in _cluster(world, cluster)[1]
+        item["metadata"]["name"]: inherited_labels(NAMESPACE_PREFIX, item) for item in _cluster(world, cluster)[1]
     }
     for item in world.network_sets:
         if item.cluster == cluster:
             network_set = read_network_set(
-                _named(item.name, item.labels, item.namespace) | {"spec": {"nets": list(item.nets)}}
+                _object(item.name, item.labels, item.namespace) | {"spec": {"nets": list(item.nets)}}
             )
             owner = namespace_labels[item.namespace] | {NAMESPACE_LABEL: item.namespace} if item.namespace else {}
-            selectables.append(known_set(network_set, owner))
+            selectables.append(selectable_set(network_set, owner))
     tiers = [
-        read_tier(_named(item.name, {}) | {"spec": {"order": item.order, "defaultAction": item.default_action}})
+        read_tier(_object(item.name, {}) | {"spec": {"order": item.order, "defaultAction": item.default_action}})
         for item in world.tiers
         if item.cluster == cluster
     ]
     policies = [
-        KINDS[item.kind.value](_named(item.name, {}, item.namespace) | {"spec": dict(item.specs[0])})
+        KINDS[item.kind.value](_object(item.name, {}, item.namespace) | {"spec": dict(item.specs[0])})
         for item in world.policies
         if item.cluster == cluster and item.kind.value != "sgnp"
     ]
-    compiler = Translation(
-        standing_tiers() | {tier.name: tier for tier in tiers}, [item for item in policies if item], selectables
+    compiler = PolicyCompiler(
+        builtin_tiers() | {tier.name: tier for tier in tiers}, [item for item in policies if item], selectables
     )
     return compiler, {pod["metadata"]["name"]: item for pod, item in local}
 
 
-def _allows(chain: Chain | None, peer: IPv4Address, flow) -> bool:
+def _allows(chain: FilterChain | None, peer: IPv4Address, flow) -> bool:
     while chain is not None:
-        action = next((rule.action for rule in chain.rules if _matches(rule.match, peer, flow)), chain.otherwise)
-        if action is not Action.PASS:
-            return action is Action.ACCEPT
-        chain = chain.then
+        action = next((rule.action for rule in chain.rules if _matches(rule.match, peer, flow)), chain.default_action)
+        if action is not FilterAction.PASS:
+            return action is FilterAction.ACCEPT
+        chain = chain.next_chain
     return True
 
 
-def _matches(match: Match, peer: IPv4Address, flow) -> bool:
+def _matches(match: PacketMatch, peer: IPv4Address, flow) -> bool:
     protocol = flow.protocol.value.lower()
     with_ports = protocol in ("tcp", "udp", "sctp")
 
@@ -112,17 +112,17 @@ def _matches(match: Match, peer: IPv4Address, flow) -> bool:
     )
 
 
-def _end(world: World, subject: Endpoint, peer: Endpoint, flow, *, outwards: bool) -> bool:
+def _endpoint_allows(world: World, subject: Endpoint, peer: Endpoint, flow, *, egress: bool) -> bool:
     if subject.kind is not EndpointKind.POD:
         return True
     if peer.kind in HOSTS and peer.node == subject.node:
-        if not outwards:
+        if not egress:
             return True
         if world.options.default_endpoint_to_host_action == "Drop":
             return False
-    compiler, local = _translation(world, subject.cluster)
-    pod = compiler.pod(LocalPod(subject.node, "cali1", subject.address, local[subject.name]))
-    return _allows(pod.egress if outwards else pod.ingress, peer.address, flow)
+    compiler, local = _build_compiler(world, subject.cluster)
+    pod = compiler.compile_pod(WorkloadEndpoint(subject.node, "cali1", subject.address, local[subject.name]))
+    return _allows(pod.egress if egress else pod.ingress, peer.address, flow)
 
 
 def _vectors():
@@ -136,6 +136,6 @@ def _vectors():
 @pytest.mark.parametrize("vector", list(_vectors()))
 def test_flow_verdict_matches_vector(vector):
     world, flow = vector.world, vector.flow
-    egress_allowed = _end(world, flow.source, flow.target, flow, outwards=True)
-    ingress_allowed = _end(world, flow.target, flow.source, flow, outwards=False)
+    egress_allowed = _endpoint_allows(world, flow.source, flow.target, flow, egress=True)
+    ingress_allowed = _endpoint_allows(world, flow.target, flow.source, flow, egress=False)
     assert (egress_allowed and ingress_allowed) is vector.allowed

@@ -74,10 +74,10 @@ def test_syntax_error_quotes_selector(selector):
 
 
 def test_key_prefix_and_scope_label():
-    inherited = parse_selector("team == 'db' && all()", prefix="pcns.", within="projectcalico.org/namespace")
+    inherited = parse_selector("team == 'db' && all()", prefix="pcns.", scope_label="projectcalico.org/namespace")
     assert inherited({"pcns.team": "db", "projectcalico.org/namespace": "web"})
     assert not inherited({"team": "db", "projectcalico.org/namespace": "web"})
     assert not inherited({"pcns.team": "db"})
-    global_only = parse_selector("global()", within="projectcalico.org/namespace")
+    global_only = parse_selector("global()", scope_label="projectcalico.org/namespace")
     assert global_only({})
     assert not global_only({"projectcalico.org/namespace": "web"})

@@ -14,14 +14,14 @@ WEST_1 = TunnelEntry(IPv4Network("10.11.0.0/24"), IPv4Address("10.2.1.4"))
 WEST_2 = TunnelEntry(IPv4Network("10.11.1.0/24"), IPv4Address("10.2.1.5"))
 
 
-class Kernel:
+class FakeKernel:
     """Records commands, and fails those that contain a string in `fail_on`."""
 
     def __init__(self, monkeypatch):
         self.commands, self.deletions, self.rules, self.fail_on = [], [], "", ()
         monkeypatch.setattr(datapath.kernel, "ip", self.ip)
         monkeypatch.setattr(
-            datapath.kernel, "forget", lambda _program, _netns, commands: self.deletions.extend(commands)
+            datapath.kernel, "delete_if_present", lambda _program, _netns, commands: self.deletions.extend(commands)
         )
         monkeypatch.setattr(datapath.kernel, "load_rules", lambda _netns, _table, rules: setattr(self, "rules", rules))
 
@@ -40,7 +40,7 @@ class Kernel:
 
 @pytest.fixture
 def kernel(monkeypatch):
-    return Kernel(monkeypatch)
+    return FakeKernel(monkeypatch)
 
 
 @pytest.fixture
@@ -123,7 +123,7 @@ def test_snat_exempts_pod_cidrs_and_tunnels(kernel, node):
     assert host_rule.startswith('ip saddr != 10.10.0.0/24 oifname "cilium_vxlan" counter snat to 10.10.0.1')
 
 
-ANSWER = (
+ROUTES_JSON = (
     '[{"dst":"10.11.0.0/24","encap":"ip","id":2,"src":"0.0.0.0","dst":"10.2.1.4","ttl":0,"gateway":"10.2.1.4",'
     '"dev":"cilium_vxlan","metrics":[{"mtu":1450}]},{"type":"unreachable","dst":"10.11.1.0/24","dev":"lo"}]'
 )
@@ -132,7 +132,7 @@ ANSWER = (
 @pytest.mark.parametrize(
     ("code", "out", "err", "entries"),
     [
-        (0, ANSWER, "", (WEST_1,)),
+        (0, ROUTES_JSON, "", (WEST_1,)),
         (2, "[ ", "Error: ipv4: FIB table does not exist.\nDump terminated", ()),
     ],
 )

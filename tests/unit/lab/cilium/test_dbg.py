@@ -10,7 +10,7 @@ import pytest
 from lab.cilium.dbg import health as health_output
 from lab.cilium.dbg.command import render_list, render_status
 from lab.cilium.dbg.commandline import parse
-from tests.unit.lab.cilium.agent_world import NORTH, NOW, VERSIONS, WEST, agent_state, health
+from tests.unit.lab.cilium.sample_state import NORTH, NOW, VERSIONS, WEST, agent_state, health
 
 
 def status_json(version: str) -> dict:
@@ -21,7 +21,7 @@ def status_text(version: str, *options: str) -> str:
     return render_status(agent_state(version), parse(["status", *options]), NOW).out
 
 
-def printed(version: str, command: str) -> str:
+def list_output(version: str, command: str) -> str:
     return render_list(agent_state(version), parse(command.split())).out
 
 
@@ -106,8 +106,8 @@ def test_api_server_error_sets_exit_code_only_for_text():
 
 @pytest.mark.parametrize(("version", "has_source"), [("1.14.9", False), ("1.15.4", True), ("1.19.1", True)])
 def test_node_source_since_1_15(version, has_source):
-    assert ("Source" in printed(version, "node list").splitlines()[0]) is has_source
-    nodes = json.loads(printed(version, "node list -o json"))
+    assert ("Source" in list_output(version, "node list").splitlines()[0]) is has_source
+    nodes = json.loads(list_output(version, "node list -o json"))
     assert [node.get("source") for node in nodes] == (
         ["local", "custom-resource", "clustermesh"] if has_source else [None] * 3
     )
@@ -133,12 +133,12 @@ def test_tunnel_map_removed_in_1_18(version):
     ],
 )
 def test_ipcache_format_by_version(version, value):
-    assert json.loads(printed(version, "bpf ipcache list -o json"))["10.11.0.17/32"] == [value]
-    assert value in printed(version, "bpf ipcache list")
+    assert json.loads(list_output(version, "bpf ipcache list -o json"))["10.11.0.17/32"] == [value]
+    assert value in list_output(version, "bpf ipcache list")
 
 
 def test_identity_list_has_one_line_per_label():
-    lines = printed("1.16.5", "identity list").splitlines()
+    lines = list_output("1.16.5", "identity list").splitlines()
     assert [line.split() for line in lines[2:4]] == [
         ["110119", "k8s:app=demo"],
         ["k8s:io.cilium.k8s.policy.cluster=crdb-cilium-eastus"],
@@ -146,7 +146,7 @@ def test_identity_list_has_one_line_per_label():
 
 
 def test_service_backends_include_cluster():
-    (service,) = json.loads(printed("1.16.5", "service list -o json"))
+    (service,) = json.loads(list_output("1.16.5", "service list -o json"))
     assert [backend["clusterName"] for backend in service["spec"]["backend-addresses"]] == [
         "crdb-cilium-eastus",
         WEST,
@@ -154,7 +154,7 @@ def test_service_backends_include_cluster():
 
 
 def test_endpoint_includes_interface_name():
-    (endpoint,) = json.loads(printed("1.16.5", "endpoint list -o json"))
+    (endpoint,) = json.loads(list_output("1.16.5", "endpoint list -o json"))
     assert endpoint["status"]["networking"]["interface-name"] == "lxc0123456789ab"
 
 
@@ -173,6 +173,6 @@ def test_rejects_unknown_command():
 @pytest.mark.parametrize("options", [["-o", "json"], ["-ojson"], ["--output", "json"], ["--output=json"]])
 def test_parses_all_option_syntaxes(options):
     command = parse(["kvstore", "get", "--recursive", "cilium/", *options])
-    assert command.words == ("kvstore", "get", "cilium/")
+    assert command.positionals == ("kvstore", "get", "cilium/")
     assert command.output == "json"
     assert command.has("recursive")

@@ -10,7 +10,7 @@ import pytest
 from lab.cilium.dbg.command import render_list
 from lab.cilium.dbg.commandline import parse
 from lab.cilium.state import PolicyEntry
-from tests.unit.lab.cilium.agent_world import VERSIONS, agent_state
+from tests.unit.lab.cilium.sample_state import VERSIONS, agent_state
 
 SPEC = {
     "endpointSelector": {"matchLabels": {"app": "db"}},
@@ -42,7 +42,7 @@ def test_json_embeds_rules_as_string():
 
 def test_endpoint_list_shows_enforced_directions():
     before = agent_state()
-    enforced = replace(before, endpoints=(replace(before.endpoints[0], policed=(True, False)),))
+    enforced = replace(before, endpoints=(replace(before.endpoints[0], enforcement=(True, False)),))
     endpoint, *_ = json.loads(render_list(enforced, parse(["endpoint", "list", "-o", "json"])).out)
     assert endpoint["status"]["policy"]["realized"]["policy-enabled"] == "ingress"
     assert "Enabled" in render_list(enforced, parse(["endpoint", "list"])).out

@@ -5,14 +5,14 @@ from ipaddress import IPv4Address, IPv4Network
 import pytest
 
 from lab.cilium.cni import NodeAddressing, device_name, node_addressing
-from lab.cilium.operator import Claim, Pool, complaint, read_claim, read_pool
+from lab.cilium.operator import ClusterPool, NodeAllocation, allocation_error, read_allocation, read_pool
 from lab.cilium.seed import cilium_node
 
-POOL = Pool((IPv4Network("10.10.0.0/22"),), 24)
+POOL = ClusterPool((IPv4Network("10.10.0.0/22"),), 24)
 
 
-def claim(node, *cidrs):
-    return Claim(node, tuple(map(IPv4Network, cidrs)))
+def allocation(node, *cidrs):
+    return NodeAllocation(node, tuple(map(IPv4Network, cidrs)))
 
 
 def test_reads_pool_from_config():
@@ -21,23 +21,23 @@ def test_reads_pool_from_config():
 
 
 def test_allocates_first_free_cidr():
-    assert POOL.free([]) == IPv4Network("10.10.0.0/24")
-    assert POOL.free([IPv4Network("10.10.0.0/23")]) == IPv4Network("10.10.2.0/24")
-    assert POOL.free([IPv4Network("10.10.0.0/16")]) is None
+    assert POOL.first_free([]) == IPv4Network("10.10.0.0/24")
+    assert POOL.first_free([IPv4Network("10.10.0.0/23")]) == IPv4Network("10.10.2.0/24")
+    assert POOL.first_free([IPv4Network("10.10.0.0/16")]) is None
 
 
 @pytest.mark.parametrize(
     ("local", "others", "expected"),
     [
-        (claim("a", "10.10.1.0/24"), [claim("b", "10.10.2.0/24")], ""),
-        (claim("a", "10.42.1.0/24"), [], "not part of the cluster pool"),
-        (claim("a", "10.10.1.0/24"), [claim("b", "10.10.1.0/24")], "overlaps with that of node b"),
-        (claim("a"), [claim("b", "10.10.0.0/22")], "no CIDR of size /24 is left"),
-        (claim("a"), [], ""),
+        (allocation("a", "10.10.1.0/24"), [allocation("b", "10.10.2.0/24")], ""),
+        (allocation("a", "10.42.1.0/24"), [], "not part of the cluster pool"),
+        (allocation("a", "10.10.1.0/24"), [allocation("b", "10.10.1.0/24")], "overlaps with that of node b"),
+        (allocation("a"), [allocation("b", "10.10.0.0/22")], "no CIDR of size /24 is left"),
+        (allocation("a"), [], ""),
     ],
 )
 def test_reports_allocation_errors(local, others, expected):
-    error = complaint(local, [local, *others], POOL)
+    error = allocation_error(local, [local, *others], POOL)
     assert expected in error
     assert bool(error) == bool(expected)
 
@@ -47,7 +47,7 @@ def test_reads_pod_cidr_and_router_ip():
     assert node_addressing(cilium_node("n", address)) is None
     allocated = cilium_node("n", address, IPv4Network("10.10.0.0/24"), IPv4Address("10.10.0.1"))
     assert node_addressing(allocated) == NodeAddressing(IPv4Network("10.10.0.0/24"), IPv4Address("10.10.0.1"))
-    assert read_claim(allocated) == claim("n", "10.10.0.0/24")
+    assert read_allocation(allocated) == allocation("n", "10.10.0.0/24")
 
 
 def test_device_names_are_unique_and_fit_ifnamsiz():

@@ -6,14 +6,14 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from lab.cilium.policy.known import Known
-from lab.cilium.policy.model import Dialect, Direction, PolicyError
-from lab.cilium.policy.reading import read_policy
-from lab.cilium.policy.translation import LocalPod, Mode, Settings, translate
-from lab.policy.rules import Action, Match
+from lab.cilium.policy.compiler import EnforcementMode, EnforcementSettings, PolicyEndpoint, translate
+from lab.cilium.policy.ipcache import PolicyIpcache
+from lab.cilium.policy.model import Direction, InvalidPolicyError, PolicySemantics
+from lab.cilium.policy.parser import read_policy
+from lab.policy.rules import FilterAction, PacketMatch
 
 EAST, WEST = "crdb-cilium-eastus", "crdb-cilium-westus"
-OLD, NEW = Dialect(EAST, (1, 16), False), Dialect(EAST, (1, 19), True)
+OLD, NEW = PolicySemantics(EAST, (1, 16), False), PolicySemantics(EAST, (1, 19), True)
 CLIENT_PORT = [{"ports": [{"port": "26257", "protocol": "TCP"}]}]
 
 
@@ -25,13 +25,13 @@ def labels(app: str, cluster: str) -> tuple[str, ...]:
     )
 
 
-OWN, NEAR, FAR, NODE = map(IPv4Address, ("10.10.0.5", "10.10.1.5", "10.11.0.5", "10.1.1.5"))
-DATABASE = LocalPod(OWN, labels("cockroachdb", EAST), "lxc1", {("sql", "tcp"): 26257})
-KNOWN = Known(
+DATABASE_IP, LOCAL_CLIENT, REMOTE_CLIENT, NODE = map(IPv4Address, ("10.10.0.5", "10.10.1.5", "10.11.0.5", "10.1.1.5"))
+DATABASE = PolicyEndpoint(DATABASE_IP, labels("cockroachdb", EAST), "lxc1", {("sql", "tcp"): 26257})
+IPCACHE = PolicyIpcache(
     {
-        OWN: DATABASE.labels,
-        NEAR: labels("client", EAST),
-        FAR: labels("client", WEST),
+        DATABASE_IP: DATABASE.labels,
+        LOCAL_CLIENT: labels("client", EAST),
+        REMOTE_CLIENT: labels("client", WEST),
         NODE: ("reserved:remote-node",),
     }
 )
@@ -42,7 +42,7 @@ def policy(**spec):
 
 
 def rules(obj, semantics=OLD, **settings):
-    return translate([DATABASE], read_policy(obj, semantics), KNOWN, Settings(EAST, **settings))
+    return translate([DATABASE], read_policy(obj, semantics), IPCACHE, EnforcementSettings(EAST, **settings))
 
 
 def networks(*addresses):
@@ -55,15 +55,15 @@ CLIENTS = [{"matchLabels": {"app": "client"}}]
 def test_default_cluster_scope_of_peers():
     obj = policy(ingress=[{"fromEndpoints": CLIENTS, "toPorts": CLIENT_PORT}])
     ((old,), (new,)) = (rules(obj, semantics)[0].ingress.rules for semantics in (OLD, NEW))
-    assert old.match.peers == networks(NEAR, FAR)
-    assert new.match.peers == networks(NEAR)
+    assert old.match.peers == networks(LOCAL_CLIENT, REMOTE_CLIENT)
+    assert new.match.peers == networks(LOCAL_CLIENT)
 
 
 def test_default_local_cluster_setting_since_1_18():
     settings = {"policy-default-local-cluster": "true"}
-    assert not Dialect.of_settings(EAST, (1, 17), settings).local_cluster
-    assert Dialect.of_settings(EAST, (1, 18), settings).local_cluster
-    assert not Dialect.of_settings(EAST, (1, 19), {}).local_cluster
+    assert not PolicySemantics.from_settings(EAST, (1, 17), settings).local_cluster
+    assert PolicySemantics.from_settings(EAST, (1, 18), settings).local_cluster
+    assert not PolicySemantics.from_settings(EAST, (1, 19), {}).local_cluster
 
 
 def test_unselected_pod_has_no_rules():
@@ -72,33 +72,33 @@ def test_unselected_pod_has_no_rules():
 
 def test_direction_without_rules_is_not_enforced():
     (pod,) = rules(policy(ingress=[{"fromEndpoints": CLIENTS}]))
-    assert pod.ingress.otherwise is Action.DROP
+    assert pod.ingress.default_action is FilterAction.DROP
     assert pod.egress is None
 
 
 def test_empty_rule_denies_all():
     (pod,) = rules(policy(egress=[{}]))
-    assert (pod.egress.rules, pod.egress.otherwise) == ((), Action.DROP)
+    assert (pod.egress.rules, pod.egress.default_action) == ((), FilterAction.DROP)
 
 
 def test_deny_rules_precede_allow_rules():
     (pod,) = rules(policy(ingress=[{"fromEndpoints": CLIENTS}], ingressDeny=[{"fromEntities": ["all"]}]))
-    assert [rule.action for rule in pod.ingress.rules] == [Action.DROP, Action.ACCEPT]
+    assert [rule.action for rule in pod.ingress.rules] == [FilterAction.DROP, FilterAction.ACCEPT]
     assert pod.ingress.rules[0].comment == "ccnp/p/ingressDeny/0"
 
 
 def test_default_deny_opt_out_since_1_16():
     obj = policy(ingressDeny=[{"fromEntities": ["world"]}], enableDefaultDeny={"ingress": False})
-    assert rules(obj)[0].ingress.otherwise is Action.ACCEPT
-    assert rules(obj, Dialect(EAST, (1, 15), False))[0].ingress.otherwise is Action.DROP
+    assert rules(obj)[0].ingress.default_action is FilterAction.ACCEPT
+    assert rules(obj, PolicySemantics(EAST, (1, 15), False))[0].ingress.default_action is FilterAction.DROP
 
 
 def test_cidr_excludes_pods_and_by_default_nodes():
     obj = policy(ingress=[{"fromCIDR": ["10.0.0.0/8"]}])
     (rule,) = rules(obj)[0].ingress.rules
-    assert rule.match == Match(networks("10.0.0.0/8"), networks(OWN, NEAR, FAR, NODE))
+    assert rule.match == PacketMatch(networks("10.0.0.0/8"), networks(DATABASE_IP, LOCAL_CLIENT, REMOTE_CLIENT, NODE))
     (rule,) = rules(obj, nodes_by_address=True)[0].ingress.rules
-    assert rule.match.not_peers == networks(OWN, NEAR, FAR)
+    assert rule.match.not_peers == networks(DATABASE_IP, LOCAL_CLIENT, REMOTE_CLIENT)
 
 
 def test_port_without_protocol_matches_tcp_udp_sctp():
@@ -110,7 +110,7 @@ def test_port_ranges_since_1_16():
     ports = [{"ports": [{"port": "26257", "endPort": 26260, "protocol": "TCP"}]}]
     obj = policy(ingress=[{"fromEndpoints": CLIENTS, "toPorts": ports}])
     assert rules(obj)[0].ingress.rules[0].match.ports == ((26257, 26260),)
-    assert rules(obj, Dialect(EAST, (1, 15), False))[0].ingress.rules[0].match.ports == ((26257, 26257),)
+    assert rules(obj, PolicySemantics(EAST, (1, 15), False))[0].ingress.rules[0].match.ports == ((26257, 26257),)
 
 
 def test_named_port_resolves_at_destination():
@@ -124,10 +124,10 @@ def test_named_port_resolves_at_destination():
 
 def test_enforcement_modes():
     obj = policy(ingress=[{"fromEndpoints": CLIENTS}])
-    assert not rules(obj, mode=Mode.NEVER)
-    (pod,) = rules(obj, mode=Mode.ALWAYS)
-    assert pod.egress.otherwise is Action.DROP
-    assert Settings.of(EAST, {"policy-audit-mode": "true"}).mode is Mode.NEVER
+    assert not rules(obj, mode=EnforcementMode.NEVER)
+    (pod,) = rules(obj, mode=EnforcementMode.ALWAYS)
+    assert pod.egress.default_action is FilterAction.DROP
+    assert EnforcementSettings.from_settings(EAST, {"policy-audit-mode": "true"}).mode is EnforcementMode.NEVER
 
 
 def test_warns_of_l7_rules_and_enforces_l4():
@@ -156,5 +156,5 @@ def test_warns_of_l7_rules_and_enforces_l4():
     ],
 )
 def test_rejects_invalid_policy(spec, message):
-    with pytest.raises(PolicyError, match=message):
+    with pytest.raises(InvalidPolicyError, match=message):
         read_policy(policy(**spec), OLD)

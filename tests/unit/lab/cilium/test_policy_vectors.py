@@ -11,20 +11,20 @@ from typing import Any
 import pytest
 import yaml
 
-from lab.cilium.policy.known import Known
+from lab.cilium.policy.compiler import EnforcementSettings, PolicyEndpoint, translate
+from lab.cilium.policy.ipcache import PolicyIpcache
 from lab.cilium.policy.kubernetes import read_network_policy
-from lab.cilium.policy.model import Dialect, Direction
-from lab.cilium.policy.reading import read_policy
-from lab.cilium.policy.translation import LocalPod, Settings, translate
-from lab.policy.rules import Action, Chain, Match
+from lab.cilium.policy.model import Direction, PolicySemantics
+from lab.cilium.policy.parser import read_policy
+from lab.policy.rules import FilterAction, FilterChain, PacketMatch
 
 VECTORS = Path(__file__).parents[2] / "analysis" / "policy" / "vectors.yaml"
-READERS = {"cilium", "ccnp", "knp"}
-NOT_IN_THE_LAB = {"toServices", "nodeSelector", "toFQDNs", "fromNodes", "toNodes"}
-AT_THE_NODE = {"localhost", "node-to-local-pod"}
+SUPPORTED_KINDS = {"cilium", "ccnp", "knp"}
+UNSUPPORTED_FIELDS = {"toServices", "nodeSelector", "toFQDNs", "fromNodes", "toNodes"}
+HOST_TRAFFIC = {"localhost", "node-to-local-pod"}
 """Traffic from a node to its own pods bypasses the policy hooks."""
 
-WITH_ADDRESSES_OF_PODS = {"K8S-26b"}
+IP_BLOCK_MATCHES_PODS = {"K8S-26b"}
 """Kubernetes lets the plugin decide whether an ipBlock matches pods. In Cilium it does not."""
 
 
@@ -36,31 +36,31 @@ def document() -> dict[str, Any]:
 def vectors() -> Iterator[Any]:
     for group in document()["flow_groups"]:
         policies = [document()["library"][entry] if isinstance(entry, str) else entry for entry in group["policies"]]
-        if group["engine"] == "calico" or not {policy["kind"] for policy in policies} <= READERS:
+        if group["engine"] == "calico" or not {policy["kind"] for policy in policies} <= SUPPORTED_KINDS:
             continue
-        if any(field in repr(policies) for field in NOT_IN_THE_LAB):
+        if any(field in repr(policies) for field in UNSUPPORTED_FIELDS):
             continue
         for flow in group["flows"]:
             deciders = {flow["egress"], flow["ingress"]}
-            if not flow["sure"] or flow["id"] in WITH_ADDRESSES_OF_PODS or deciders & AT_THE_NODE:
+            if not flow["sure"] or flow["id"] in IP_BLOCK_MATCHES_PODS or deciders & HOST_TRAFFIC:
                 continue
-            if not _of_one_node(flow, group["engine"]):
+            if not _is_local_host_flow(flow, group["engine"]):
                 yield pytest.param(group, policies, flow, id=flow["id"])
 
 
-def _of_one_node(flow: dict[str, Any], engine: str) -> bool:
+def _is_local_host_flow(flow: dict[str, Any], engine: str) -> bool:
     """Detect a Kubernetes vector between a pod and its node, where the specification defers to the plugin."""
     ends = [endpoint(flow[side]) for side in ("src", "dst")]
     nodes = {end["node"] for end in ends if "node" in end}
     return engine == "kubernetes" and len(nodes) == 1 and any(end["type"] != "pod" for end in ends)
 
 
-def decides(group, policies, subject, peer, direction, flow) -> bool:
+def endpoint_allows(group, policies, subject, peer, direction, flow) -> bool:
     if subject["type"] != "pod":
         return True
     options, cluster = group.get("options", {}), subject["cluster"]
     local = group["engine"] == "kubernetes" or options.get("policyDefaultLocalCluster", True)
-    semantics = Dialect(cluster, (1, 19), local)
+    semantics = PolicySemantics(cluster, (1, 19), local)
     config = {
         "enable-policy": options.get("policyEnforcementMode", "default"),
         "policy-cidr-match-mode": options.get("policyCIDRMatchMode", ""),
@@ -71,10 +71,10 @@ def decides(group, policies, subject, peer, direction, flow) -> bool:
     ports = {
         (name, text.split("/")[0].lower()): int(text.split("/")[1]) for name, text in subject.get("ports", {}).items()
     }
-    pod = LocalPod(IPv4Address(subject["ip"]), labels_of(subject), "lxc1", ports)
-    rules = translate([pod], specs, known(cluster), Settings.of(cluster, config))
+    pod = PolicyEndpoint(IPv4Address(subject["ip"]), labels_of(subject), "lxc1", ports)
+    rules = translate([pod], specs, build_ipcache(cluster), EnforcementSettings.from_settings(cluster, config))
     chain = getattr(rules[0], direction.value) if rules else None
-    return chain is None or passes(chain, IPv4Address(peer["ip"]), flow)
+    return chain is None or chain_allows(chain, IPv4Address(peer["ip"]), flow)
 
 
 def specs_of(policy, semantics):
@@ -83,14 +83,14 @@ def specs_of(policy, semantics):
     return [read_network_policy(obj, semantics)] if policy["kind"] == "knp" else read_policy(obj, semantics)
 
 
-def passes(chain: Chain, peer: IPv4Address, flow: dict[str, Any]) -> bool:
+def chain_allows(chain: FilterChain, peer: IPv4Address, flow: dict[str, Any]) -> bool:
     for rule in chain.rules:
         if matches(rule.match, peer, flow):
-            return rule.action is Action.ACCEPT
-    return chain.otherwise is Action.ACCEPT
+            return rule.action is FilterAction.ACCEPT
+    return chain.default_action is FilterAction.ACCEPT
 
 
-def matches(match: Match, peer: IPv4Address, flow: dict[str, Any]) -> bool:
+def matches(match: PacketMatch, peer: IPv4Address, flow: dict[str, Any]) -> bool:
     def within(networks: frozenset[IPv4Network]) -> bool:
         return any(peer in network for network in networks)
 
@@ -118,7 +118,7 @@ def labels_of(entry: dict[str, Any], local_node: str = "") -> tuple[str, ...]:
     return tuple(sorted((*labels, f"k8s:io.cilium.k8s.policy.serviceaccount={entry['sa']}")))
 
 
-def known(cluster: str) -> Known:
+def build_ipcache(cluster: str) -> PolicyIpcache:
     endpoints = document()["fixture"]["endpoints"]
     managed = [entry for entry in endpoints if entry["type"] in ("pod", "node")]
     ports = {
@@ -128,12 +128,12 @@ def known(cluster: str) -> Known:
         for entry in endpoints
         if "ports" in entry and entry["cluster"] == cluster
     }
-    return Known({IPv4Address(entry["ip"]): labels_of(entry, f"{cluster}-n1") for entry in managed}, ports)
+    return PolicyIpcache({IPv4Address(entry["ip"]): labels_of(entry, f"{cluster}-n1") for entry in managed}, ports)
 
 
 @pytest.mark.parametrize(("group", "policies", "flow"), list(vectors()))
 def test_flow_verdict_matches_vector(group, policies, flow):
     source, target = endpoint(flow["src"]), endpoint(flow["dst"])
-    egress_allowed = decides(group, policies, source, target, Direction.EGRESS, flow)
-    ingress_allowed = decides(group, policies, target, source, Direction.INGRESS, flow)
+    egress_allowed = endpoint_allows(group, policies, source, target, Direction.EGRESS, flow)
+    ingress_allowed = endpoint_allows(group, policies, target, source, Direction.INGRESS, flow)
     assert (egress_allowed and ingress_allowed) is (flow["verdict"] == "allow")

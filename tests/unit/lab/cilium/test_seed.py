@@ -7,7 +7,7 @@ import pytest
 
 from lab.boot import seed
 from lab.cilium import credentials
-from lab.dns.translation import PIECE, translate
+from lab.dns.translation import COREFILE_KEY, translate
 from lab.topology import azure_cilium
 
 LAB = azure_cilium("unit")
@@ -23,7 +23,7 @@ def seeded(issued):
     return {region.name: seed.objects(LAB, region, issued[region.name]) for region in LAB.regions}
 
 
-def of(objects, kind):
+def of_kind(objects, kind):
     return {obj["metadata"]["name"]: obj for obj in objects if obj["kind"] == kind}
 
 
@@ -45,7 +45,7 @@ def test_seed_is_json_in_dependency_order(seeded):
 
 
 def test_clusters_have_unique_id_name_and_pool(seeded):
-    settings = [of(objects, "ConfigMap")["cilium-config"]["data"] for objects in seeded.values()]
+    settings = [of_kind(objects, "ConfigMap")["cilium-config"]["data"] for objects in seeded.values()]
     keys = ("cluster-id", "cluster-name", "cluster-pool-ipv4-cidr", "cluster-pool-ipv4-mask-size")
     assert [tuple(item[key] for key in keys) for item in settings] == [
         ("1", "crdb-cilium-eastus", "10.10.0.0/16", "24"),
@@ -57,7 +57,7 @@ def test_clusters_have_unique_id_name_and_pool(seeded):
 
 def test_nodes_have_pod_cidr_and_router_ip(seeded):
     for region in LAB.regions:
-        nodes = of(seeded[region.name], "CiliumNode")
+        nodes = of_kind(seeded[region.name], "CiliumNode")
         assert nodes.keys() == {node.name for node in region.nodes}
         for node in region.nodes:
             spec = nodes[node.name]["spec"]
@@ -67,14 +67,14 @@ def test_nodes_have_pod_cidr_and_router_ip(seeded):
 
 
 def test_nodes_are_voting_k3s_servers(seeded):
-    for node in of(seeded["westus"], "Node").values():
+    for node in of_kind(seeded["westus"], "Node").values():
         labels, conditions = node["metadata"]["labels"], node["status"]["conditions"]
         assert {labels[f"node-role.kubernetes.io/{role}"] for role in ("control-plane", "etcd", "master")} == {"true"}
         assert [(item["type"], item["status"]) for item in conditions] == [("EtcdIsVoter", "True")]
 
 
 def test_host_aliases_map_kvstores_to_node_ips(seeded):
-    aliases = of(seeded["eastus"], "DaemonSet")["cilium"]["spec"]["template"]["spec"]["hostAliases"]
+    aliases = of_kind(seeded["eastus"], "DaemonSet")["cilium"]["spec"]["template"]["spec"]["hostAliases"]
     assert {(item["ip"], *item["hostnames"]) for item in aliases} == {
         *((f"10.2.1.{host}", "crdb-cilium-westus.mesh.cilium.io") for host in (4, 5, 6)),
         *((f"10.3.1.{host}", "crdb-cilium-northeurope.mesh.cilium.io") for host in (4, 5, 6)),
@@ -82,30 +82,30 @@ def test_host_aliases_map_kvstores_to_node_ips(seeded):
 
 
 def test_kvstore_node_ports_are_unique(seeded):
-    services = [of(objects, "Service")["clustermesh-apiserver"]["spec"] for objects in seeded.values()]
+    services = [of_kind(objects, "Service")["clustermesh-apiserver"]["spec"] for objects in seeded.values()]
     assert [service["ports"][0]["nodePort"] for service in services] == [32379, 32380, 32381]
 
 
 def test_dns_forwards_remote_zones_to_node_ports(seeded):
-    corefile = of(seeded["eastus"], "ConfigMap")["coredns"]["data"]["Corefile"]
-    forwarded = translate([(PIECE, corefile)], "nameserver 198.51.100.53").forwarded
+    corefile = of_kind(seeded["eastus"], "ConfigMap")["coredns"]["data"]["Corefile"]
+    forwarded = translate([(COREFILE_KEY, corefile)], "nameserver 198.51.100.53").forwarded
     assert forwarded["westus.svc.cluster.local"] == tuple((IPv4Address(f"10.2.1.{host}"), 31450) for host in (4, 5, 6))
     assert forwarded["northeurope.svc.cluster.local"][0] == (IPv4Address("10.3.1.4"), 31451)
-    services = [of(objects, "Service")["kube-dns-lb"]["spec"]["ports"] for objects in seeded.values()]
+    services = [of_kind(objects, "Service")["kube-dns-lb"]["spec"]["ports"] for objects in seeded.values()]
     assert [{port["nodePort"] for port in ports} for ports in services] == [{31449}, {31450}, {31451}]
     assert [{port["protocol"] for port in ports} for ports in services] == [{"UDP", "TCP"}] * 3
 
 
 def test_cluster_ips_are_unique_and_in_service_cidr(seeded):
     for objects in seeded.values():
-        services = of(objects, "Service").values()
+        services = of_kind(objects, "Service").values()
         addresses = [item["spec"]["clusterIP"] for item in services if item["spec"]["clusterIP"] != "None"]
         assert len(set(addresses)) == len(addresses)
         assert all(IPv4Network(address).subnet_of(IPv4Network("10.43.0.0/16")) for address in addresses)
 
 
 def test_no_rbac_in_calico_namespaces(seeded):
-    namespaces = of(seeded["eastus"], "Namespace").keys()
+    namespaces = of_kind(seeded["eastus"], "Namespace").keys()
     assert "calico-system" not in namespaces
     roles = [obj for obj in seeded["eastus"] if obj["kind"] in ("Role", "RoleBinding")]
     assert {role["metadata"]["namespace"] for role in roles} <= namespaces

@@ -2,7 +2,7 @@
 
 from ipaddress import IPv4Address, IPv4Network
 
-from lab.cluster.global_services import FarEndpoint
+from lab.cluster.global_services import RemoteEndpoint
 from lab.cluster.proxy import proxy_table, service_ports
 
 PODS = IPv4Network("192.168.0.0/18")
@@ -41,7 +41,7 @@ def test_ignores_other_protocols_and_services():
 
 def test_global_service_includes_remote_endpoints():
     remote = [
-        FarEndpoint("ns", name, port, "UDP", IPv4Address("192.168.64.7"), number)
+        RemoteEndpoint("ns", name, port, "UDP", IPv4Address("192.168.64.7"), number)
         for name, port, number in (("dns", "dns", 5353), ("dns", "metrics", 9153), ("other", "dns", 5354))
     ]
     (port,) = service_ports([service()], [endpoint_slice(("192.168.0.70", True))], remote)

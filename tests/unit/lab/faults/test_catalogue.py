@@ -13,16 +13,16 @@ from lab.faults import CATALOGUES
 ROOT = Path(__file__).parents[4]
 CATALOGUE = {profile: faults() for profile, faults in CATALOGUES.items()}
 FAULTS = [pytest.param(fault, id=f"{profile}-{fault.name}") for profile in CATALOGUE for fault in CATALOGUE[profile]]
-NOT_OFFERED = {"aws-calico": {"tunnel-map"}, "azure-cilium": {"bgp"}}
-OF_THE_DATABASE = {
+MISSING_CAPABILITIES = {"aws-calico": {"tunnel-map"}, "azure-cilium": {"bgp"}}
+COCKROACHDB_ONLY = {
     "DB-FORM-005",
     "DB-FORM-006",
     "DB-FORM-007",
     "DB-FORM-013",
 }
 UNPROVEN = {
-    "aws-calico": {"NET-MTU-007", "NET-POL-018", *OF_THE_DATABASE},
-    "azure-cilium": OF_THE_DATABASE,
+    "aws-calico": {"NET-MTU-007", "NET-POL-018", *COCKROACHDB_ONLY},
+    "azure-cilium": COCKROACHDB_ONLY,
 }
 """Checked requirements without a fault; docs/internals/fault-injection.md gives the reasons."""
 
@@ -32,7 +32,7 @@ def requirements():
     return load_catalogue()
 
 
-def checked(profile, requirements):
+def checked_requirements(profile, requirements):
     """Yield the ids of the requirements with a check that applies to a profile."""
     for path in sorted((ROOT / "suites").glob("*/test_*.py")):
         for node in ast.parse(path.read_text()).body:
@@ -42,7 +42,7 @@ def checked(profile, requirements):
                 needs = {*markers.get("needs", ()), *(capability.value for capability in requirement.needs)}
                 cloud, cni = profile.split("-")
                 applies = requirement.cloud in ("", cloud) and cni in (requirement.cni or [cni])
-                if applies and not needs & NOT_OFFERED[profile]:
+                if applies and not needs & MISSING_CAPABILITIES[profile]:
                     yield requirement.id
 
 
@@ -65,13 +65,13 @@ def test_requirement_ids_exist(fault, requirements):
 
 @pytest.mark.parametrize("profile", CATALOGUE)
 def test_faults_target_checked_requirements(profile, requirements):
-    assert {fault.requirement for fault in CATALOGUE[profile]} <= set(checked(profile, requirements))
+    assert {fault.requirement for fault in CATALOGUE[profile]} <= set(checked_requirements(profile, requirements))
 
 
 @pytest.mark.parametrize("profile", CATALOGUE)
 def test_checked_requirements_have_faults(profile, requirements):
     proven = {fault.requirement for fault in CATALOGUE[profile]}
-    assert set(checked(profile, requirements)) - proven == UNPROVEN[profile]
+    assert set(checked_requirements(profile, requirements)) - proven == UNPROVEN[profile]
 
 
 def test_unproven_requirements_are_documented():

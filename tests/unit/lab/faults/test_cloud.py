@@ -5,7 +5,7 @@ from ipaddress import IPv4Network
 import pytest
 
 from analysis.facts import SecurityRule
-from lab.faults.model import Finished
+from lab.faults.model import CommandOutput
 from lab.faults.steps import cloud
 from lab.faults.underlay.cloud import faults
 from lab.topology import aws_calico, azure_cilium
@@ -43,7 +43,7 @@ def test_removes_rule_by_name(name, remaining):
     ],
 )
 def test_replaces_rule_sources(name, sources, line):
-    text = cloud.from_sources(name, sources)(LISTING)
+    text = cloud.with_sources(name, sources)(LISTING)
 
     assert line in text
     assert len(text.splitlines()) == len(LISTING.splitlines())
@@ -58,12 +58,12 @@ class FakeRouter:
     def run(self, _location, argv, *, text=None, check=True):
         if text is not None:
             self.rulesets.append(text)
-        return Finished(0, LISTING if "list" in argv else "", "")
+        return CommandOutput(0, LISTING if "list" in argv else "", "")
 
 
 def test_heal_restores_chain():
     region, router = aws_calico("test").regions[0], FakeRouter()
-    step = cloud.RulesChanged(region, "bridge", "mesh-nodes", cloud.without_rule("ssh"))
+    step = cloud.EditRouterChain(region, "bridge", "mesh-nodes", cloud.without_rule("ssh"))
 
     step.heal(router, step.apply(router))
 

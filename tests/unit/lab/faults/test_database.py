@@ -5,16 +5,16 @@ from pathlib import Path
 
 import pytest
 
-from lab.faults.model import FaultError, Finished
-from lab.faults.steps.database import StandbyFiltered
+from lab.faults.model import CommandOutput, FaultError
+from lab.faults.steps.database import FilterStandby
 from lab.topology import azure_cilium
 
 PLAN = azure_cilium("faults").plan
 FIRST, SECOND, THIRD = (region.name for region in PLAN.regions)
-FAULT = StandbyFiltered("cockroachdb-0", lambda others: f"to {others}")
+FAULT = FilterStandby("cockroachdb-0", lambda others: f"to {others}")
 
 
-class Lab:
+class FakeLab:
     """A fake lab that reports Patroni members with the given roles and records the loaded filters."""
 
     plan = PLAN
@@ -29,12 +29,12 @@ class Lab:
             del self.filters[location]
         elif argv[0] == "nft":
             self.filters[location] = text
-        return Finished(0, json.dumps({"members": self.members}), "")
+        return CommandOutput(0, json.dumps({"members": self.members}), "")
 
 
 @pytest.mark.parametrize(("primary", "standby"), [(FIRST, THIRD), (SECOND, THIRD), (THIRD, SECOND)])
 def test_filters_standby_not_primary(primary, standby):
-    lab = Lab(**dict.fromkeys((FIRST, SECOND, THIRD), "replica") | {primary: "leader"})
+    lab = FakeLab(**dict.fromkeys((FIRST, SECOND, THIRD), "replica") | {primary: "leader"})
     others = ", ".join(str(region.pod_cidr) for region in PLAN.others(standby))
 
     saved = FAULT.apply(lab)
@@ -48,4 +48,4 @@ def test_filters_standby_not_primary(primary, standby):
 
 def test_fails_without_standby():
     with pytest.raises(FaultError, match="no standby"):
-        FAULT.apply(Lab(**{FIRST: "leader"}))
+        FAULT.apply(FakeLab(**{FIRST: "leader"}))

@@ -13,30 +13,30 @@ import pytest
 
 from analysis.core.catalogue import load_catalogue
 from analysis.core.layer import Layer
-from analysis.diagnosis.root_cause import Violation, root_cause
+from analysis.diagnosis.root_cause import Violation, find_root_cause
 from lab.faults import CATALOGUES
 
-TURNED: dict[str, dict[str, list[str]]] = json.loads(Path(__file__).with_name("violations.json").read_text())
-LEAST = 0.95
+VIOLATIONS: dict[str, dict[str, list[str]]] = json.loads(Path(__file__).with_name("violations.json").read_text())
+MIN_ACCURACY = 0.95
 
 
-def named(violations: list[str]) -> Layer | None:
+def diagnose(violations: list[str]) -> Layer | None:
     """Return the root cause layer for entries of `violations.json`."""
     split = (text.partition("@") for text in violations)
-    cause = root_cause(
+    cause = find_root_cause(
         [Violation(load_catalogue().get(name), Layer(layer) if layer else None) for name, _, layer in split]
     )
     return cause.layer if cause else None
 
 
-@pytest.mark.parametrize("profile", sorted(TURNED))
+@pytest.mark.parametrize("profile", sorted(VIOLATIONS))
 def test_diagnoses_fault_layer(profile: str) -> None:
     layers = {fault.name: fault.layer for fault in CATALOGUES[profile]()}
-    recorded = {name: violations for name, violations in TURNED[profile].items() if name in layers}
+    recorded = {name: violations for name, violations in VIOLATIONS[profile].items() if name in layers}
     mismatches = {
         name: f"{layers[name].value}, not {diagnosed.value if diagnosed else 'nothing'}"
         for name, violations in recorded.items()
-        if (diagnosed := named(violations)) is not layers[name]
+        if (diagnosed := diagnose(violations)) is not layers[name]
     }
     assert len(recorded) > 50
-    assert len(mismatches) <= (1 - LEAST) * len(recorded), mismatches
+    assert len(mismatches) <= (1 - MIN_ACCURACY) * len(recorded), mismatches

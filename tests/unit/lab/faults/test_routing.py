@@ -2,15 +2,15 @@
 
 import pytest
 
-from lab.faults.model import Finished
-from lab.faults.steps.calico.bird import BirdConfig, will_refuse
+from lab.faults.model import CommandOutput
+from lab.faults.steps.calico.bird import EditBirdConfig, rejects_after_restart
 from lab.faults.steps.calico.topology import EAST, OHIO
 
 NODE, BLOCK = EAST.nodes[-1], OHIO.nodes[1].block
 BEFORE = "filter in {\n  accept;\n}\n"
 
 
-class Node:
+class FakeNode:
     """A fake node whose BIRD loads the configuration file on any `birdcl` command."""
 
     def __init__(self):
@@ -23,13 +23,13 @@ class Node:
         if argv[0] == "birdcl":
             self.loaded = self.file
         outputs = {"cat": self.file, "birdcl": "Reconfigured", "ip": self.routes}
-        return Finished(0, outputs.get(argv[0], ""), "")
+        return CommandOutput(0, outputs.get(argv[0], ""), "")
 
 
 @pytest.mark.parametrize("loaded", [True, False])
 def test_config_edit_reloads_on_request(loaded):
-    node = Node()
-    change = BirdConfig(NODE, replace=(("accept", f"if net = {BLOCK} then reject; accept"),), loaded=loaded)
+    node = FakeNode()
+    change = EditBirdConfig(NODE, replace=(("accept", f"if net = {BLOCK} then reject; accept"),), loaded=loaded)
 
     saved = change.apply(node)
     assert "reject" in node.file
@@ -40,9 +40,9 @@ def test_config_edit_reloads_on_request(loaded):
 
 
 def test_pending_rejection_requires_installed_route():
-    node = Node()
-    assert not will_refuse(NODE, BLOCK)(node)
+    node = FakeNode()
+    assert not rejects_after_restart(NODE, BLOCK)(node)
     node.file = f"if net = {BLOCK} then reject;"
-    assert will_refuse(NODE, BLOCK)(node)
+    assert rejects_after_restart(NODE, BLOCK)(node)
     node.routes = "[]"
-    assert not will_refuse(NODE, BLOCK)(node)
+    assert not rejects_after_restart(NODE, BLOCK)(node)

@@ -174,7 +174,7 @@ def test_route_targets():
         ("10.1.0.0/16", RouteTarget.LOCAL, ""),
         ("10.2.0.0/16", RouteTarget.PEERING, "eastus-westus-peer"),
         ("10.9.0.0/16", RouteTarget.INSTANCE, "crdb-eastus-node2"),
-        ("10.8.0.0/16", RouteTarget.NOWHERE, ""),
+        ("10.8.0.0/16", RouteTarget.BLACKHOLE, ""),
     }
     assert table.subnets == (IPv4Network("10.1.1.0/24"),)
 
@@ -217,7 +217,7 @@ def test_gateway_without_carrier_is_detached():
     facts = read_facts(links=links)
 
     assert [gateway.network_attached for gateway in facts.gateways] == [False]
-    assert next(route.target for route in facts.route_tables[0].routes) is RouteTarget.NOWHERE
+    assert next(route.target for route in facts.route_tables[0].routes) is RouteTarget.BLACKHOLE
 
 
 def test_instance_facts():

@@ -6,18 +6,18 @@ import ssl
 
 import pytest
 
-from analysis.facts import Attempt
-from probes.observers.tls.authentication import read_login
+from analysis.facts import LoginKind
+from probes.observers.tls.authentication import classify_sql_login
 from probes.observers.tls.certificates import forged_credential
 from tests.unit.probes.certificate_authority import CertificateAuthority
 from tests.unit.probes.pgwire_server import PgServer, server_context
 
-AUTHORITY = CertificateAuthority()
-NODE, ROOT = AUTHORITY.issue("node", names=("db.east",)), AUTHORITY.issue("root")
-FORGED = forged_credential(AUTHORITY.certificate, "root")
+CA = CertificateAuthority()
+NODE, ROOT = CA.issue("node", names=("db.east",)), CA.issue("root")
+FORGED = forged_credential(CA.certificate, "root")
 
 
-def enter(pod, port, **options):
+def authenticate(pod, port, **options):
     target = {"address": "127.0.0.1", "port": port, "name": "db.east", "upgrade": True, "protocols": [], **options}
     run = pod.run({"op": "authenticate", "timeout": 5.0, "targets": [target]})
     return run.operations[0]["targets"][0]
@@ -25,16 +25,16 @@ def enter(pod, port, **options):
 
 def log_in(pod, port, credential=None, user="root", **options):
     key_pair = {"certificate": credential.certificate, "key": credential.key} if credential else {}
-    return enter(pod, port, startup={"user": user, "database": "postgres"}, **key_pair, **options)
+    return authenticate(pod, port, startup={"user": user, "database": "postgres"}, **key_pair, **options)
 
 
-def served(answer):
+def leaf_certificate(result):
     """Return the server's leaf certificate as PEM."""
-    return ssl.DER_cert_to_PEM_cert(base64.b64decode(answer["chain"][0]))
+    return ssl.DER_cert_to_PEM_cert(base64.b64decode(result["chain"][0]))
 
 
-def accepted(answer, attempt=Attempt.WITHOUT_CREDENTIALS):
-    return read_login(answer, plain=attempt is Attempt.PLAINTEXT)[0]
+def accepted(result, attempt=LoginKind.WITHOUT_CREDENTIALS):
+    return classify_sql_login(result, plain=attempt is LoginKind.PLAINTEXT)[0]
 
 
 @pytest.fixture
@@ -53,27 +53,27 @@ def serve():
 @pytest.fixture
 def secure(serve):
     """A server that requires mTLS."""
-    return serve(server_context(NODE, AUTHORITY.pem), "cert")
+    return serve(server_context(NODE, CA.pem), "cert")
 
 
 def test_verifies_server_certificate(pod, secure):
-    result = enter(pod, secure.port, ca=AUTHORITY.pem)
+    result = authenticate(pod, secure.port, ca=CA.pem)
     assert result["secured"]
-    assert served(result) == NODE.certificate
+    assert leaf_certificate(result) == NODE.certificate
     assert result["protocol"].startswith("TLSv1.")
 
 
 @pytest.mark.parametrize("override", [{"name": "db.west"}, {"ca": CertificateAuthority("other").pem}])
 def test_records_untrusted_certificate(pod, secure, override):
-    result = enter(pod, secure.port, **{"ca": AUTHORITY.pem, **override})
+    result = authenticate(pod, secure.port, **{"ca": CA.pem, **override})
     assert result["verify_error"]
-    assert served(result) == NODE.certificate
+    assert leaf_certificate(result) == NODE.certificate
     assert not result.get("secured")
 
 
 def test_records_full_chain(pod, serve):
-    server = serve(server_context(forged_credential(AUTHORITY.certificate, "db.east")))
-    assert len(enter(pod, server.port)["chain"]) == 2
+    server = serve(server_context(forged_credential(CA.certificate, "db.east")))
+    assert len(authenticate(pod, server.port)["chain"]) == 2
 
 
 def test_accepts_authorized_client(pod, secure):
@@ -105,8 +105,8 @@ def test_password_methods(pod, serve, method, password, expected):
 
 
 def test_withholds_password_from_untrusted_server(pod, serve):
-    server = serve(server_context(AUTHORITY.issue("node", names=("elsewhere",))), "password")
-    result = log_in(pod, server.port, password="secret", ca=AUTHORITY.pem)
+    server = serve(server_context(CA.issue("node", names=("elsewhere",))), "password")
+    result = log_in(pod, server.port, password="secret", ca=CA.pem)
     assert result["verify_error"]
     assert accepted(result) is None
     assert server.startups == []
@@ -114,14 +114,14 @@ def test_withholds_password_from_untrusted_server(pod, serve):
 
 def test_plaintext_rejected(pod, secure):
     result = log_in(pod, secure.port, plain=True, upgrade=False)
-    assert accepted(result, Attempt.PLAINTEXT) is False
+    assert accepted(result, LoginKind.PLAINTEXT) is False
     assert "no encryption" in result["message"]
 
 
 @pytest.mark.parametrize("method", ["trust", "password", "scram"])
 def test_plaintext_password_request_counts_as_accepted(pod, serve, method):
     server = serve(None, method, plain=True)
-    assert accepted(log_in(pod, server.port, plain=True, upgrade=False), Attempt.PLAINTEXT) is True
+    assert accepted(log_in(pod, server.port, plain=True, upgrade=False), LoginKind.PLAINTEXT) is True
 
 
 def test_server_declines_tls(pod, serve):
@@ -138,13 +138,13 @@ def test_error_after_authentication(pod, serve, code, expected):
 
 
 def test_non_postgres_server(pod, listeners):
-    result = enter(pod, listeners["tcp"])
+    result = authenticate(pod, listeners["tcp"])
     assert not result.get("secured")
     assert accepted(result) is not True
 
 
 def test_closed_port_is_refused(pod):
-    result = enter(pod, 1)
+    result = authenticate(pod, 1)
     assert result["outcome"] == "refused"
 
 
@@ -159,7 +159,7 @@ def test_results_keep_target_order(pod, secure):
 
 def test_sends_request_after_handshake(pod, serve):
     request = base64.b64encode(b"\0\0\0\x08\0\x03\0\0").decode()
-    result = enter(pod, serve(server_context(NODE)).port, request=request)
+    result = authenticate(pod, serve(server_context(NODE)).port, request=request)
     assert base64.b64decode(result["response"]).startswith(b"R")
 
 

@@ -16,26 +16,26 @@ SERVICE = "cockroachdb.westus.svc.cluster.local"
 
 
 class _Datagrams(asyncio.DatagramProtocol):
-    def __init__(self, answer):
-        self.answer = answer
+    def __init__(self, handler):
+        self.handler = handler
 
     def connection_made(self, transport):
         self.transport = transport
 
     def datagram_received(self, data, peer):
-        if reply := self.answer(dns.message.from_wire(data)):
+        if reply := self.handler(dns.message.from_wire(data)):
             self.transport.sendto(reply.to_wire(), peer)
 
 
 @contextmanager
-def serving(answer):
+def serving(handler):
     """Serve DNS over UDP and TCP on one loopback port."""
     ready, stop, loop = threading.Event(), asyncio.Event(), asyncio.new_event_loop()
     ports = []
 
     async def on_connection(reader, writer):
         (length,) = struct.unpack("!H", await reader.readexactly(2))
-        if reply := answer(dns.message.from_wire(await reader.readexactly(length))):
+        if reply := handler(dns.message.from_wire(await reader.readexactly(length))):
             wire = reply.to_wire()
             writer.write(struct.pack("!H", len(wire)) + wire)
             await writer.drain()
@@ -44,7 +44,7 @@ def serving(answer):
     async def serve():
         async with await asyncio.start_server(on_connection, "127.0.0.1", 0) as tcp:
             address = tcp.sockets[0].getsockname()
-            transport, _ = await loop.create_datagram_endpoint(lambda: _Datagrams(answer), local_addr=address)
+            transport, _ = await loop.create_datagram_endpoint(lambda: _Datagrams(handler), local_addr=address)
             ports.append(address[1])
             ready.set()
             await stop.wait()
@@ -61,12 +61,12 @@ def serving(answer):
         loop.close()
 
 
-def ask(pod, *queries, **options):
+def send_queries(pod, *queries, **options):
     run = pod.run({"op": "dns", "queries": list(queries), "timeout": 1.0, **options})
     return run.operations[0]["answers"]
 
 
-def members(query):
+def database_records(query):
     reply = dns.message.make_response(query)
     name = query.question[0].name
     if query.question[0].rdtype == dns.rdatatype.SRV:
@@ -81,8 +81,8 @@ def members(query):
 
 @pytest.mark.parametrize("protocol", ["udp", "tcp"])
 def test_parses_records_and_ttls(pod, protocol):
-    with serving(members) as port:
-        (response,) = ask(pod, ["127.0.0.1", port, SERVICE, "A", protocol])
+    with serving(database_records) as port:
+        (response,) = send_queries(pod, ["127.0.0.1", port, SERVICE, "A", protocol])
     assert (response["outcome"], response["code"], response["truncated"]) == ("open", "NOERROR", False)
     assert response["answers"][0] == [SERVICE, "CNAME", 7, f"alias.{SERVICE}"]
     assert {value for _, kind, _, value in response["answers"] if kind == "A"} == {"10.11.0.7", "10.11.0.8"}
@@ -91,8 +91,8 @@ def test_parses_records_and_ttls(pod, protocol):
 
 @pytest.mark.parametrize("protocol", ["udp", "tcp"])
 def test_parses_srv_and_additional_records(pod, protocol):
-    with serving(members) as port:
-        (response,) = ask(pod, ["127.0.0.1", port, f"_grpc._tcp.{SERVICE}", "SRV", protocol])
+    with serving(database_records) as port:
+        (response,) = send_queries(pod, ["127.0.0.1", port, f"_grpc._tcp.{SERVICE}", "SRV", protocol])
     assert {row[3] for row in response["answers"]} == {f"0 33 26257 cockroachdb-{n}.{SERVICE}" for n in range(3)}
     assert {row[3] for row in response["additional"]} == {"10.11.0.7"}
 
@@ -105,7 +105,7 @@ def test_reports_rcode(pod, code):
         return reply
 
     with serving(refuse) as port:
-        responses = ask(pod, *(["127.0.0.1", port, SERVICE, "A", protocol] for protocol in ("udp", "tcp")))
+        responses = send_queries(pod, *(["127.0.0.1", port, SERVICE, "A", protocol] for protocol in ("udp", "tcp")))
     assert [(response["outcome"], response["code"]) for response in responses] == [("open", code)] * 2
 
 
@@ -116,14 +116,14 @@ def test_reports_truncation(pod):
         return reply
 
     with serving(truncate) as port:
-        (response,) = ask(pod, ["127.0.0.1", port, SERVICE, "A", "udp"])
+        (response,) = send_queries(pod, ["127.0.0.1", port, SERVICE, "A", "udp"])
     assert response["truncated"]
 
 
 def test_responses_keep_query_order(pod):
-    with serving(members) as port, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as silent:
+    with serving(database_records) as port, socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as silent:
         silent.bind(("127.0.0.1", 0))
-        responses = ask(
+        responses = send_queries(
             pod,
             ["127.0.0.1", silent.getsockname()[1], SERVICE, "A", "udp"],
             ["127.0.0.1", port, SERVICE, "A", "tcp"],
@@ -138,7 +138,7 @@ def test_responses_keep_query_order(pod):
 
 def test_silent_tcp_server_is_dropped(pod):
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        (response,) = ask(pod, ["127.0.0.1", silent.getsockname()[1], SERVICE, "A", "tcp"], timeout=0.2)
+        (response,) = send_queries(pod, ["127.0.0.1", silent.getsockname()[1], SERVICE, "A", "tcp"], timeout=0.2)
     assert (response["outcome"], response["seconds"]) == ("dropped", 0.2)
 
 
@@ -152,7 +152,7 @@ def test_flags_malformed_response(pod):
             return header + b"\xc0\x0c" + b"\0" * 10
 
     with serving(PointerLoop) as port:
-        (response,) = ask(pod, ["127.0.0.1", port, SERVICE, "A", "udp"])
+        (response,) = send_queries(pod, ["127.0.0.1", port, SERVICE, "A", "udp"])
     assert response["malformed"]
     assert response["answers"] == []
 

@@ -44,8 +44,8 @@ LISTEN = f"""
 ip netns exec far python3 -I -c '{LISTENERS}' > /dev/null 2>&1 &
 until ip netns exec far grep -q :{PORT:04X} /proc/net/udp; do :; done
 """
-LOWERED = "ip -n router link set far mtu 1400; ip -n far link set far mtu 1400\n"
-SILENCED = (
+LOWER_MTU = "ip -n router link set far mtu 1400; ip -n far link set far mtu 1400\n"
+DROP_FRAG_NEEDED = (
     "echo 'table inet t { chain output { type filter hook output priority 0; "
     "icmp type destination-unreachable icmp code frag-needed drop; }; }' | ip netns exec router nft -f -\n"
 )
@@ -84,13 +84,13 @@ def test_route_mtu_limits_path(find):
 
 
 def test_fragmentation_needed_names_router(find):
-    result = find(LOWERED)
+    result = find(LOWER_MTU)
     assert limit(result) == (1400, 1401, "fragmentation-needed")
     assert (result["refused_by"], result["reported"]) == ("10.9.1.1", 1400)
 
 
 def test_detects_black_hole(find):
-    result = find(LOWERED, SILENCED)
+    result = find(LOWER_MTU, DROP_FRAG_NEEDED)
     assert limit(result) == (1400, 1401, "silence")
     assert result["refused_by"] is None
 
@@ -101,12 +101,12 @@ def test_jumbo_frames(find):
         for netns, device in (("", "near"), ("-n router", "near"), ("-n router", "far"), ("-n far", "far"))
     )
     assert limit(find(jumbo)) == (9001, 9002, "local")
-    assert limit(find(jumbo, "ip -n router link set far mtu 8500\n", SILENCED)) == (8500, 8501, "silence")
+    assert limit(find(jumbo, "ip -n router link set far mtu 8500\n", DROP_FRAG_NEEDED)) == (8500, 8501, "silence")
 
 
 def test_ignores_cached_pmtu(find):
-    cache_pmtu = LOWERED + f"ping -M do -s 1472 -c 1 -W 1 {FAR} > /dev/null 2>&1 || true\n"
-    assert limit(find(cache_pmtu, SILENCED)) == (1400, 1401, "silence")
+    cache_pmtu = LOWER_MTU + f"ping -M do -s 1472 -c 1 -W 1 {FAR} > /dev/null 2>&1 || true\n"
+    assert limit(find(cache_pmtu, DROP_FRAG_NEEDED)) == (1400, 1401, "silence")
 
 
 def test_unreachable_target_has_no_pmtu(find):
@@ -143,7 +143,7 @@ while True:
         total += len(data)
     connection.send(b"%d\\n" % total)
 """
-STARVED = (
+DROP_AFTER_QUOTA = (
     "echo 'table inet t { chain forward { type filter hook forward priority 0; "
     "iifname near meta length > 1000 quota over 200 kbytes drop; }; }' | ip netns exec router nft -f -\n"
 )
@@ -172,7 +172,7 @@ def test_transfer_without_stall(transfer):
 
 
 def test_stalled_transfer_is_aborted(transfer):
-    result = transfer(STARVED)
+    result = transfer(DROP_AFTER_QUOTA)
     assert 0 < result["bytes"] < 1 << 20
     assert result["stall"] > 0.5
     assert result["retransmits"] > 0

@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from kube.exec import Completed
+from kube.exec import ExecResult
 from probes.runtime.agent_client import run_agent
 
 WITHIN = timedelta(seconds=10)
@@ -68,7 +68,7 @@ def test_reads_files(pod, tmp_path):
     assert run.operations[0] == {"contents": ["1\n", None]}
 
 
-class Talking:
+class StreamingPod:
     """Runs commands locally and streams stdout to a handler, as `Cluster.exec` does."""
 
     retries = 0
@@ -95,13 +95,13 @@ class Talking:
                 process.stdin.write(b"%.6f\n" % (float(reply) + self.ahead))
                 process.stdin.flush()
         reader.join()
-        return Completed(process.wait(), stdout, errors[0])
+        return ExecResult(process.wait(), stdout, errors[0])
 
 
 @pytest.mark.parametrize("ahead", [0.0, 100.0])
 def test_clock_exchanges_timestamps(ahead):
     operation = {"op": "clock", "rounds": 3, "target_rtt": 0.0, "timeout": 5.0}
-    run = run_agent(Talking(ahead), "meshproof", "pod", [operation], within=WITHIN)
+    run = run_agent(StreamingPod(ahead), "meshproof", "pod", [operation], within=WITHIN)
     rounds = run.operations[0]["rounds"]
     assert len(rounds) == 3
     for before, runner_time, after in rounds:
@@ -110,7 +110,7 @@ def test_clock_exchanges_timestamps(ahead):
 
 def test_clock_timeout_fails_only_that_operation(pod):
     operation = {"op": "clock", "rounds": 3, "target_rtt": 0.0, "timeout": 0.2}
-    silent = Talking()
+    silent = StreamingPod()
     silent_exec = silent.exec
     silent.exec = lambda *arguments, on_stdout=None, **options: silent_exec(*arguments, **options)
     run = run_agent(silent, "meshproof", "pod", [operation, {"op": "read", "files": []}], within=WITHIN)

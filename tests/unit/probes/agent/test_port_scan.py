@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from kube.exec import Completed
+from kube.exec import ExecResult
 from probes.runtime.agent_client import COMMAND, ROUND_MARK, agent_program, framed, read_result
 
 
@@ -21,15 +21,15 @@ def port_listeners(pod):
     pod.run({"op": "stop", "name": name})
 
 
-def account(pod, port_listeners):
+def take_counters(pod, port_listeners):
     return pod.run({"op": "take_counters", "name": port_listeners["name"]}).operations[0]["seen"]
 
 
 def test_take_counters_reports_and_resets(pod, port_listeners):
     (row,) = pod.probe("tcp", ["127.0.0.1", port_listeners["tcp"], "east/alpha"])
     assert row["outcome"] == "open"
-    assert account(pod, port_listeners)["tcp"] == {f"{port_listeners['tcp']} 127.0.0.1": 1}
-    assert account(pod, port_listeners)["tcp"] == {}
+    assert take_counters(pod, port_listeners)["tcp"] == {f"{port_listeners['tcp']} 127.0.0.1": 1}
+    assert take_counters(pod, port_listeners)["tcp"] == {}
 
 
 @pytest.mark.parametrize("kind", ["udp", "udp-fragments"])
@@ -37,7 +37,7 @@ def test_datagrams_are_counted_by_mark(pod, port_listeners, kind):
     mark = secrets.token_hex(8)
     (row,) = pod.probe(kind, ["127.0.0.1", port_listeners["udp"], "east/alpha"], mark=mark)
     assert row["outcome"] == "open"
-    assert account(pod, port_listeners)["udp"] == {f"{mark} 0": 1}
+    assert take_counters(pod, port_listeners)["udp"] == {f"{mark} 0": 1}
 
 
 def test_reports_unavailable_port(pod, port_listeners):
@@ -78,6 +78,6 @@ def test_hold_runs_until_stdin_line(listeners):
         while b"ENDED" not in stdout:
             stdout += agent.stdout.read(4096)
         agent.stdin.close()
-    result = read_result("pod", Completed(0, stdout.partition(b"\x1eENDED")[0], b""))["operations"][0]
+    result = read_result("pod", ExecResult(0, stdout.partition(b"\x1eENDED")[0], b""))["operations"][0]
     assert result["seconds"] < 20
     assert result["last"] > 0

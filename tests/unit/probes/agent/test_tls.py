@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from probes.observers.tls.handshakes import throwaway_credential
+from probes.observers.tls.handshakes import self_signed_credential
 
 REQUEST = b"hello"
 
@@ -16,7 +16,7 @@ REQUEST = b"hello"
 @pytest.fixture(scope="module")
 def server():
     """The server's credential and that of the only client it trusts."""
-    return throwaway_credential("store"), throwaway_credential("remote")
+    return self_signed_credential("store"), self_signed_credential("remote")
 
 
 @pytest.fixture(params=["TLSv1_2", "TLSv1_3"])
@@ -78,7 +78,7 @@ def test_rejected_client_records_server_certificate(pod, port, server):
 
 
 def test_untrusted_certificate_gets_alert(pod, port):
-    result = handshake(pod, port, throwaway_credential("remote"))
+    result = handshake(pod, port, self_signed_credential("remote"))
     assert "ALERT" in result["alert"]
 
 

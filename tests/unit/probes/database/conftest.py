@@ -18,8 +18,8 @@ from cryptography.x509.oid import NameOID
 from tenacity import retry, stop_after_delay, wait_fixed
 
 from analysis.core.fleet import DatabaseAccess
-from lab.runtime.host import LabUnavailableError, postgresql_programs
-from probes.database.session import login, open_connection
+from lab.runtime.host import LabUnavailableError, postgresql_bin_dir
+from probes.database.session import login_parameters, open_connection
 
 HOST = "cockroachdb-0.cockroachdb.us-east-1.svc.cluster.local"
 SETTINGS = """
@@ -36,7 +36,7 @@ fsync = off
 def programs() -> Path:
     """Return PostgreSQL's bin directory, or skip the test."""
     try:
-        return postgresql_programs()
+        return postgresql_bin_dir()
     except LabUnavailableError as error:
         pytest.skip(str(error))
 
@@ -121,5 +121,5 @@ def free_port():
 
 @retry(stop=stop_after_delay(60), wait=wait_fixed(0.1), reraise=True)
 def wait_for(endpoint, access):
-    parameters = {**login(access), "dbname": "postgres"}
+    parameters = {**login_parameters(access), "dbname": "postgres"}
     open_connection(parameters, HOST, endpoint, time.monotonic() + 5).close()

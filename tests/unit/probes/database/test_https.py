@@ -8,7 +8,7 @@ from datetime import timedelta
 
 import pytest
 
-from probes.database.https import ask
+from probes.database.https import https_get
 
 NAME = "cockroachdb-0.cockroachdb.us-east-1.svc.cluster.local"
 TIMEOUT = timedelta(seconds=10)
@@ -21,10 +21,10 @@ class Loopback:
         self.port = port
         self.problem = problem
 
-    def door(self, region, host, port):
+    def forward(self, region, host, port):
         return "127.0.0.1", self.port
 
-    def last_problem(self, region, host, port):
+    def last_error(self, region, host, port):
         return self.problem
 
 
@@ -53,7 +53,7 @@ def console(certificates):
 
 
 def get(dialer, ca_file, path="/liveness", name=NAME, within=TIMEOUT):
-    return ask(dialer, "us-east-1", name, 8080, path, str(ca_file), within=within)
+    return https_get(dialer, "us-east-1", name, 8080, path, str(ca_file), within=within)
 
 
 def test_returns_status_and_body(console, certificates):

@@ -8,7 +8,7 @@ import pytest
 from analysis.core.fleet import Capability, ClusterHandle, DatabaseAccess, Fleet
 from analysis.facts import NodeRole
 from lab.topology import aws_calico
-from probes.database.https import Reply
+from probes.database.https import HttpsResponse
 from probes.database.interface import DatabaseError
 from probes.database.postgresql import connect, observation, patroni
 
@@ -18,14 +18,14 @@ SYNCHRONOUS = {"ttl": 6, "synchronous_mode": True, "synchronous_mode_strict": Tr
 
 
 def reply(body, status=200):
-    return Reply(status, json.dumps(body).encode(), "", NOW)
+    return HttpsResponse(status, json.dumps(body).encode(), "", NOW)
 
 
 def host(region):
     return f"cockroachdb-0.cockroachdb.{region}.svc.cluster.local"
 
 
-def listed(region, role="replica", **changes):
+def cluster_entry(region, role="replica", **changes):
     state = "running" if role == "leader" else "streaming"
     member = {
         "name": f"cockroachdb-0.{region}",
@@ -50,7 +50,11 @@ def responses():
     return {
         **{
             (host(region), "/cluster"): {
-                "members": [listed(REGIONS[0], "leader"), listed(REGIONS[1], "sync_standby"), listed(REGIONS[2])]
+                "members": [
+                    cluster_entry(REGIONS[0], "leader"),
+                    cluster_entry(REGIONS[1], "sync_standby"),
+                    cluster_entry(REGIONS[2]),
+                ]
             }
             for region in REGIONS
         },
@@ -69,14 +73,14 @@ def database(responses):
 
     def request(member, path):
         body = responses.get((member.name, path))
-        return reply(body) if body is not None else Reply(None, b"", "Connection refused", NOW)
+        return reply(body) if body is not None else HttpsResponse(None, b"", "Connection refused", NOW)
 
-    adapter.ask = request
+    adapter.request = request
     return adapter
 
 
 def test_healthy_cluster(responses):
-    assert database(responses).whole() == ""
+    assert database(responses).unhealthy_reason() == ""
     assert database(responses).primary_region() == REGIONS[0]
 
 
@@ -87,9 +91,13 @@ def test_failover_time_follows_leader_ttl(responses):
 @pytest.mark.parametrize(
     ("field", "body", "reason"),
     [
-        ("cluster", [listed(REGIONS[0], "leader"), listed(REGIONS[1], "sync_standby")], "does not list it"),
-        ("cluster", [listed(REGIONS[0], "leader"), *map(listed, REGIONS[1:])], "no synchronous standby"),
-        ("cluster", [*map(listed, REGIONS)], "no primary"),
+        (
+            "cluster",
+            [cluster_entry(REGIONS[0], "leader"), cluster_entry(REGIONS[1], "sync_standby")],
+            "does not list it",
+        ),
+        ("cluster", [cluster_entry(REGIONS[0], "leader"), *map(cluster_entry, REGIONS[1:])], "no synchronous standby"),
+        ("cluster", [*map(cluster_entry, REGIONS)], "no primary"),
         ("state", "starting", "us-west-1/cockroachdb-0 is not serving: starting"),
         ("timeline", 2, "several timelines"),
         ("status", member_status(seen=NOW - timedelta(seconds=7)), "us-west-1/cockroachdb-0 is not ready"),
@@ -103,23 +111,23 @@ def test_reports_unhealthy_reason(responses, field, body, reason):
         if field == "cluster":
             members = body
         elif field != "status":
-            members = [*members[:2], listed(REGIONS[2], **{field: body})]
+            members = [*members[:2], cluster_entry(REGIONS[2], **{field: body})]
         responses[host(region), "/cluster"] = {"members": members}
     if field == "status":
         responses[host(REGIONS[2]), "/patroni"] = body
-    assert reason in database(responses).whole()
+    assert reason in database(responses).unhealthy_reason()
 
 
 def test_falls_back_to_next_member(responses):
     del responses[host(REGIONS[0]), "/cluster"], responses[host(REGIONS[0]), "/config"]
-    assert len(database(responses).listed()) == 3
+    assert len(database(responses).list_members()) == 3
     assert database(responses).settings().strict
 
 
 def test_reports_all_unreachable_members():
     with pytest.raises(DatabaseError, match="us-east-1/cockroachdb-0: Connection refused; us-east-2/cockroachdb-0"):
-        database({}).listed()
-    assert "Connection refused" in database({}).whole()
+        database({}).list_members()
+    assert "Connection refused" in database({}).unhealthy_reason()
     assert database({}).primary_region() == ""
 
 
@@ -136,7 +144,7 @@ def test_reports_all_unreachable_members():
 )
 def test_samples_readiness(responses, body, ready, role):
     responses[host(REGIONS[0]), "/patroni"] = body
-    [sample] = database(responses).sight(REGIONS[0])
+    [sample] = database(responses).sample_readiness(REGIONS[0])
     assert (sample.region, sample.pod, sample.ready, sample.role) == (REGIONS[0], "cockroachdb-0", ready, role)
 
 
@@ -147,7 +155,7 @@ def test_parses_member_status():
         postmaster_start_time="2026-11-22 11:59:00.5+00:00",
         replication=[{"application_name": "cockroachdb-0.us-east-2", "state": "streaming"}],
     )
-    member = patroni.read_member(reply(body))
+    member = patroni.parse_member_status(reply(body))
     assert (member.version, member.role) == ("17.10", NodeRole.PRIMARY)
     assert member.senders == {"cockroachdb-0.us-east-2": "streaming"}
     assert member.started == NOW - timedelta(seconds=59.5)
@@ -164,7 +172,7 @@ def test_parses_member_status():
     ],
 )
 def test_strict_mode_needs_both_settings(settings, strict):
-    assert patroni.read_settings(reply(settings)).strict is strict
+    assert patroni.parse_config(reply(settings)).strict is strict
 
 
 class Clock:

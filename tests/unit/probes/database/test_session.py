@@ -9,17 +9,17 @@ from datetime import timedelta
 
 import pytest
 
-from analysis.history.operation import Act, Result
+from analysis.history.operation import OperationResult, OperationType
 from probes.database.interface import SessionError
-from probes.database.session import SqlSession, login, open_connection
-from probes.database.workload import TABLES, openings
+from probes.database.session import SqlSession, login_parameters, open_connection
+from probes.database.workload import TABLES, seed_statements
 
 HOST = "cockroachdb-0.cockroachdb.us-east-1.svc.cluster.local"
 TIMEOUT = timedelta(seconds=20)
 
 
 def connect(server, access, host=HOST, endpoint=None, timeout=20.0, **parameters):
-    parameters = {**login(access), "dbname": "postgres", **parameters}
+    parameters = {**login_parameters(access), "dbname": "postgres", **parameters}
     return SqlSession(
         open_connection(parameters, host, endpoint or server.endpoint, time.monotonic() + timeout), "node-1"
     )
@@ -28,11 +28,11 @@ def connect(server, access, host=HOST, endpoint=None, timeout=20.0, **parameters
 @pytest.fixture
 def session(server, access):
     with closing(connect(server, access)) as session:
-        session.query("DROP TABLE IF EXISTS ledger, bank, register, counter", within=TIMEOUT)
+        session.query("DROP TABLE IF EXISTS ledger, bank, register, counter", timeout=TIMEOUT)
         for table in TABLES:
-            session.query(table, within=TIMEOUT)
-        for statement in openings(["bank", "ledger", "register-1"]):
-            session.query(statement.text, statement.values, within=TIMEOUT)
+            session.query(table, timeout=TIMEOUT)
+        for statement in seed_statements(["bank", "ledger", "register-1"]):
+            session.query(statement.text, statement.values, timeout=TIMEOUT)
         yield session
 
 
@@ -42,83 +42,88 @@ def run(session, act, key, *value, within=TIMEOUT):
 
 def test_ledger_keeps_duplicates(session):
     for entry in (2, 1, 2):
-        assert run(session, Act.APPEND, "ledger", entry).result is Result.OK
-    assert run(session, Act.READ_LEDGER, "ledger").answer == (1, 2, 2)
-    assert run(session, Act.READ_LEDGER, "another").answer == ()
+        assert run(session, OperationType.APPEND, "ledger", entry).result is OperationResult.OK
+    assert run(session, OperationType.READ_LEDGER, "ledger").values == (1, 2, 2)
+    assert run(session, OperationType.READ_LEDGER, "another").values == ()
 
 
 def test_transfer_is_atomic(session):
-    assert run(session, Act.TRANSFER, "bank", 0, 1, 60).result is Result.OK
-    refused = run(session, Act.TRANSFER, "bank", 0, 1, 60)
-    assert (refused.result, refused.message, refused.broken) == (Result.FAILED, "insufficient", False)
-    assert run(session, Act.READ_BANK, "bank").answer == (40, 160, 100, 100, 100, 100, 100, 100)
+    assert run(session, OperationType.TRANSFER, "bank", 0, 1, 60).result is OperationResult.OK
+    refused = run(session, OperationType.TRANSFER, "bank", 0, 1, 60)
+    assert (refused.result, refused.message, refused.broken) == (OperationResult.FAILED, "insufficient", False)
+    assert run(session, OperationType.READ_BANK, "bank").values == (40, 160, 100, 100, 100, 100, 100, 100)
 
 
 def test_register_compare_and_set(session):
-    assert run(session, Act.READ, "register-1").answer == ()
-    assert run(session, Act.COMPARE_AND_SET, "register-1", 5, 6).message == "mismatch"
-    assert run(session, Act.WRITE, "register-1", 5).result is Result.OK
-    assert run(session, Act.COMPARE_AND_SET, "register-1", 5, 6).result is Result.OK
-    assert run(session, Act.COMPARE_AND_SET, "register-1", 5, 7).result is Result.FAILED
-    assert run(session, Act.READ, "register-1").answer == (6,)
+    assert run(session, OperationType.READ, "register-1").values == ()
+    assert run(session, OperationType.COMPARE_AND_SET, "register-1", 5, 6).message == "mismatch"
+    assert run(session, OperationType.WRITE, "register-1", 5).result is OperationResult.OK
+    assert run(session, OperationType.COMPARE_AND_SET, "register-1", 5, 6).result is OperationResult.OK
+    assert run(session, OperationType.COMPARE_AND_SET, "register-1", 5, 7).result is OperationResult.FAILED
+    assert run(session, OperationType.READ, "register-1").values == (6,)
 
 
 def test_increment_returns_new_value(session):
-    assert [run(session, Act.INCREMENT, "counter-1").answer for _ in range(3)] == [(1,), (2,), (3,)]
-    assert run(session, Act.READ_COUNTER, "counter-1").answer == (3,)
+    assert [run(session, OperationType.INCREMENT, "counter-1").values for _ in range(3)] == [(1,), (2,), (3,)]
+    assert run(session, OperationType.READ_COUNTER, "counter-1").values == (3,)
 
 
 def test_serialization_failure_has_no_effect(server, access, session):
     with closing(connect(server, access)) as other:
-        other.query("BEGIN ISOLATION LEVEL SERIALIZABLE", within=TIMEOUT)
-        other.query("UPDATE bank SET balance = 0 WHERE account = 0", within=TIMEOUT)
+        other.query("BEGIN ISOLATION LEVEL SERIALIZABLE", timeout=TIMEOUT)
+        other.query("UPDATE bank SET balance = 0 WHERE account = 0", timeout=TIMEOUT)
         waiting = threading.Timer(0.5, other.query, ("COMMIT",), {"within": TIMEOUT})
         waiting.start()
-        response = run(session, Act.TRANSFER, "bank", 0, 1, 10)
+        response = run(session, OperationType.TRANSFER, "bank", 0, 1, 10)
         waiting.join()
-    assert (response.result, response.code, response.broken) == (Result.FAILED, "40001", False)
-    assert run(session, Act.READ_BANK, "bank").answer[:2] == (0, 100)
+    assert (response.result, response.code, response.broken) == (OperationResult.FAILED, "40001", False)
+    assert run(session, OperationType.READ_BANK, "bank").values[:2] == (0, 100)
 
 
 @pytest.mark.parametrize(
     ("act", "value", "result"),
-    [(Act.APPEND, (1,), Result.UNKNOWN), (Act.READ_LEDGER, (), Result.FAILED)],
+    [(OperationType.APPEND, (1,), OperationResult.UNKNOWN), (OperationType.READ_LEDGER, (), OperationResult.FAILED)],
 )
 def test_timeout_closes_connection(server, access, session, act, value, result):
     with closing(connect(server, access)) as other:
-        other.query("BEGIN", within=TIMEOUT)
-        other.query("LOCK TABLE ledger", within=TIMEOUT)
+        other.query("BEGIN", timeout=TIMEOUT)
+        other.query("LOCK TABLE ledger", timeout=TIMEOUT)
         response = run(session, act, "ledger", *value, within=timedelta(seconds=0.5))
         assert (response.result, response.code, response.broken) == (result, "", True)
         again = run(session, act, "ledger", *value)
-        assert (again.result, again.broken) == (Result.FAILED, True), "a closed session sends nothing"
+        assert (again.result, again.broken) == (OperationResult.FAILED, True), "a closed session sends nothing"
 
 
 def test_a_deadline_never_cancels_on_the_server(server, access, session):
     with closing(connect(server, access)) as other:
-        other.query("BEGIN", within=TIMEOUT)
-        other.query("LOCK TABLE ledger", within=TIMEOUT)
-        assert run(session, Act.APPEND, "ledger", 9, within=timedelta(seconds=0.5)).result is Result.UNKNOWN
-        other.query("COMMIT", within=TIMEOUT)
+        other.query("BEGIN", timeout=TIMEOUT)
+        other.query("LOCK TABLE ledger", timeout=TIMEOUT)
+        assert (
+            run(session, OperationType.APPEND, "ledger", 9, within=timedelta(seconds=0.5)).result
+            is OperationResult.UNKNOWN
+        )
+        other.query("COMMIT", timeout=TIMEOUT)
         count = "SELECT count(*) FROM pg_locks WHERE NOT granted"
-        while other.query(count, within=TIMEOUT) != [(0,)]:
+        while other.query(count, timeout=TIMEOUT) != [(0,)]:
             pass
         with closing(connect(server, access)) as reader:
-            assert run(reader, Act.READ_LEDGER, "ledger").answer == (9,), "the write committed after the timeout"
+            assert run(reader, OperationType.READ_LEDGER, "ledger").values == (9,), (
+                "the write committed after the timeout"
+            )
 
 
 def test_terminated_backend_makes_write_unknown(server, access, session):
-    [(backend,)] = session.query("SELECT pg_backend_pid()", within=TIMEOUT)
+    [(backend,)] = session.query("SELECT pg_backend_pid()", timeout=TIMEOUT)
     with closing(connect(server, access)) as other:
-        other.query("SELECT pg_terminate_backend(%s, 10000)", (backend,), within=TIMEOUT)
-    response = run(session, Act.APPEND, "ledger", 1)
-    assert (response.result, response.code, response.broken) == (Result.UNKNOWN, "57P01", True)
+        other.query("SELECT pg_terminate_backend(%s, 10000)", (backend,), timeout=TIMEOUT)
+    response = run(session, OperationType.APPEND, "ledger", 1)
+    assert (response.result, response.code, response.broken) == (OperationResult.UNKNOWN, "57P01", True)
 
 
 def test_read_only_error_is_definite_failure(server, access, session):
     with closing(connect(server, access, options="-c default_transaction_read_only=on")) as standby:
-        response = run(standby, Act.APPEND, "ledger", 1)
-    assert (response.result, response.code, response.broken) == (Result.FAILED, "25006", False)
+        response = run(standby, OperationType.APPEND, "ledger", 1)
+    assert (response.result, response.code, response.broken) == (OperationResult.FAILED, "25006", False)
 
 
 def test_writer_rejects_read_only_session(server, access):

@@ -96,7 +96,7 @@ def port_of(listener):
 
 
 def connect(tunnels, port):
-    client = socket.create_connection(tunnels.door(EAST, "localhost", port), 10)
+    client = socket.create_connection(tunnels.forward(EAST, "localhost", port), 10)
     client.settimeout(10)
     return client
 
@@ -110,12 +110,12 @@ def test_forwards_both_directions(tunnels, listener):
             assert connection.recv(100) == b"request"
             connection.sendall(b"response")
             assert client.recv(100) == b"response"
-    assert dialer.last_problem(EAST, "localhost", port_of(listener)) == ""
+    assert dialer.last_error(EAST, "localhost", port_of(listener)) == ""
 
 
 def test_reuses_listener(tunnels):
     dialer = tunnels()
-    assert dialer.door(EAST, "a", 1) == dialer.door(EAST, "a", 1) != dialer.door(EAST, "a", 2)
+    assert dialer.forward(EAST, "a", 1) == dialer.forward(EAST, "a", 1) != dialer.forward(EAST, "a", 2)
 
 
 def test_transfers_large_payload(tunnels, listener):
@@ -162,7 +162,7 @@ def test_fails_over_to_next_probe_pod(tunnels, api, listener):
     with connect(dialer, port_of(listener)) as client, listener.accept()[0] as connection:
         api.running[0].kill()
         assert client.recv(1) == b""
-        assert "the relay ended" in dialer.last_problem(EAST, "localhost", port_of(listener))
+        assert "the relay ended" in dialer.last_error(EAST, "localhost", port_of(listener))
     with connect(dialer, port_of(listener)) as client, listener.accept()[0] as connection:
         connection.sendall(b"again")
         assert client.recv(10) == b"again"
@@ -173,7 +173,7 @@ def test_fails_over_to_next_probe_pod(tunnels, api, listener):
 def test_a_stalled_relay_is_a_failure_of_the_tunnel(tunnels, api, listener, monkeypatch):
     dialer = tunnels()
     with connect(dialer, port_of(listener)), listener.accept()[0], monkeypatch.context() as patch:
-        patch.setattr("probes.database.tunnel.WITHIN", timedelta(milliseconds=100))
+        patch.setattr("probes.database.tunnel.TIMEOUT", timedelta(milliseconds=100))
         api.running[0].send_signal(signal.SIGSTOP)
         failure = dialer.failure()
         api.running[0].send_signal(signal.SIGCONT)
@@ -199,7 +199,7 @@ def test_reports_connection_refused(tunnels, listener):
     listener.close()
     with connect(dialer, port) as client:
         assert client.recv(1) == b""
-    assert dialer.last_problem(EAST, "localhost", port) == "Connection refused"
+    assert dialer.last_error(EAST, "localhost", port) == "Connection refused"
     assert dialer.failure() == ""
 
 
@@ -208,23 +208,23 @@ def test_reports_rejected_exec(tunnels, api):
     dialer = tunnels()
     with connect(dialer, 1) as client:
         assert client.recv(1) == b""
-    assert "exec is not possible" in dialer.last_problem(EAST, "localhost", 1)
+    assert "exec is not possible" in dialer.last_error(EAST, "localhost", 1)
     assert "exec is not possible" in dialer.failure()
 
 
 def test_declared_address_follows_host_region(tunnels):
     pod = "cockroachdb-0.cockroachdb.{}.svc.cluster.local"
     dialer = tunnels([(EAST, "127.0.0.1", 30257), ("us-east-2", "127.0.0.2", 30258)])
-    assert dialer.door(EAST, pod.format(EAST), 26257) == ("127.0.0.1", 30257)
-    assert dialer.door(EAST, pod.format("us-east-2"), 26257) == ("127.0.0.2", 30258)
-    assert dialer.door(EAST, pod.format(EAST), 8080) not in (("127.0.0.1", 30257), ("127.0.0.2", 30258))
+    assert dialer.forward(EAST, pod.format(EAST), 26257) == ("127.0.0.1", 30257)
+    assert dialer.forward(EAST, pod.format("us-east-2"), 26257) == ("127.0.0.2", 30258)
+    assert dialer.forward(EAST, pod.format(EAST), 8080) not in (("127.0.0.1", 30257), ("127.0.0.2", 30258))
 
 
 def test_reports_missing_probe_pod(tunnels):
     dialer = tunnels(pods=())
     with connect(dialer, 1) as client:
         assert client.recv(1) == b""
-    assert dialer.last_problem(EAST, "localhost", 1) == f"no probe pod runs in {EAST}"
+    assert dialer.last_error(EAST, "localhost", 1) == f"no probe pod runs in {EAST}"
 
 
 def test_closing_ends_every_connection_and_every_relay(tunnels, api, listener):

@@ -9,20 +9,25 @@ from ipaddress import IPv4Address, IPv4Network
 import pytest
 
 from analysis.core.plan import Cni, EgressTarget
-from analysis.facts import Gap, ProbeOutcome, ProbeProtocol, Refusal, Routing
-from gathering.cache import FactCache, Family
+from analysis.facts import Gap, OversizeFailure, ProbeOutcome, ProbeProtocol, Routing
+from gathering.cache import FactCache, FactFamily
 from kube.errors import ApiError, ExecFailed, PodGone
 from probes.observers import BY_CNI, COMMON, observe
 from probes.observers import EMPTY as EMPTY_FACTS
 from probes.observers.calico.addressing import observe_addressing, read_blocks, read_pool
-from probes.observers.calico.configuration import as_number, observe_configuration, read_peering
+from probes.observers.calico.configuration import observe_configuration, parse_asn, read_peering
 from probes.observers.calico.forwarding import observe_forwarding, read_sets
-from probes.observers.calico.routing import lost_peers, observe_routing
+from probes.observers.calico.routing import observe_routing, unsynchronized_peers
 from probes.observers.inventory import observe_inventory, read_service
-from probes.observers.mtu.path_mtu import observe_mtu, read_path, targets_of
+from probes.observers.mtu.path_mtu import observe_mtu, read_path, select_pmtu_targets
 from probes.observers.reachability.matrix import observe_reachability
-from probes.observers.reachability.paths import dns_endpoint, identifying_name, observe_paths, region_of_answer
-from probes.observers.reachability.performance import Measured, compare, observe_quality, read_transfer
+from probes.observers.reachability.paths import dns_endpoint, identifying_name, observe_paths, responding_region
+from probes.observers.reachability.performance import (
+    PathMeasurement,
+    combine_measurements,
+    observe_performance,
+    read_transfer,
+)
 from probes.observers.routing.kernel import read_links, read_routes
 from probes.runtime import deploy
 from probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -37,7 +42,7 @@ def named(name, spec=None, **metadata):
 
 @pytest.mark.parametrize("cni", Cni)
 def test_every_cni_provides_all_fact_families(cni):
-    families = {name for name, kind in vars(FactCache).items() if isinstance(kind, Family)} - {"networks"}
+    families = {name for name, kind in vars(FactCache).items() if isinstance(kind, FactFamily)} - {"networks"}
     assert families == {*COMMON, *BY_CNI[cni], *EMPTY_FACTS}
 
 
@@ -239,7 +244,7 @@ def test_felix_environment_takes_precedence(make_mesh, make_cluster):
     ("value", "number"), [(64512, 64512), ("64512", 64512), ("1.10", 65546), (None, None), ("", None)]
 )
 def test_parses_asn(value, number):
-    assert as_number(value) == number
+    assert parse_asn(value) == number
 
 
 @pytest.mark.parametrize(
@@ -312,7 +317,7 @@ def test_reports_unsynchronized_peers(make_cluster, output, lost):
         "us-east-1", {"/api/v1/pods": [calico_node("calico-node-1", "n1")]}, {"calico-node-1": output}
     )
     observer = ProbePod("us-east-1", "n1", "meshproof", "probe", on_host=True)
-    assert lost_peers(cluster, observer) == lost
+    assert unsynchronized_peers(cluster, observer) == lost
 
 
 def test_a_region_without_calico_node_is_a_gap(make_mesh, make_cluster):
@@ -412,7 +417,7 @@ def deployed(make_mesh, make_cluster):
         for on_host in (False, True):
             address = IPv4Address(f"127.1.{number}.{2 if on_host else 1}")
             pod = ProbePod(cluster.region, f"n{number}", "meshproof", f"{run}-{number}-{on_host}", on_host, address)
-            pods.append(deploy._start_listeners(cluster, pod=pod, life=timedelta(seconds=30)).pod)
+            pods.append(deploy._start_listeners(cluster, pod=pod, ttl=timedelta(seconds=30)).pod)
     yield make_mesh(*clusters), ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", tuple(pods))
     for pod in pods:
         clusters[0].local.run({"op": "stop", "name": pod.listener_name})
@@ -439,7 +444,7 @@ def test_matrix_covers_all_ordered_pairs(deployed):
 def test_deleted_probe_pod_is_inconclusive(deployed):
     mesh, probe_set = deployed
     deleted = probe_set.pods[0].name
-    mesh.cluster("us-east-1").told[deleted] = PodGone(f"us-east-1/{deleted} not found")
+    mesh.cluster("us-east-1").exec_outputs[deleted] = PodGone(f"us-east-1/{deleted} not found")
     facts = observe_reachability(mesh, probe_set)
     lost = [probe for probe in facts.probes if facts.endpoints[probe.source].name == deleted]
     assert [(probe.outcome, probe.detail) for probe in lost] == [
@@ -449,7 +454,7 @@ def test_deleted_probe_pod_is_inconclusive(deployed):
 
 
 def test_performance_measures_pods_and_nodes(deployed):
-    facts = observe_quality(*deployed)
+    facts = observe_performance(*deployed)
     assert [(pair.source_region, pair.target_region) for pair in facts.pairs] == [
         ("us-east-1", "us-east-2"),
         ("us-east-2", "us-east-1"),
@@ -487,7 +492,7 @@ def test_mtu_measures_paths_and_transfers(deployed):
     }
     assert {(item.largest, item.interface_mtu) for item in facts.paths} == {(65535, 65536)}  # loopback's
     assert [(item.source.node, item.target.node) for item in facts.transfers] == [("n1", "n2"), ("n2", "n1")]
-    assert all(item.sent == item.wanted and item.longest_stall < item.seconds + 1 for item in facts.transfers)
+    assert all(item.sent == item.requested and item.longest_stall < item.seconds + 1 for item in facts.transfers)
 
 
 @pytest.mark.parametrize("observe", [observe_mtu, observe_paths])
@@ -504,7 +509,7 @@ def test_node_without_probe_pods_is_a_gap(deployed, observe):
 def test_mtu_records_deleted_probe_pod(deployed):
     mesh, probe_set = deployed
     deleted = probe_set.pods[0]
-    mesh.cluster("us-east-1").told[deleted.name] = PodGone("pod not found")
+    mesh.cluster("us-east-1").exec_outputs[deleted.name] = PodGone("pod not found")
     facts = observe_mtu(mesh, probe_set)
     assert deleted.endpoint not in {item.source for item in facts.paths}
     assert [(gap.region, gap.error) for gap in facts.gaps] == [("us-east-1", "pod not found")]
@@ -524,7 +529,7 @@ def test_sampling_targets_every_pod():
     pods = [probe_on(region, node) for region in ("a", "b") for node in range(1, 41)]
     targeted = {pod.region: set() for pod in pods}
     for pod in pods:
-        targets = targets_of(pod, pods)
+        targets = select_pmtu_targets(pod, pods)
         assert len(targets) == 24
         targeted[targets[0].region] |= {target.node for target in targets}
     assert [len(nodes) for nodes in targeted.values()] == [40, 40]
@@ -534,9 +539,9 @@ def test_records_source_of_fragmentation_needed():
     result = {"interface_mtu": 1500, "route_mtu": 1450, "largest": 1400, "refused": 1401, "segment": None}
     result |= {"refusal": "fragmentation-needed", "refused_by": "10.0.1.1", "reported": 1400, "by": "udp"}
     path = read_path(probe_on("a", 1), probe_on("b", 2), result)
-    assert (path.usable, path.refusal, path.refused_by) == (
+    assert (path.effective_mtu, path.refusal, path.refused_by) == (
         1450,
-        Refusal.FRAGMENTATION_NEEDED,
+        OversizeFailure.FRAGMENTATION_NEEDED,
         IPv4Address("10.0.1.1"),
     )
     unroutable = {"interface_mtu": None, "route_mtu": None, "largest": None, "segment": None, "detail": "no route"}
@@ -544,14 +549,17 @@ def test_records_source_of_fragmentation_needed():
 
 
 def test_performance_reports_missing_host_probes():
-    pair = compare("a", "b", Measured({"tcp": [0.02, 0.03, 0.04]}, 1e6, []), None)
+    pair = combine_measurements("a", "b", PathMeasurement({"tcp": [0.02, 0.03, 0.04]}, 1e6, []), None)
     assert (pair.pod_rtt, pair.node_rtt, pair.samples) == (0.03, None, 3)
     assert "no host network probe pod" in pair.detail
 
 
 def test_compares_rtt_over_same_protocol():
-    pods, nodes = Measured({"icmp": [1.0], "tcp": [2.0]}, None, []), Measured({"tcp": [3.0]}, None, ["icmp: dropped"])
-    pair = compare("a", "b", pods, nodes)
+    pods, nodes = (
+        PathMeasurement({"icmp": [1.0], "tcp": [2.0]}, None, []),
+        PathMeasurement({"tcp": [3.0]}, None, ["icmp: dropped"]),
+    )
+    pair = combine_measurements("a", "b", pods, nodes)
     assert (pair.pod_rtt, pair.node_rtt, pair.detail) == (2.0, 3.0, "nodes: icmp: dropped")
 
 
@@ -562,10 +570,10 @@ def test_uses_fastest_transfer():
 
 def test_dns_response_identifies_cluster(make_mesh, make_cluster):
     plan = make_mesh(make_cluster("us-east-1")).fleet.plan
-    assert region_of_answer(plan, {}, "NOERROR 172.21.0.1") == "us-east-2"
-    assert region_of_answer(plan, {}, "NXDOMAIN") == ""
-    assert region_of_answer(plan, {}, "NOERROR 203.0.113.9") == ""
-    assert region_of_answer(plan, {"us-east-2": IPv4Address("192.168.64.9")}, "NOERROR 192.168.64.9") == "us-east-2"
+    assert responding_region(plan, {}, "NOERROR 172.21.0.1") == "us-east-2"
+    assert responding_region(plan, {}, "NXDOMAIN") == ""
+    assert responding_region(plan, {}, "NOERROR 203.0.113.9") == ""
+    assert responding_region(plan, {"us-east-2": IPv4Address("192.168.64.9")}, "NOERROR 192.168.64.9") == "us-east-2"
 
 
 def test_dns_query_name_is_cluster_specific(make_cluster):

@@ -14,7 +14,7 @@ import yaml
 from analysis.core.fleet import ClusterHandle
 from kube.cluster import Cluster
 from kube.errors import ApiError, DeadlineExceeded, ExecFailed, KubeconfigError, PodGone
-from kube.exec import Completed
+from kube.exec import ExecResult
 from probes.runtime.agent_bundle import agent_source
 from probes.runtime.agent_client import (
     COMMAND,
@@ -194,7 +194,7 @@ def test_exec_times_out(api, cluster):
 )
 def test_invalid_result_is_a_crash(stdout, message):
     with pytest.raises(AgentCrashed, match=message):
-        read_result("alpha", Completed(0, stdout, b""))
+        read_result("alpha", ExecResult(0, stdout, b""))
 
 
 def test_decodes_columns():
@@ -300,7 +300,7 @@ def test_reports_unusable_kubeconfig(tmp_path, content, message):
     assert str(path) in str(caught.value)
 
 
-def staying(api, received, codes=(0, 0, 0)):
+def persistent_agent(api, received, codes=(0, 0, 0)):
     """Return an exec handler that reads the program once, then serves one request per exit code."""
 
     async def behave(socket):
@@ -321,7 +321,7 @@ def result_of(code):
 
 def test_reuses_persistent_stream(api, cluster):
     received = []
-    api.behave = staying(api, received)
+    api.behave = persistent_agent(api, received)
     assert [agent(cluster).operations for _ in range(3)] == [({"ok": 1},)] * 3
     assert (len(api.execs), len(received)) == (1, 3)
     assert cluster.retries == 0
@@ -329,7 +329,7 @@ def test_reuses_persistent_stream(api, cluster):
 
 def test_persistent_stream_survives_crash(api, cluster):
     received = []
-    api.behave = staying(api, received, codes=(0, 1, 0))
+    api.behave = persistent_agent(api, received, codes=(0, 1, 0))
     agent(cluster)
     with pytest.raises(AgentCrashed, match="exited with code 1"):
         agent(cluster)
@@ -339,7 +339,7 @@ def test_persistent_stream_survives_crash(api, cluster):
 
 def test_restarts_exited_agent(api, cluster):
     received = []
-    api.behave = staying(api, received, codes=(0,))
+    api.behave = persistent_agent(api, received, codes=(0,))
     agent(cluster)
     second = agent(cluster)
     assert (second.retries, cluster.retries, len(api.execs)) == (1, 1, 2)

@@ -65,7 +65,7 @@ def test_restore_restarts_listeners(mesh, cluster):
 
 def test_unready_node_is_a_gap(mesh, cluster):
     cluster.collections["/api/v1/nodes"].append(node("east-3", ready="Unknown"))
-    probe_set = deploy.place(mesh)
+    probe_set = deploy.create_probe_pods(mesh)
     assert {pod.node for pod in probe_set.pods} == {"east-1", "east-2"}
     assert [gap.subject for gap in probe_set.gaps] == ["probe pods on node east-3"]
 
@@ -79,14 +79,14 @@ def test_rejected_host_probe_is_a_gap(mesh, cluster, monkeypatch):
         return create(path, body)
 
     monkeypatch.setattr(cluster, "create", refuse_host)
-    probe_set = deploy.place(mesh)
+    probe_set = deploy.create_probe_pods(mesh)
     assert not probe_set.on_hosts()
     assert len(probe_set.on_pods()) == 2
     assert "violates PodSecurity" in probe_set.gaps[0].error
 
 
 def test_reports_termination_reason(mesh, cluster):
-    probe_set = deploy.place(mesh)
+    probe_set = deploy.create_probe_pods(mesh)
     waiting = {"reason": "StartError", "message": "python3: not found"}
     for pod in cluster.collections[PODS]:
         pod["status"] = {"phase": "Failed", "containerStatuses": [{"state": {"terminated": waiting}}]}
@@ -113,14 +113,14 @@ def test_cleans_up_when_no_pod_is_ready(mesh, cluster, monkeypatch):
 def test_removes_created_namespace(make_mesh, make_cluster):
     cluster = make_cluster("us-east-1", {"/api/v1/nodes": [node("east-1")]})
     mesh = make_mesh(cluster)
-    probe_set = deploy.place(mesh)
+    probe_set = deploy.create_probe_pods(mesh)
     assert probe_set.created_namespaces == ("us-east-1",)
     deploy.remove(mesh, probe_set)
     assert cluster.deleted[-1] == NAMESPACE
 
 
 def test_removes_only_pods_of_the_run(mesh, cluster):
-    probe_set = deploy.place(mesh)
+    probe_set = deploy.create_probe_pods(mesh)
     cluster.collections[PODS].append({"metadata": {"name": "unowned"}})
     cluster.collections[PODS].append(owned("other-run", hours=1))
     deploy.remove(mesh, probe_set)
@@ -142,14 +142,14 @@ def test_deletes_only_expired_owned_pods(mesh, cluster):
         owned("undated"),
         {"metadata": {"name": "unowned", "annotations": {deploy.EXPIRES: "2020-01-01T00:00:00Z"}}},
     ]
-    assert deploy.sweep(mesh) == ("us-east-1/meshproof/crashed", "us-east-1/meshproof/undated")
+    assert deploy.delete_expired(mesh) == ("us-east-1/meshproof/crashed", "us-east-1/meshproof/undated")
     assert cluster.deleted == [f"{PODS}/crashed", f"{PODS}/undated"]
 
 
 def test_deletes_expired_namespace(mesh, cluster):
     cluster.collections[PODS] = []
     cluster.collections[NAMESPACE] = owned("meshproof", hours=-1)
-    assert deploy.sweep(mesh) == ("us-east-1/meshproof",)
+    assert deploy.delete_expired(mesh) == ("us-east-1/meshproof",)
 
 
 def test_pod_probe_meets_restricted_profile(mesh):
@@ -175,7 +175,7 @@ def test_host_probe_has_only_net_raw(mesh):
 
 
 def test_host_probes_require_capability(make_mesh, cluster):
-    assert not deploy.place(make_mesh(cluster, capabilities=())).on_hosts()
+    assert not deploy.create_probe_pods(make_mesh(cluster, capabilities=())).on_hosts()
 
 
 def test_uses_configured_image_and_pull_secret(mesh):

@@ -27,7 +27,7 @@ def cluster(make_cluster):
 
 @pytest.fixture
 def mesh(make_mesh, cluster, monkeypatch):
-    monkeypatch.setattr(deploy, "start_in", lambda *_: [])
+    monkeypatch.setattr(deploy, "start_when_ready", lambda *_: [])
     return make_mesh(cluster, capabilities=[Capability.POLICY])
 
 
@@ -36,8 +36,8 @@ def add(cluster, path, spec):
 
 
 def create_database_pod(mesh):
-    test_pod = pods.new_actor(mesh.fleet, "us-east-1", "node", DATABASE)
-    return test_pod.pod, pods.enter(mesh, ProbeSet("run", "meshproof", "", ()), [test_pod], [])[1]
+    test_pod = pods.define_test_pod(mesh.fleet, "us-east-1", "node", DATABASE)
+    return test_pod.pod, pods.start_test_pods(mesh, ProbeSet("run", "meshproof", "", ()), [test_pod], [])[1]
 
 
 @pytest.mark.parametrize("path", SELECTING)

@@ -9,9 +9,9 @@ import pytest
 
 from kube.cluster import Cluster
 from kube.errors import ApiError, ExecFailed, ProbeError
-from kube.exec import Completed, run_to_completion
+from kube.exec import ExecResult, run_to_completion
 from probes.observers.formation import database
-from probes.observers.mtu.encapsulation import _Survey
+from probes.observers.mtu.encapsulation import _EncapsulationObserver
 from probes.runtime.agent_client import run_agent
 
 WITHIN = timedelta(seconds=10)
@@ -41,7 +41,7 @@ def shell(pod, script, keep=None):
 
 
 def test_script_keeps_arguments_output_and_exit_code(pod):
-    assert shell(pod, 'printf "$1"; echo why >&2; exit 3 # comment') == Completed(3, b"argument", b"why\n")
+    assert shell(pod, 'printf "$1"; echo why >&2; exit 3 # comment') == ExecResult(3, b"argument", b"why\n")
 
 
 @pytest.mark.parametrize("keep", [0, 2, 4, 8, -1])
@@ -97,6 +97,6 @@ def test_database_facts_from_a_failed_tunnel_are_discarded(monkeypatch, second):
 
 
 def test_send_failure_is_not_packet_loss():
-    survey, packet = _Survey(MagicMock(), MagicMock()), Mock()
-    errors = survey._refusals({packet.sender: ExecFailed("the stream broke")}, [packet])
-    assert survey._told(packet, errors, {packet.pod: set()}, {}).arrived is None
+    survey, packet = _EncapsulationObserver(MagicMock(), MagicMock()), Mock()
+    errors = survey._send_errors({packet.sender: ExecFailed("the stream broke")}, [packet])
+    assert survey._injection_result(packet, errors, {packet.pod: set()}, {}).arrived is None

@@ -14,14 +14,14 @@ from unittest.mock import Mock
 
 import pytest
 
-from analysis.core.fleet import Outpost, Stand
+from analysis.core.fleet import VantageKind, VantagePoint
 from analysis.facts import ProbeOutcome
 from kube.errors import DeadlineExceeded, ExecFailed
 from probes.runtime.errors import AgentCrashed
 from probes.runtime.vantage_point import command_line, connect_from_runner, run, run_agent_at
 
 WITHIN = timedelta(seconds=20)
-HERE = Outpost(Stand.OPERATOR, "the runner", ())
+RUNNER = VantagePoint(VantageKind.ADMIN, "the runner", ())
 
 
 def program(tmp_path, name, text):
@@ -34,53 +34,53 @@ def program(tmp_path, name, text):
 
 def test_runs_behind_prefix_with_stdin(tmp_path):
     prefix = program(tmp_path, "enter", 'echo entered >&2; exec "$@"')
-    result = run(Outpost(Stand.NODE, "n", (prefix,)), ["cat"], stdin=b"\0\xff words", within=WITHIN)
+    result = run(VantagePoint(VantageKind.NODE, "n", (prefix,)), ["cat"], stdin=b"\0\xff words", within=WITHIN)
     assert (result.exit_code, result.stdout, result.stderr) == (0, b"\0\xff words", b"entered\n")
 
 
 def test_returns_exit_code():
-    assert run(HERE, ["sh", "-c", "exit 7"], within=WITHIN).exit_code == 7
+    assert run(RUNNER, ["sh", "-c", "exit 7"], within=WITHIN).exit_code == 7
 
 
 def test_quotes_arguments_for_each_ssh_hop(tmp_path):
     # Like sshd, join the arguments after the host and pass them to a shell.
     ssh = program(tmp_path, "ssh", 'shift; exec sh -c "$*"')
     argv = ["printf", "%s|", "a b", "$HOME", "it's", ""]
-    node = Outpost(Stand.NODE, "n", (ssh, "host"))
+    node = VantagePoint(VantageKind.NODE, "n", (ssh, "host"))
     assert run(node, argv, within=WITHIN).stdout == b"a b|$HOME|it's||"
-    via_bastion = Outpost(Stand.NODE, "n", (ssh, "bastion", ssh, "host"))
+    via_bastion = VantagePoint(VantageKind.NODE, "n", (ssh, "bastion", ssh, "host"))
     assert run(via_bastion, argv, within=WITHIN).stdout == b"a b|$HOME|it's||"
 
 
 def test_does_not_quote_prefix():
-    node = Outpost(Stand.NODE, "n", ("ssh", "host", "sudo", "-n"))
+    node = VantagePoint(VantageKind.NODE, "n", ("ssh", "host", "sudo", "-n"))
     assert command_line(node, ["cat", "a b"]) == ["ssh", "host", "sudo", "-n", shlex.join(["cat", "a b"])]
 
 
 def test_ssh_failure_raises(tmp_path):
     ssh = program(tmp_path, "ssh", "echo 'Connection refused' >&2; exit 255")
     with pytest.raises(ExecFailed, match="n1: ssh failed: Connection refused"):
-        run(Outpost(Stand.NODE, "n1", (ssh, "host")), ["true"], within=WITHIN)
+        run(VantagePoint(VantageKind.NODE, "n1", (ssh, "host")), ["true"], within=WITHIN)
 
 
 def test_missing_prefix_raises(tmp_path):
     with pytest.raises(ExecFailed, match=r"n1: .*nowhere cannot be run: No such file"):
-        run(Outpost(Stand.NODE, "n1", (str(tmp_path / "nowhere"),)), ["true"], within=WITHIN)
+        run(VantagePoint(VantageKind.NODE, "n1", (str(tmp_path / "nowhere"),)), ["true"], within=WITHIN)
 
 
 def test_timeout_kills_children(tmp_path):
     pid_file = tmp_path / "child"
     script = f"sleep 600 & echo $! > {pid_file}; wait"
     with pytest.raises(DeadlineExceeded, match=r"the runner: the command did not finish within 0\.5 s"):
-        run(HERE, ["sh", "-c", script], within=timedelta(seconds=0.5))
+        run(RUNNER, ["sh", "-c", script], within=timedelta(seconds=0.5))
     child = int(pid_file.read_text())
     deadline = time.monotonic() + 10
-    while _lives(child) and time.monotonic() < deadline:
+    while _is_alive(child) and time.monotonic() < deadline:
         time.sleep(0.01)
-    assert not _lives(child)
+    assert not _is_alive(child)
 
 
-def _lives(pid):
+def _is_alive(pid):
     try:
         state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
     except FileNotFoundError:
@@ -90,7 +90,7 @@ def _lives(pid):
 
 @pytest.mark.parametrize("prefix", [(), (sys.executable, "-c", "import os,sys; os.execvp(sys.argv[1], sys.argv[1:])")])
 def test_runs_agent(prefix):
-    vantage_point = Outpost(Stand.OPERATOR, "here", prefix, address=IPv4Address("127.0.0.1"))
+    vantage_point = VantagePoint(VantageKind.ADMIN, "here", prefix, address=IPv4Address("127.0.0.1"))
     result = run_agent_at(vantage_point, [{"op": "counters", "name": "none of that name"}], within=WITHIN)
     assert "counters" in result.operations[0]["error"]
 
@@ -98,14 +98,14 @@ def test_runs_agent(prefix):
 def test_missing_python_is_a_crash(tmp_path):
     prefix = program(tmp_path, "enter", "echo 'python3: not found' >&2; exit 127")
     with pytest.raises(AgentCrashed, match="bare: the agent exited with code 127: python3: not found"):
-        run_agent_at(Outpost(Stand.NODE, "bare", (prefix,)), [], within=WITHIN)
+        run_agent_at(VantagePoint(VantageKind.NODE, "bare", (prefix,)), [], within=WITHIN)
 
 
 def test_retries_ssh_failure(tmp_path):
     mark = tmp_path / "tried"
     ssh = program(tmp_path, "ssh", f'[ -e {mark} ] || {{ touch {mark}; exit 255; }}; shift; exec sh -c "$*"')
     path = os.pathsep.join((str(Path(sys.executable).parent), os.environ["PATH"]))
-    vantage_point = Outpost(Stand.NODE, "n", ("env", f"PATH={path}", ssh, "host"))
+    vantage_point = VantagePoint(VantageKind.NODE, "n", ("env", f"PATH={path}", ssh, "host"))
     assert run_agent_at(vantage_point, [], within=WITHIN).retries == 1
 
 

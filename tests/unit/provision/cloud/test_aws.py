@@ -13,8 +13,8 @@ from analysis.core.fleet import ClusterHandle, Fleet
 from analysis.core.verdict import Outcome
 from lab.topology import aws_calico
 from meshproof.cli import main
-from provision.cloud.aws import ask_aws
-from provision.cloud.aws_facts import networks_of
+from provision.cloud.aws import query_aws
+from provision.cloud.aws_facts import parse_networks
 from provision.environment.cloud_facts import read_cloud_file
 from provision.environment.model import Environment
 from provision.environment.sections.provider import AttachSettings
@@ -27,7 +27,7 @@ NAMES = [region.name for region in LAB.regions]
 FLEET = Fleet(
     LAB.plan, "attach", tuple(ClusterHandle(name, "", name) for name in NAMES), frozenset(), cloud_facts="aws"
 )
-OPERATOR = "198.51.100.20/32"
+ADMIN_CIDR = "198.51.100.20/32"
 
 
 @pytest.fixture(scope="module")
@@ -42,7 +42,7 @@ def server():
 @pytest.fixture
 def aws(server, monkeypatch, tmp_path):
     """Return a client per region, isolated from real AWS endpoints and local credentials."""
-    _tell(server, "reset")
+    _call_moto_api(server, "reset")
     for name in ("AWS_PROFILE", "AWS_SESSION_TOKEN"):
         monkeypatch.delenv(name, raising=False)
     missing_file = str(tmp_path / "nothing")
@@ -88,8 +88,8 @@ def _make_region(ec2, region, other, vpc, peering):
     all_nodes, remote_nodes = [region.plan.node_cidr, other.plan.node_cidr], [other.plan.node_cidr]
     for protocol, first, last, sources in (
         ("-1", -1, -1, [region.plan.node_cidr]),
-        ("tcp", 22, 22, [OPERATOR]),
-        ("tcp", 6443, 6443, [OPERATOR, *remote_nodes]),
+        ("tcp", 22, 22, [ADMIN_CIDR]),
+        ("tcp", 6443, 6443, [ADMIN_CIDR, *remote_nodes]),
         ("tcp", 179, 179, remote_nodes),
         ("udp", 4789, 4789, remote_nodes),
         ("icmp", 8, -1, all_nodes),
@@ -111,19 +111,19 @@ def _make_region(ec2, region, other, vpc, peering):
     return table
 
 
-def judged(networks):
+def world_with(networks):
     return replace(world_of(LAB), networks=networks)
 
 
 def test_healthy_mesh_is_met(mesh):
-    facts = judged(networks_of(LAB.plan.regions, ask_aws(NAMES)))
+    facts = world_with(parse_networks(LAB.plan.regions, query_aws(NAMES)))
     assert {verdict.outcome for verdict in verdicts(facts).values()} == {Outcome.MET}
 
 
 def test_detects_deleted_route(mesh, aws):
     east = NAMES[0]
     aws[east].delete_route(RouteTableId=mesh[east], DestinationCidrBlock=str(LAB.regions[1].plan.network))
-    assert violated(judged(AttachProvider().networks(FLEET))) == {"NET-UNDR-004"}
+    assert violated(world_with(AttachProvider().networks(FLEET))) == {"NET-UNDR-004"}
 
 
 def test_cloud_facts_command_matches_live_query(mesh, tmp_path, capsys):
@@ -131,26 +131,26 @@ def test_cloud_facts_command_matches_live_query(mesh, tmp_path, capsys):
     environment.write_text(Environment.from_plan(LAB.plan, provider=AttachSettings()).to_yaml())
     assert main(["cloud-facts", str(environment)]) == 0
     (tmp_path / "cloud.json").write_text(capsys.readouterr().out)
-    assert read_cloud_file(tmp_path / "cloud.json", NAMES) == networks_of(LAB.plan.regions, ask_aws(NAMES))
+    assert read_cloud_file(tmp_path / "cloud.json", NAMES) == parse_networks(LAB.plan.regions, query_aws(NAMES))
 
 
 def test_reports_missing_credentials(aws, monkeypatch):
     monkeypatch.delenv("AWS_ACCESS_KEY_ID")
     monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
     with pytest.raises(ProvisionError, match="no AWS credentials found"):
-        ask_aws(NAMES)
+        query_aws(NAMES)
 
 
 def test_auth_failure_yields_gap_per_region(aws, server):
     """With authentication enabled, moto rejects the test's access key."""
-    _tell(server, "reset-auth", "0")
+    _call_moto_api(server, "reset-auth", "0")
     try:
         facts = AttachProvider().networks(FLEET)
     finally:
-        _tell(server, "reset-auth", "1000000")
+        _call_moto_api(server, "reset-auth", "1000000")
     assert [gap.region for gap in facts.gaps] == NAMES
     assert all("AWS rejected DescribeVpcs" in gap.error and "AuthFailure" in gap.error for gap in facts.gaps)
 
 
-def _tell(server, endpoint, body=""):
+def _call_moto_api(server, endpoint, body=""):
     urlopen(Request(f"{server}/moto-api/{endpoint}", body.encode(), {"Content-Type": "text/plain"})).close()

@@ -18,11 +18,11 @@ from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_o
 
 LAB = aws_calico("demo", regions=2, nodes=2)
 EAST, WEST = LAB.regions
-OPERATOR = "198.51.100.20/32"
+ADMIN_CIDR = "198.51.100.20/32"
 OWNER = {"OwnerId": "123456789012"}
 
 
-def allowed(protocol, first=None, last=None, *, cidrs=(), group=None, prefixes=None):
+def permission(protocol, first=None, last=None, *, cidrs=(), group=None, prefixes=None):
     """An element of IpPermissions; AWS leaves the ports out where the protocol is -1."""
     ports = {} if first is None else {"FromPort": first, "ToPort": first if last is None else last}
     return {
@@ -49,7 +49,7 @@ def machine(node, region):
     }
 
 
-def answers(region, other):
+def region_responses(region, other):
     """Build a healthy region that allows local nodes by security group and remote nodes by CIDR."""
     vpc, group = f"vpc-{region.name}", f"sg-{region.name}"
     remote_nodes = [other.plan.node_cidr]
@@ -107,13 +107,13 @@ def answers(region, other):
                 "GroupName": "mesh",
                 "VpcId": vpc,
                 "IpPermissions": [
-                    allowed("-1", group=group),
-                    allowed("tcp", 22, cidrs=[OPERATOR]),
-                    allowed("tcp", 6443, cidrs=[OPERATOR, *remote_nodes]),
-                    allowed("tcp", 179, cidrs=remote_nodes),
-                    allowed("udp", 4789, cidrs=remote_nodes),
-                    allowed("icmp", 8, -1, cidrs=remote_nodes),
-                    allowed("icmp", 3, 4, cidrs=remote_nodes),
+                    permission("-1", group=group),
+                    permission("tcp", 22, cidrs=[ADMIN_CIDR]),
+                    permission("tcp", 6443, cidrs=[ADMIN_CIDR, *remote_nodes]),
+                    permission("tcp", 179, cidrs=remote_nodes),
+                    permission("udp", 4789, cidrs=remote_nodes),
+                    permission("icmp", 8, -1, cidrs=remote_nodes),
+                    permission("icmp", 3, 4, cidrs=remote_nodes),
                 ],
             }
         ],
@@ -124,7 +124,7 @@ def answers(region, other):
 @pytest.fixture
 def responses():
     """Return the EC2 responses by region."""
-    return {"us-east-1": answers(EAST, WEST), "us-east-2": answers(WEST, EAST)}
+    return {"us-east-1": region_responses(EAST, WEST), "us-east-2": region_responses(WEST, EAST)}
 
 
 @pytest.fixture
@@ -183,7 +183,7 @@ def test_detects_pending_peering_on_both_sides(load_world, responses):
 
 def test_detects_port_open_to_internet(load_world, responses):
     permissions = responses["us-east-2"]["SecurityGroups"][0]["IpPermissions"]
-    permissions.append(allowed("tcp", 0, 65535, cidrs=["0.0.0.0/0"]))
+    permissions.append(permission("tcp", 0, 65535, cidrs=["0.0.0.0/0"]))
     assert violated(load_world(responses)) == {"NET-UNDR-014", "NET-UNDR-015"}
 
 
@@ -195,7 +195,7 @@ def test_detects_node_outside_referenced_group(load_world, responses):
 
 
 def test_prefix_list_makes_group_checks_inconclusive(load_world, responses):
-    responses["us-east-1"]["SecurityGroups"][0]["IpPermissions"].append(allowed("tcp", 443, prefixes="pl-1"))
+    responses["us-east-1"]["SecurityGroups"][0]["IpPermissions"].append(permission("tcp", 443, prefixes="pl-1"))
     results = verdicts(load_world(responses))
     assert results["NET-UNDR-014"].outcome is Outcome.INCONCLUSIVE
     assert results["NET-UNDR-004"].outcome is Outcome.MET

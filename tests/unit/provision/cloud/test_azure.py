@@ -27,7 +27,7 @@ EAST, WEST, NORTH = NAMES = [region.name for region in LAB.regions]
 FLEET = Fleet(
     LAB.plan, "attach", tuple(ClusterHandle(name, "", name) for name in NAMES), frozenset(), cloud_facts="azure"
 )
-OPERATOR = "198.51.100.20/32"
+ADMIN_CIDR = "198.51.100.20/32"
 NETWORK = "/subscriptions/00000000-0000-0000-0000-0000000000aa/resourceGroups/mesh/providers/Microsoft.Network"
 
 AZ = f"""#!{sys.executable}
@@ -173,9 +173,9 @@ def resources():
             "nsg": [
                 group(
                     f"crdb-{region.name}-nsg",
-                    rule("NsgRuleSSH", 100, protocol="Tcp", source=OPERATOR, ports="22"),
-                    rule("NsgRulek8sAPI", 200, protocol="Tcp", source=OPERATOR, ports="6443"),
-                    rule("NsgRuleNodePorts", 300, protocol="Tcp", source=OPERATOR, ports="30000-32767"),
+                    rule("NsgRuleSSH", 100, protocol="Tcp", source=ADMIN_CIDR, ports="22"),
+                    rule("NsgRulek8sAPI", 200, protocol="Tcp", source=ADMIN_CIDR, ports="6443"),
+                    rule("NsgRuleNodePorts", 300, protocol="Tcp", source=ADMIN_CIDR, ports="30000-32767"),
                 )
                 for region in LAB.regions
             ],
@@ -216,7 +216,7 @@ def outcomes(world):
     return {name: verdict.outcome for name, verdict in verdicts(world).items()}
 
 
-def open_requirements(world):
+def inconclusive_requirements(world):
     return {name for name, outcome in outcomes(world).items() if outcome is Outcome.INCONCLUSIVE}
 
 
@@ -298,22 +298,22 @@ def test_detects_route_overriding_peering(load_world, resources):
     ],
 )
 def test_unsupported_rules_are_inconclusive(load_world, resources, limit):
-    resources.rules(EAST).append(rule("special", 400, protocol="Tcp", source=OPERATOR, ports="22") | limit)
+    resources.rules(EAST).append(rule("special", 400, protocol="Tcp", source=ADMIN_CIDR, ports="22") | limit)
     world = load_world()
     assert violated(world) == set()
-    assert "NET-UNDR-014" in open_requirements(world)
-    assert "NET-UNDR-004" not in open_requirements(world)
+    assert "NET-UNDR-014" in inconclusive_requirements(world)
+    assert "NET-UNDR-004" not in inconclusive_requirements(world)
 
 
 def test_gateway_makes_default_route_inconclusive(load_world, resources):
     resources.vnet(EAST)["virtualNetworkPeerings"][0]["useRemoteGateways"] = True
-    assert open_requirements(load_world()) == {"NET-UNDR-002"}
+    assert inconclusive_requirements(load_world()) == {"NET-UNDR-002"}
     resources.route(EAST, "0.0.0.0/0", "Internet")
-    assert open_requirements(load_world()) == set()
+    assert inconclusive_requirements(load_world()) == set()
 
 
 def test_accepts_field_names_of_older_az(load_world, resources):
-    older = {new: old for old, new in azure.RENAMED.items()}
+    older = {new: old for old, new in azure.RENAMED_FIELDS.items()}
     for nic in resources["nic"]:
         for item in (nic, *nic["ipConfigurations"]):
             for name in older.keys() & item.keys():
@@ -336,7 +336,7 @@ def test_az_error_yields_gap_per_region(load_world, az, stderr, message):
 
 
 def test_timeout_kills_az_process_group(load_world, az, monkeypatch):
-    monkeypatch.setattr(azure, "PATIENCE", timedelta(seconds=0.5))
+    monkeypatch.setattr(azure, "COMMAND_TIMEOUT", timedelta(seconds=0.5))
     (az / "hang").touch()
     assert "no response from Azure" in load_world().networks.gaps[0].error
 
@@ -347,7 +347,7 @@ def test_reports_omitted_route_table(monkeypatch, response):
     output = {"vnet": vnets, "route-table": response}
     monkeypatch.setattr(azure, "_run", lambda command: (0, json.dumps(output.get(command[2], [])), ""))
     with pytest.raises(ProvisionError, match=r"(?s)could not be read.*no result for /tables/b.*Reader role"):
-        azure.ask_azure()
+        azure.query_azure()
 
 
 def test_reports_wrong_subscription(load_world, resources):

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from analysis.core.verdict import Outcome
-from analysis.facts import Networks
+from analysis.facts import CloudNetworks
 from lab.topology import aws_calico
 from provision.environment.cloud_facts import read_cloud_file
 from provision.environment.errors import EnvironmentFileError
@@ -20,12 +20,12 @@ SAMPLE = ROOT / "docs/guides/cloud-sample.yaml"
 REGIONS = ("us-east-1", "us-east-2")
 
 
-def judged(path):
+def load_world(path):
     return replace(world_of(aws_calico("demo", regions=2, nodes=2)), networks=read_cloud_file(path, REGIONS))
 
 
 def test_sample_is_met():
-    assert {verdict.outcome for verdict in verdicts(judged(SAMPLE)).values()} == {Outcome.MET}
+    assert {verdict.outcome for verdict in verdicts(load_world(SAMPLE)).values()} == {Outcome.MET}
 
 
 @pytest.mark.parametrize(
@@ -39,13 +39,13 @@ def test_sample_is_met():
 def test_detects_misconfiguration(tmp_path, old, new, requirement):
     path = tmp_path / "cloud.yaml"
     path.write_text(SAMPLE.read_text().replace(old, new))
-    assert violated(judged(path)) == {requirement}
+    assert violated(load_world(path)) == {requirement}
 
 
 @pytest.mark.parametrize("recording", ["aws-calico", "azure-cilium"])
 def test_recorded_facts_are_a_valid_file(recording):
     path = ROOT / "tests" / "recordings" / recording / "facts" / "networks.json"
-    facts = from_json(Networks, path.read_bytes())
+    facts = from_json(CloudNetworks, path.read_bytes())
     assert read_cloud_file(path, [network.region for network in facts.networks]) == facts
 
 

@@ -12,7 +12,7 @@ import pytest
 from provision.environment.errors import EnvironmentFileError
 from provision.environment.file import load_environment
 
-GOOD = """\
+VALID = """\
 name: prod
 profile: aws-calico
 kubeconfig: kubeconfig
@@ -106,7 +106,7 @@ contexts:
 """
 
 CILIUM = (
-    GOOD.replace("calico-bgp", "cilium-clustermesh")
+    VALID.replace("calico-bgp", "cilium-clustermesh")
     .replace("profile: aws-calico", "profile: azure-cilium")
     .replace("encapsulation: ipip", "encapsulation: vxlan")
     .replace("  cloud: aws\n", "")
@@ -118,20 +118,20 @@ CILIUM = (
 )
 
 AZURE_CALICO = (
-    GOOD.replace("profile: aws-calico", "profile: custom")
+    VALID.replace("profile: aws-calico", "profile: custom")
     .replace("cloud: aws", "cloud: azure")
     .replace("ipip", "vxlan")
 )
-WITHOUT_LOGIN = GOOD[: GOOD.index("  access:")] + GOOD[GOOD.index("  ports:") :]
-ONLY_SSH = WITHOUT_LOGIN[: GOOD.index("outside:")] + WITHOUT_LOGIN[GOOD.index("ssh:") :]
+WITHOUT_LOGIN = VALID[: VALID.index("  access:")] + VALID[VALID.index("  ports:") :]
+ONLY_SSH = WITHOUT_LOGIN[: VALID.index("outside:")] + WITHOUT_LOGIN[VALID.index("ssh:") :]
 ONLY_CLOUD = "provider: {kind: lab}\n" + ONLY_SSH.replace("ssh:\n  user: ubuntu\n  jump: ubuntu@bastion.example\n", "")
-WITHOUT_PLACES = GOOD[: GOOD.index("outside:")] + "ssh:\n" + GOOD[GOOD.index("dns:") :]
-ONE_OPERATOR_RANGE = GOOD.replace("    pod_cidr: 192.168.64.0/18", "    pod_cidr: 172.31.0.0/18")
+WITHOUT_VANTAGE_POINTS = VALID[: VALID.index("outside:")] + "ssh:\n" + VALID[VALID.index("dns:") :]
+DISTANT_POD_CIDRS = VALID.replace("    pod_cidr: 192.168.64.0/18", "    pod_cidr: 172.31.0.0/18")
 
 HERE = "  # here"
 """Marks the line that the message must name."""
 
-CLOSED = "]" + HERE + "\n  # ["
+HERE_IN_LIST = "]" + HERE + "\n  # ["
 """The same marker for the last item of a flow sequence."""
 
 
@@ -145,7 +145,7 @@ class ErrorCase:
     field: str
     value: str | None
     advice: str
-    file: str = GOOD
+    file: str = VALID
 
     @property
     def text(self) -> str:
@@ -153,7 +153,7 @@ class ErrorCase:
         return self.file.replace(self.old, self.new, 1)
 
 
-MISTAKES = [
+ERROR_CASES = [
     # Keys
     ErrorCase("unknown key", "profile: aws", "profil: aws" + HERE + "\nprofile: aws", "profil", "aws", "profile?"),
     ErrorCase("hyphen for underscore", "    node_count: 4\n    block", "    node-count: 4" + HERE + "\n    node_count: 4\n    block", "regions[0].node-count", "4", "node_count?"),
@@ -238,17 +238,17 @@ MISTAKES = [
     ErrorCase("IP-in-IP on Azure", "encapsulation: vxlan", "encapsulation: ipip" + HERE, "cni.encapsulation", "ipip", "vxlan", AZURE_CALICO),
     ErrorCase("MTU above the peering limit", "path_mtu: 1500", "path_mtu: 9001" + HERE, "underlay.path_mtu", "9001", "at most 8500"),
     ErrorCase("MTU too small for IPv4", "path_mtu: 1500", "path_mtu: 68" + HERE, "underlay.path_mtu", "68", "from 576 to 65535"),
-    ErrorCase("administrator CIDR /0", "198.51.100.20/32", "0.0.0.0/0" + CLOSED, "underlay.administrators[0]", "0.0.0.0/0", "source CIDRs of the administrators"),
-    ErrorCase("administrator CIDR /1", "198.51.100.20/32", "128.0.0.0/1" + CLOSED, "underlay.administrators[0]", "128.0.0.0/1", "no prefix under /8"),
-    ErrorCase("administrator with host bits", "198.51.100.20/32", "198.51.100.20/24" + CLOSED, "underlay.administrators[0]", "198.51.100.20/24", "198.51.100.0/24, the network"),
-    ErrorCase("administrator by name", "198.51.100.20/32", "office" + CLOSED, "underlay.administrators[0]", "office", "four octets"),
-    ErrorCase("administrator twice", "198.51.100.20/32", "198.51.100.20, 198.51.100.0/27" + CLOSED, "underlay.administrators[1]", "198.51.100.0/27", "each address once"),
-    ErrorCase("pods are administrators", "198.51.100.20/32", "192.168.0.0/16" + CLOSED, "underlay.administrators[0]", "192.168.0.0/16", "outside the pod and service CIDRs", ONE_OPERATOR_RANGE),
-    ErrorCase("port over 65535", "30000-32767", "30000-99999" + CLOSED, "underlay.open_ports[2]", "30000-99999", "from 1 to 65535"),
-    ErrorCase("ports backwards", "30000-32767", "32767-30000" + CLOSED, "underlay.open_ports[2]", "32767-30000", "30000-32767"),
-    ErrorCase("ports in words", "30000-32767", "nodeports" + CLOSED, "underlay.open_ports[2]", "nodeports", "like 30000-32767"),
-    ErrorCase("port pair of strings", "30000-32767", "[a, b]" + CLOSED, "underlay.open_ports[2]", "['a', 'b']", "like 30000-32767"),
-    ErrorCase("ports twice", "30000-32767", "6000-7000" + CLOSED, "underlay.open_ports[2]", "6000-7000", "each port once"),
+    ErrorCase("administrator CIDR /0", "198.51.100.20/32", "0.0.0.0/0" + HERE_IN_LIST, "underlay.administrators[0]", "0.0.0.0/0", "source CIDRs of the administrators"),
+    ErrorCase("administrator CIDR /1", "198.51.100.20/32", "128.0.0.0/1" + HERE_IN_LIST, "underlay.administrators[0]", "128.0.0.0/1", "no prefix under /8"),
+    ErrorCase("administrator with host bits", "198.51.100.20/32", "198.51.100.20/24" + HERE_IN_LIST, "underlay.administrators[0]", "198.51.100.20/24", "198.51.100.0/24, the network"),
+    ErrorCase("administrator by name", "198.51.100.20/32", "office" + HERE_IN_LIST, "underlay.administrators[0]", "office", "four octets"),
+    ErrorCase("administrator twice", "198.51.100.20/32", "198.51.100.20, 198.51.100.0/27" + HERE_IN_LIST, "underlay.administrators[1]", "198.51.100.0/27", "each address once"),
+    ErrorCase("pods are administrators", "198.51.100.20/32", "192.168.0.0/16" + HERE_IN_LIST, "underlay.administrators[0]", "192.168.0.0/16", "outside the pod and service CIDRs", DISTANT_POD_CIDRS),
+    ErrorCase("port over 65535", "30000-32767", "30000-99999" + HERE_IN_LIST, "underlay.open_ports[2]", "30000-99999", "from 1 to 65535"),
+    ErrorCase("ports backwards", "30000-32767", "32767-30000" + HERE_IN_LIST, "underlay.open_ports[2]", "32767-30000", "30000-32767"),
+    ErrorCase("ports in words", "30000-32767", "nodeports" + HERE_IN_LIST, "underlay.open_ports[2]", "nodeports", "like 30000-32767"),
+    ErrorCase("port pair of strings", "30000-32767", "[a, b]" + HERE_IN_LIST, "underlay.open_ports[2]", "['a', 'b']", "like 30000-32767"),
+    ErrorCase("ports twice", "30000-32767", "6000-7000" + HERE_IN_LIST, "underlay.open_ports[2]", "6000-7000", "each port once"),
     ErrorCase("unknown key of the underlay", "  cloud: aws", "  cloud: aws\n  path-mtu: 1500" + HERE, "underlay.path-mtu", "1500", "path_mtu?"),
     ErrorCase("outside without command", "  command: [ssh, probe@vantage.example]\n", "", "outside.command", None, "the command prefix"),
     ErrorCase("outside with an empty command", "[ssh, probe@vantage.example]", "[]" + HERE, "outside.command", "[]", "at least 1 argument"),
@@ -289,7 +289,7 @@ MISTAKES = [
     ErrorCase("misspelt region of an address", "us-east-1: db-east", "us-esat-1: db-east", "database.access.addresses.us-esat-1", "us-esat-1", "us-east-1?"),
     ErrorCase("address without port", "db-east.example:26257", "db-east.example" + HERE, "database.access.addresses.us-east-1", "db-east.example", "like db.example.net:26257"),
     ErrorCase("two regions at one address", "db-east.example:26257", "db.example:26257\n      us-east-2: db.example:26257" + HERE, "database.access.addresses.us-east-2", "db.example:26257", "an endpoint in this region"),
-    ErrorCase("database login of a lab", "ssh:", "provider: {kind: lab}\n#", "database.access", None, "logs in with its own keys", WITHOUT_PLACES),
+    ErrorCase("database login of a lab", "ssh:", "provider: {kind: lab}\n#", "database.access", None, "logs in with its own keys", WITHOUT_VANTAGE_POINTS),
     ErrorCase("certificate budget without unit", "convergence: 30s", "certificate: 30" + HERE, "budgets.certificate", "30", "like 30s"),
     ErrorCase("bulk transfer in words", "bulk_bytes: 4000000", "bulk_bytes: 4MB" + HERE, "bulk_bytes", "4MB", "an integer"),
     ErrorCase("clock budget without unit", "convergence: 30s", "clock_offset: 250" + HERE, "budgets.clock_offset", "250", "like 250s"),
@@ -340,14 +340,14 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path
 
 
-@pytest.mark.parametrize("good", [GOOD, CILIUM], ids=["calico", "cilium"])
+@pytest.mark.parametrize("good", [VALID, CILIUM], ids=["calico", "cilium"])
 def test_base_files_are_valid(folder: Path, good: str) -> None:
     path = folder / "good.yaml"
     path.write_text(good)
     assert load_environment(path).name == "prod"
 
 
-@pytest.mark.parametrize("invalid", MISTAKES, ids=[invalid.case for invalid in MISTAKES])
+@pytest.mark.parametrize("invalid", ERROR_CASES, ids=[invalid.case for invalid in ERROR_CASES])
 def test_reports_error_with_location_and_advice(folder: Path, invalid: ErrorCase) -> None:
     path = folder / "bad.yaml"
     path.write_text(invalid.text)
@@ -391,7 +391,7 @@ def test_rejects_binary_file(tmp_path: Path) -> None:
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may read everything")
 def test_reports_unreadable_file(folder: Path) -> None:
     path = folder / "prod.yaml"
-    path.write_text(GOOD)
+    path.write_text(VALID)
     path.chmod(0)
     with pytest.raises(EnvironmentFileError, match="Permission denied"):
         load_environment(path)
@@ -399,7 +399,7 @@ def test_reports_unreadable_file(folder: Path) -> None:
 
 def test_reports_all_errors_in_line_order(folder: Path) -> None:
     path = folder / "bad.yaml"
-    path.write_text(GOOD.replace("port: 80\n", "port: 0\n").replace("10.0.0.0/16", "10.0.0.0/99"))
+    path.write_text(VALID.replace("port: 80\n", "port: 0\n").replace("10.0.0.0/16", "10.0.0.0/99"))
     with pytest.raises(EnvironmentFileError) as caught:
         load_environment(path)
     assert [problem.field for problem in caught.value.problems] == ["regions[0].network", "egress.port"]
@@ -408,7 +408,7 @@ def test_reports_all_errors_in_line_order(folder: Path) -> None:
 
 def test_never_echoes_secret(folder: Path) -> None:
     path = folder / "bad.yaml"
-    path.write_text(GOOD.replace("  image:", "  password: hunter2\n  image: my image #"))
+    path.write_text(VALID.replace("  image:", "  password: hunter2\n  image: my image #"))
     with pytest.raises(EnvironmentFileError) as caught:
         load_environment(path)
     assert "hunter2" not in str(caught.value)
@@ -416,7 +416,7 @@ def test_never_echoes_secret(folder: Path) -> None:
 
 def test_overlap_names_both_cidrs_and_regions(folder: Path) -> None:
     path = folder / "bad.yaml"
-    path.write_text(GOOD.replace("192.168.64.0/18", "192.168.0.0/17"))
+    path.write_text(VALID.replace("192.168.64.0/18", "192.168.0.0/17"))
     with pytest.raises(EnvironmentFileError) as caught:
         load_environment(path)
     headline = str(caught.value).splitlines()[0]
@@ -430,7 +430,7 @@ def test_unrouted_service_cidrs_may_overlap(folder: Path) -> None:
 
 
 def test_validates_merged_keys(folder: Path) -> None:
-    text = GOOD.replace("    node_count: 4\n    block_size: 26", "    <<: &common {node_count: 4, block_size: 99}")
+    text = VALID.replace("    node_count: 4\n    block_size: 26", "    <<: &common {node_count: 4, block_size: 99}")
     path = folder / "bad.yaml"
     path.write_text(text)
     with pytest.raises(EnvironmentFileError) as caught:
@@ -439,6 +439,6 @@ def test_validates_merged_keys(folder: Path) -> None:
 
 
 def test_accepts_former_keys(folder: Path) -> None:
-    (folder / "new.yaml").write_text(GOOD)
-    (folder / "old.yaml").write_text(GOOD.replace("administrators:", "operators:").replace("ca_file:", "authority:"))
+    (folder / "new.yaml").write_text(VALID)
+    (folder / "old.yaml").write_text(VALID.replace("administrators:", "operators:").replace("ca_file:", "authority:"))
     assert load_environment(folder / "old.yaml") == load_environment(folder / "new.yaml")

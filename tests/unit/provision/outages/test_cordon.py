@@ -10,7 +10,7 @@ from provision.outages.journal import journal_of
 NODE = "us-east-1-node-4"
 
 
-class Api:
+class FakeApi:
     """A cluster with one node."""
 
     def __init__(self):
@@ -28,7 +28,7 @@ class Api:
 
 @pytest.fixture
 def api(connect):
-    return connect(outage, Api())
+    return connect(outage, FakeApi())
 
 
 @pytest.mark.parametrize("exception", [None, KeyboardInterrupt])

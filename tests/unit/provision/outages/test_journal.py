@@ -12,13 +12,13 @@ import pytest
 
 from analysis.core.fleet import Capability, ClusterHandle, Fleet, OutageMode
 from lab.topology import aws_calico
-from provision.outages import OutageError, OutageOrder, recovery
+from provision.outages import OutageError, OutageRequest, recovery
 from provision.outages.journal import Journal, journal_of, journals_of
-from provision.outages.journaled import Course, JournaledOutages
+from provision.outages.journaled import JournaledOutages, OutageSteps
 from provision.process import Process
 from provision.provider import allow_disruption
 
-ORDER = OutageOrder(OutageMode.ISOLATION, ("us-east-1",))
+ORDER = OutageRequest(OutageMode.ISOLATION, ("us-east-1",))
 
 
 EAST, WEST = "us-east-1", "us-west-1"
@@ -65,16 +65,16 @@ def fault_file(tmp_path):
 @pytest.fixture
 def outages(fleet, fault_file):
     return JournaledOutages(
-        fleet, {ORDER.mode: lambda order: Course((Deleted(str(fault_file)),), lambda: harm(fault_file))}
+        fleet, {ORDER.mode: lambda order: OutageSteps((Deleted(str(fault_file)),), lambda: inject_fault(fault_file))}
     )
 
 
-def harm(fault_file):
+def inject_fault(fault_file):
     fault_file.touch()
     return ()
 
 
-def owned_by(journal, process):
+def set_owner(journal, process):
     """Rewrite the journal's owner."""
     text = journal.path.read_text()
     current = Process.of(os.getpid())
@@ -96,7 +96,9 @@ def test_journals_before_injection(fleet, fault_file):
         entries.append(journal_of(fleet).read())
         return ()
 
-    outages = JournaledOutages(fleet, {ORDER.mode: lambda order: Course((Deleted(str(fault_file)),), read_journal)})
+    outages = JournaledOutages(
+        fleet, {ORDER.mode: lambda order: OutageSteps((Deleted(str(fault_file)),), read_journal)}
+    )
     outages.begin(ORDER)
     outages.heal()
 
@@ -116,10 +118,10 @@ def test_journal_is_private(outages, fleet):
 def test_restores_one_of_two_regions(fleet, fault_file, tmp_path):
     other = tmp_path / "other"
     remedies = (Deleted(str(fault_file), EAST), Deleted(str(other), WEST), Deleted(str(tmp_path / "timer")))
-    steps = Course(remedies, lambda: (fault_file.touch(), other.touch(), ())[-1])
+    steps = OutageSteps(remedies, lambda: (fault_file.touch(), other.touch(), ())[-1])
     outages = JournaledOutages(fleet, {ORDER.mode: lambda order: steps})
     outages.begin(ORDER)
-    assert outages.give_back(EAST) == (f"{fault_file} deleted",)
+    assert outages.restore_region(EAST) == (f"{fault_file} deleted",)
     assert other.exists()
     assert journal_of(fleet).read().remedies == remedies[1:]
     outages.heal()
@@ -142,7 +144,7 @@ def test_heals_failed_injection(fleet, fault_file, problem):
         fault_file.touch()
         raise problem
 
-    outages = JournaledOutages(fleet, {ORDER.mode: lambda order: Course((Deleted(str(fault_file)),), fail)})
+    outages = JournaledOutages(fleet, {ORDER.mode: lambda order: OutageSteps((Deleted(str(fault_file)),), fail)})
     with pytest.raises(type(problem)):
         outages.begin(ORDER)
     assert not fault_file.exists()
@@ -153,11 +155,11 @@ def test_heals_abandoned_outage_first(outages, fleet, fault_file, tmp_path):
     outages.begin(ORDER)
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:  # exits when its stdin is closed
         dead = Process.of(process.pid)
-    owned_by(journal_of(fleet), dead)
+    set_owner(journal_of(fleet), dead)
 
     order = []
     other = tmp_path / "other"
-    steps = Course((Deleted(str(other)),), lambda: order.append(fault_file.exists()) or ())
+    steps = OutageSteps((Deleted(str(other)),), lambda: order.append(fault_file.exists()) or ())
     JournaledOutages(fleet, {ORDER.mode: lambda _: steps}).begin(ORDER)
 
     assert order == [False]
@@ -166,7 +168,7 @@ def test_heals_abandoned_outage_first(outages, fleet, fault_file, tmp_path):
 
 def test_does_not_heal_outage_of_live_process(outages, fleet, fault_file, other_process):
     outages.begin(ORDER)
-    owned_by(journal_of(fleet), other_process)
+    set_owner(journal_of(fleet), other_process)
     for attempt in (journal_of(fleet).heal, lambda: outages.begin(ORDER)):
         with pytest.raises(OutageError) as caught:
             attempt()
@@ -178,7 +180,9 @@ def test_does_not_heal_outage_of_live_process(outages, fleet, fault_file, other_
 
 def test_failed_remedy_stays_in_journal(fleet, fault_file, tmp_path):
     other = tmp_path / "other"
-    steps = Course((Deleted(str(fault_file)), Deleted(str(other))), lambda: (fault_file.mkdir(), other.touch(), ())[-1])
+    steps = OutageSteps(
+        (Deleted(str(fault_file)), Deleted(str(other))), lambda: (fault_file.mkdir(), other.touch(), ())[-1]
+    )
     outages = JournaledOutages(fleet, {ORDER.mode: lambda order: steps})
     outages.begin(ORDER)
     with pytest.raises(OutageError, match="could not be healed"):
@@ -223,9 +227,9 @@ def test_unwritable_journal_blocks_injection(outages, fleet, fault_file):
 @pytest.mark.parametrize(
     ("order", "expected"),
     [
-        (OutageOrder(OutageMode.POWER, ("us-east-1",)), "isolation"),
-        (OutageOrder(OutageMode.ISOLATION, ("us-esat-1",)), "us-east-1"),
-        (OutageOrder(OutageMode.ISOLATION, ()), "us-east-1"),
+        (OutageRequest(OutageMode.POWER, ("us-east-1",)), "isolation"),
+        (OutageRequest(OutageMode.ISOLATION, ("us-esat-1",)), "us-east-1"),
+        (OutageRequest(OutageMode.ISOLATION, ()), "us-east-1"),
     ],
 )
 def test_rejects_invalid_mode_or_region(outages, order, expected):
@@ -251,7 +255,7 @@ def test_lab_journal_is_in_state_directory(tmp_path):
 
 def test_allow_disruption_enables_modes(fleet):
     read_only = Fleet(fleet.plan, "attach", fleet.clusters, frozenset({Capability.DATABASE_PODS}))
-    planners = {mode: lambda order: Course((), lambda: ()) for mode in OutageMode}
+    planners = {mode: lambda order: OutageSteps((), lambda: ()) for mode in OutageMode}
     assert JournaledOutages(read_only, planners).modes == frozenset()
     assert read_only.outage_modes == frozenset()
 

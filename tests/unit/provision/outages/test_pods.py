@@ -7,7 +7,7 @@ import pytest
 from analysis.core.fleet import Capability, OutageMode
 from analysis.formation.members import database_of
 from kube.errors import ApiError, ExecFailed
-from provision.outages import OutageError, OutageOrder, kubernetes, pods, replicas, sigkill
+from provision.outages import OutageError, OutageRequest, kubernetes, pods, replicas, sigkill
 from provision.outages.journaled import JournaledOutages
 from provision.provider import allow_disruption
 
@@ -15,7 +15,7 @@ EAST = "us-east-1"
 SELECTOR = "app=cockroachdb"
 
 
-class Shell:
+class FakeShell:
     """A fake exec stream."""
 
     def __init__(self, name, log, output):
@@ -34,7 +34,7 @@ class Shell:
         pass
 
 
-class Api:
+class FakeApi:
     """A cluster with a three-pod StatefulSet. `log` records the mutations."""
 
     region = EAST
@@ -71,12 +71,12 @@ class Api:
 
     def start(self, _namespace, name, _command, *, within, container):
         assert container == "db"
-        return Shell(name, self.log, "" if name == self.without_shell else sigkill.READY)
+        return FakeShell(name, self.log, "" if name == self.without_shell else sigkill.READY)
 
 
 @pytest.fixture
 def api(fleet, connect):
-    double = Api(database_of(fleet.plan))
+    double = FakeApi(database_of(fleet.plan))
     for module in (kubernetes, sigkill, pods, replicas):
         connect(module, double)
     return double
@@ -85,25 +85,25 @@ def api(fleet, connect):
 @pytest.fixture
 def outages(fleet):
     allowed = allow_disruption(replace(fleet, capabilities=frozenset({Capability.DATABASE_PODS})), fleet.plan.name)
-    injector = JournaledOutages(allowed, kubernetes.KubernetesOutages(allowed).courses)
+    injector = JournaledOutages(allowed, kubernetes.KubernetesOutages(allowed).planners)
     yield injector
     injector.heal()
 
 
 def test_kills_pods_before_scaling_to_zero(api, outages):
-    assert outages.begin(OutageOrder(OutageMode.PODS, (EAST,))) == ()
+    assert outages.begin(OutageRequest(OutageMode.PODS, (EAST,))) == ()
     assert api.log == [*(f"killed {name}" for name in api.names), "scaled to 0"]
     outages.heal()
     assert api.replicas == 3
 
 
 def test_kills_then_deletes_one_pod(api, outages):
-    assert outages.begin(OutageOrder(OutageMode.POD_EACH, (EAST,))) == ()
+    assert outages.begin(OutageRequest(OutageMode.POD_EACH, (EAST,))) == ()
     assert api.log == [f"killed {api.names[0]}", f"deleted {api.names[0]}"]
 
 
 def test_shutdown_only_deletes(api, outages):
-    (end,) = outages.begin(OutageOrder(OutageMode.SHUTDOWN, (EAST,)))
+    (end,) = outages.begin(OutageRequest(OutageMode.SHUTDOWN, (EAST,)))
     assert end.pod == api.names[0]
     assert api.log == [f"deleted {api.names[0]}"]
 
@@ -111,14 +111,14 @@ def test_shutdown_only_deletes(api, outages):
 def test_kills_nothing_if_a_pod_has_no_shell(api, outages):
     api.without_shell = api.names[-1]
     with pytest.raises(OutageError, match="no output"):
-        outages.begin(OutageOrder(OutageMode.PODS, (EAST,)))
+        outages.begin(OutageRequest(OutageMode.PODS, (EAST,)))
     assert api.log == []
 
 
 def test_rejects_host_pid(api, outages):
     api.spec = {"hostPID": True}
     with pytest.raises(OutageError, match="hostPID"):
-        outages.begin(OutageOrder(OutageMode.PODS, (EAST,)))
+        outages.begin(OutageRequest(OutageMode.PODS, (EAST,)))
     assert api.log == []
 
 
@@ -128,4 +128,4 @@ def test_relists_after_expired_watch(api, outages):
         raise ApiError(EAST, "watch", 410, "too old resource version")
 
     api.watch, first = expired, api.names[0]
-    assert [end.pod for end in outages.begin(OutageOrder(OutageMode.SHUTDOWN, (EAST,)))] == [first]
+    assert [end.pod for end in outages.begin(OutageRequest(OutageMode.SHUTDOWN, (EAST,)))] == [first]

@@ -9,14 +9,14 @@ from tenacity import wait_none
 from provision.outages import OutageError
 from provision.outages import replicas as outage
 from provision.outages.journal import journal_of
-from provision.outages.replicas import deployment_away
+from provision.outages.replicas import deployment_scaled_to_zero
 
 EAST = "us-east-1"
 TYPHA = "/apis/apps/v1/namespaces/calico-system/deployments/calico-typha"
 READY = {"metadata": {}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}
 
 
-class Api:
+class FakeApi:
     """A cluster with one Deployment, whose pods follow its replicas at once, unless they are stuck."""
 
     region = EAST
@@ -43,14 +43,14 @@ class Api:
 @pytest.fixture
 def api(connect, monkeypatch):
     """Connect the fake API and disable all waits."""
-    monkeypatch.setattr(outage, "LOOK_AGAIN", wait_none())
-    monkeypatch.setattr(outage, "GONE_WITHIN", timedelta(0))
-    monkeypatch.setattr(outage, "BACK_WITHIN", timedelta(0))
-    return connect(outage, Api())
+    monkeypatch.setattr(outage, "POLL_BACKOFF", wait_none())
+    monkeypatch.setattr(outage, "SCALE_DOWN_TIMEOUT", timedelta(0))
+    monkeypatch.setattr(outage, "SCALE_UP_TIMEOUT", timedelta(0))
+    return connect(outage, FakeApi())
 
 
 def without_typha(fleet):
-    return deployment_away(fleet, EAST, "calico-system", "calico-typha")
+    return deployment_scaled_to_zero(fleet, EAST, "calico-system", "calico-typha")
 
 
 def test_scales_to_zero_and_restores(api, fleet):

@@ -6,16 +6,16 @@ import pytest
 
 from analysis.core.fleet import Capability, OutageMode
 from analysis.core.plan import Cni
-from provision.outages import OutageError, OutageOrder, kubernetes, pods, routing
+from provision.outages import OutageError, OutageRequest, kubernetes, pods, routing
 from provision.outages.journaled import JournaledOutages
 from provision.provider import allow_disruption
 
 EAST = "us-east-1"
-ORDER = OutageOrder(OutageMode.ROUTING, (EAST,))
+ORDER = OutageRequest(OutageMode.ROUTING, (EAST,))
 CALICO, CILIUM = "k8s-app=calico-node", "k8s-app=clustermesh-apiserver"
 
 
-class Api:
+class FakeApi:
     """Three nodes with one agent each; node-1 is the reflector. `deleted` lists the nodes of deleted pods."""
 
     region = EAST
@@ -55,7 +55,7 @@ def restart(fleet, connect):
         plan = replace(fleet.plan, cni=cni, regions=regions)
         capable = replace(fleet, plan=plan, capabilities=frozenset({Capability.DATABASE_PODS}))
         allowed = allow_disruption(capable, plan.name)
-        outages = JournaledOutages(allowed, kubernetes.KubernetesOutages(allowed).courses)
+        outages = JournaledOutages(allowed, kubernetes.KubernetesOutages(allowed).planners)
         outages.begin(ORDER)
         outages.heal()
         return api.deleted
@@ -65,20 +65,20 @@ def restart(fleet, connect):
 
 @pytest.mark.parametrize("namespace", ["calico-system", "kube-system"])
 def test_restarts_only_reflectors(restart, namespace):
-    api = Api(CALICO, namespace)
+    api = FakeApi(CALICO, namespace)
     assert restart(api, route_reflector_selector="route-reflector=true", route_reflector_nodes=()) == ["node-1"]
 
 
 def test_selects_reflectors_by_name(restart):
-    assert restart(Api(CALICO, "calico-system"), route_reflector_nodes=("node-2",)) == ["node-2"]
+    assert restart(FakeApi(CALICO, "calico-system"), route_reflector_nodes=("node-2",)) == ["node-2"]
 
 
 def test_restarts_all_clustermesh_apiservers(restart):
-    assert restart(Api(CILIUM, "kube-system"), Cni.CILIUM_CLUSTERMESH) == ["node-1", "node-2", "node-3"]
+    assert restart(FakeApi(CILIUM, "kube-system"), Cni.CILIUM_CLUSTERMESH) == ["node-1", "node-2", "node-3"]
 
 
 def test_fails_without_control_plane_pods(restart):
-    api = Api(CILIUM, "kube-system")
+    api = FakeApi(CILIUM, "kube-system")
     with pytest.raises(OutageError, match="no mesh control plane pods"):
         restart(api, Cni.CALICO_BGP)
     assert api.deleted == []

@@ -19,12 +19,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from analysis.core.fleet import Capability, DatabaseAccess, Fleet, Outpost, Stand
+from analysis.core.fleet import Capability, DatabaseAccess, Fleet, VantageKind, VantagePoint
 from analysis.core.plan import Cni
 from analysis.facts import Gap
 from provision.environment.model import Environment
 from provision.errors import ProvisionError, UnreachableError
-from provision.identity import CNI_GROUPS, FOLLOWED
+from provision.identity import CNI_GROUPS, REMOTE_CLUSTER_PATHS
 from provision.progress import NoProgress
 from provision.provider import allow_disruption, provider_for
 from provision.providers.lab import lab_environment
@@ -33,7 +33,7 @@ REGIONS = ("us-east-1", "us-east-2", "us-west-1")
 CLOUD = Path(__file__).parents[3] / "recordings" / "aws-calico" / "facts" / "networks.json"
 
 
-class ApiServer:
+class FakeApiServer:
     """A minimal API server with a self-signed certificate."""
 
     def __init__(
@@ -55,7 +55,7 @@ class ApiServer:
                 "/api/v1/nodes": (nodes_status, {"items": [_node(uid)]}),
             }
             if remote_cluster:
-                routes[FOLLOWED[-1]] = (200, {"items": [{"metadata": {"name": remote_cluster}}]})
+                routes[REMOTE_CLUSTER_PATHS[-1]] = (200, {"items": [{"metadata": {"name": remote_cluster}}]})
             code, body = routes.get(handler.path, (404, {}))
             if code != 200:
                 body = {"kind": "Status", "message": f"the server says {code}"}
@@ -75,7 +75,7 @@ class ApiServer:
         self.url = f"https://127.0.0.1:{self._server.server_port}"
 
     @contextmanager
-    def running(self) -> Iterator[ApiServer]:
+    def running(self) -> Iterator[FakeApiServer]:
         thread = Thread(target=self._server.serve_forever, kwargs={"poll_interval": 0.01})
         thread.start()
         try:
@@ -147,7 +147,7 @@ def attach(tmp_path: Path) -> Iterator[Attach]:
             regions = [region.name for region in template.regions]
             servers = {
                 region: stack.enter_context(
-                    ApiServer(
+                    FakeApiServer(
                         tmp_path, **({"uid": f"uid-{region}", "cni": cni} | (overrides or {}).get(region, {}))
                     ).running()
                 )
@@ -254,7 +254,7 @@ def test_database_access(attach: Attach, tmp_path: Path) -> None:
     assert {Capability.DATABASE, Capability.DATABASE_PODS} <= fleet.capabilities
     assert fleet.database == DatabaseAccess(
         user="verifier",
-        authority=str(tmp_path / "ca.crt"),
+        ca_file=str(tmp_path / "ca.crt"),
         password=str(tmp_path / "password"),
         addresses=(("us-east-2", "127.0.0.1", 26258),),
     )
@@ -262,18 +262,18 @@ def test_database_access(attach: Attach, tmp_path: Path) -> None:
 
 
 def test_runner_is_admin_vantage_point(attach: Attach) -> None:
-    assert attach().outposts == (Outpost(Stand.OPERATOR, "this machine", ()),)
+    assert attach().vantage_points == (VantagePoint(VantageKind.ADMIN, "this machine", ()),)
 
 
 def test_external_vantage_point(attach: Attach) -> None:
     fleet = attach(outside={"command": ["ssh", "vantage"], "address": "198.51.100.66"})
-    assert fleet.outposts[1:] == (
-        Outpost(Stand.INTERNET, "outside", ("ssh", "vantage"), address=IPv4Address("198.51.100.66")),
+    assert fleet.vantage_points[1:] == (
+        VantagePoint(VantageKind.INTERNET, "outside", ("ssh", "vantage"), address=IPv4Address("198.51.100.66")),
     )
 
 
 def test_node_vantage_points_use_ssh(attach: Attach) -> None:
-    nodes = [point for point in attach(ssh={"user": "ubuntu"}).outposts if point.stand is Stand.NODE]
+    nodes = [point for point in attach(ssh={"user": "ubuntu"}).vantage_points if point.kind is VantageKind.NODE]
     assert [(node.region, node.name, str(node.address)) for node in nodes] == [
         (region, f"node-of-uid-{region}", "10.0.1.7") for region in REGIONS
     ]

@@ -11,14 +11,14 @@ from typing import ClassVar
 
 from analysis.core.fleet import OutageMode
 from analysis.core.plan import Budgets
-from analysis.facts import DatabasePod, NameSample, NodeSight, PathSample, PodEnd, RouteSample
-from analysis.history.operation import BANK_ACCOUNTS, BANK_BALANCE, READS, Act, Result
+from analysis.facts import DatabasePod, DnsSample, PathSample, PodTermination, ReadinessSample, RouteSample
+from analysis.history.operation import BANK_ACCOUNTS, BANK_BALANCE, READS, OperationResult, OperationType
 from kube.errors import ProbeError
 from lab.topology import aws_calico
-from probes.database.interface import Answer, Limits, SessionError
-from scenarios.survival.monitor import Seen
-from scenarios.survival.runner import Campaign, Stage, Timing
-from scenarios.survival.workload import Pace
+from probes.database.interface import EngineTimings, OperationResponse, SessionError
+from scenarios.survival.monitor import MonitorSamples
+from scenarios.survival.runner import ExperimentContext, ExperimentTiming, OutageRunner
+from scenarios.survival.workload import WorkloadRate
 
 BUDGETS = Budgets(rto=timedelta(seconds=1), rejoin=timedelta(seconds=1))
 PLAN = replace(aws_calico("double").plan, budgets=BUDGETS)
@@ -33,7 +33,9 @@ class MemoryDatabase:
     """A single-primary database that needs a quorum of regions. `defects` selects incorrect behaviours."""
 
     engine = "postgresql"
-    limits = Limits(failover=timedelta(seconds=0.5), settle=timedelta(seconds=0.3), give_up=timedelta(seconds=0.05))
+    limits = EngineTimings(
+        failover=timedelta(seconds=0.5), settle=timedelta(seconds=0.3), operation_timeout=timedelta(seconds=0.05)
+    )
 
     def __init__(self, *defects: str) -> None:
         self.defects = frozenset(defects)
@@ -53,7 +55,7 @@ class MemoryDatabase:
     def clear(self) -> None:
         self.tables = {}
 
-    def whole(self) -> str:
+    def unhealthy_reason(self) -> str:
         if "never recovers" in self.defects and self.faulted:
             return "1 of 3 members does not stream"
         return "" if not self.down | self.isolated else "not all members stream"
@@ -61,12 +63,12 @@ class MemoryDatabase:
     def primary_region(self) -> str:
         return self.primary
 
-    def sight(self, region):
+    def sample_readiness(self, region):
         healthy = (
             region not in self.down and (region not in self.isolated or "stays ready" in self.defects) and self.majority
         )
         role = "primary" if region == self.primary else "replica"
-        return (NodeSight(time.monotonic(), region, "cockroachdb-0", healthy, role),)
+        return (ReadinessSample(time.monotonic(), region, "cockroachdb-0", healthy, role),)
 
     @property
     def majority(self) -> bool:
@@ -92,7 +94,7 @@ class MemoryDatabase:
             self.isolated -= set(regions or REGIONS)
 
     def serves(self, region: str) -> bool:
-        if region == WEST and "west stalls" in self.defects and self.reads[region] >= QUICK.enough:
+        if region == WEST and "west stalls" in self.defects and self.reads[region] >= FAST_TIMING.min_acks:
             return False
         if region == WEST and "west stays down" in self.defects and self.faulted:
             return False
@@ -116,37 +118,37 @@ class MemorySession:
         self.node = f"cockroachdb-0.{database.primary}"
         self._primary = database.primary
 
-    def run(self, op_type: Act, key: str, value: tuple[int, ...], *, within: timedelta) -> Answer:
+    def run(self, op_type: OperationType, key: str, value: tuple[int, ...], *, within: timedelta) -> OperationResponse:
         database = self.database
         with database.lock:
             if self._primary == database.primary and database.serves(self.region):
                 database.reads[self.region] += op_type in READS
                 return self._do(op_type, database.tables[key], value)
         time.sleep(within.total_seconds())  # simulates the client timeout
-        return Answer(Result.UNKNOWN, message="no answer", broken=True)
+        return OperationResponse(OperationResult.UNKNOWN, message="no answer", broken=True)
 
-    def _do(self, op_type: Act, table: list[int], value: tuple[int, ...]) -> Answer:
+    def _do(self, op_type: OperationType, table: list[int], value: tuple[int, ...]) -> OperationResponse:
         output: tuple[int, ...] = ()
-        if op_type is Act.APPEND:
+        if op_type is OperationType.APPEND:
             table.append(value[0])
-        elif op_type is Act.TRANSFER:
+        elif op_type is OperationType.TRANSFER:
             source, target, amount = value
             if table[source] < amount:
-                return Answer(Result.FAILED, message="insufficient", node=self.node)
+                return OperationResponse(OperationResult.FAILED, message="insufficient", node=self.node)
             table[source] -= amount
             table[target] += amount
-        elif op_type is Act.WRITE:
+        elif op_type is OperationType.WRITE:
             table[:] = value
-        elif op_type is Act.COMPARE_AND_SET:
+        elif op_type is OperationType.COMPARE_AND_SET:
             if table != [value[0]]:
-                return Answer(Result.FAILED, message="mismatch", node=self.node)
+                return OperationResponse(OperationResult.FAILED, message="mismatch", node=self.node)
             table[:] = [value[1]]
-        elif op_type is Act.INCREMENT:
+        elif op_type is OperationType.INCREMENT:
             table[:] = [(table or [0])[0] + 1]
             output = tuple(table)
         else:
             output = tuple(table)
-        return Answer(Result.OK, output, node=self.node)
+        return OperationResponse(OperationResult.OK, output, node=self.node)
 
     def close(self) -> None:
         pass
@@ -164,16 +166,16 @@ class MemoryOutages:
         self.ttl = timedelta(0)
 
     def begin(self, order):
-        self.ttl = order.within
+        self.ttl = order.ttl
         self.log.append(f"begin {order.mode.value} {','.join(order.regions)}")
         self.database.lose(order.mode, order.regions)
         if self.broken is not None:
             raise self.broken
         if order.mode is OutageMode.POD_EACH:
             self.database.restore()
-        return tuple(PodEnd(region, "cockroachdb-0", 0.4, 0, 60.0) for region in order.regions)
+        return tuple(PodTermination(region, "cockroachdb-0", 0.4, 0, 60.0) for region in order.regions)
 
-    def give_back(self, region):
+    def restore_region(self, region):
         self.log.append(f"give back {region}")
         self.database.restore(region)
         return ()
@@ -184,18 +186,18 @@ class MemoryOutages:
         return ()
 
 
-class MemoryLookout:
+class MemoryMonitor:
     """Derives readiness and network samples from the state of a MemoryDatabase."""
 
     def __init__(self, database: MemoryDatabase) -> None:
         self._database = database
         self._stopped = threading.Event()
-        self._samples = Seen()
+        self._samples = MonitorSamples()
         self._thread = threading.Thread(target=self._sample)
 
-    def start(self) -> Seen:
+    def start(self) -> MonitorSamples:
         self._stopped.clear()
-        self._samples = Seen()
+        self._samples = MonitorSamples()
         self._thread = threading.Thread(target=self._sample)
         self._thread.start()
         return self._samples
@@ -206,7 +208,7 @@ class MemoryLookout:
             self._thread.join()
 
     def pods(self):
-        missing = self._database.whole()
+        missing = self._database.unhealthy_reason()
         return tuple(
             DatabasePod(
                 region, region, "cockroachdb-0", f"uid-{region}", f"{region}-node-1", "Running", not missing, 0, "image"
@@ -222,12 +224,12 @@ class MemoryLookout:
         while not self._stopped.wait(0.02):
             now, isolated = time.monotonic(), self._database.isolated
             for region in REGIONS:
-                self._samples.readiness.extend(self._database.sight(region))
+                self._samples.readiness.extend(self._database.sample_readiness(region))
                 for other in REGIONS:
                     healthy = region == other or not {region, other} & isolated
                     resolves = healthy and other not in self._database.down
                     self._samples.names.append(
-                        NameSample(now, region, other, "NOERROR" if healthy else "", int(resolves))
+                        DnsSample(now, region, other, "NOERROR" if healthy else "", int(resolves))
                     )
                     if other != region:
                         self._samples.paths.append(PathSample(now, region, other, not {region, other} & isolated))
@@ -236,26 +238,33 @@ class MemoryLookout:
                         )
 
 
-QUICK = Timing(
+FAST_TIMING = ExperimentTiming(
     steady=timedelta(seconds=0.1),
-    calm=timedelta(seconds=0.1),
-    watched=timedelta(seconds=0.1),
+    steady_hitless=timedelta(seconds=0.1),
+    min_fault=timedelta(seconds=0.1),
     quiet=timedelta(seconds=0.2),
-    linger=timedelta(seconds=0.1),
-    enough=6,
+    overrun=timedelta(seconds=0.1),
+    min_acks=6,
     tries=3,
 )
-BUSY = Pace(clients=2, interval=timedelta(milliseconds=4), retry=timedelta(milliseconds=20))
+FAST_RATE = WorkloadRate(clients=2, interval=timedelta(milliseconds=4), retry=timedelta(milliseconds=20))
 
 
-def stage(folder, database: MemoryDatabase, outages: MemoryOutages | None = None) -> Stage:
+def build_context(folder, database: MemoryDatabase, outages: MemoryOutages | None = None) -> ExperimentContext:
     """Build an in-memory context in which an experiment takes less than a second."""
-    return Stage(
-        PLAN, database, "18.6", outages or MemoryOutages(database), MemoryLookout(database), folder, BUSY, QUICK
+    return ExperimentContext(
+        PLAN,
+        database,
+        "18.6",
+        outages or MemoryOutages(database),
+        MemoryMonitor(database),
+        folder,
+        FAST_RATE,
+        FAST_TIMING,
     )
 
 
-def conduct(experiment, context: Stage):
+def run_single(experiment, context: ExperimentContext):
     """Run one experiment with its own workload."""
-    with Campaign(context, [experiment]) as campaign:
-        return campaign.conduct(experiment)
+    with OutageRunner(context, [experiment]) as campaign:
+        return campaign.run_experiment(experiment)

@@ -10,47 +10,49 @@ from analysis.core.errors import RequirementInconclusive
 from analysis.core.fleet import OutageMode
 from analysis.facts import Outage
 from lab.topology import aws_calico
-from scenarios.survival.cache import Experiments
-from scenarios.survival.experiments import Experiment, Victims, programme, serving
-from scenarios.survival.runner import Unfit
+from scenarios.survival.cache import OutageCache
+from scenarios.survival.experiments import Experiment, TargetRegions, experiments_for, plan_experiments
+from scenarios.survival.runner import PreconditionError
 from tests.unit.scenarios.survival.double import CENTRE, EAST, PLAN, REGIONS, WEST
 
-DEFAULT = programme(PLAN, OutageMode, everything=False)
+DEFAULT = plan_experiments(PLAN, OutageMode, all_outages=False)
 PODS = Experiment("pods-east", OutageMode.PODS, region=EAST)
 
 
 @pytest.mark.parametrize("number", range(1, 15))
 def test_every_requirement_has_an_experiment(number):
-    assert serving(f"DB-SURV-{number:03}", DEFAULT)
+    assert experiments_for(f"DB-SURV-{number:03}", DEFAULT)
 
 
 def test_regions_fail_in_turn():
-    assert [item.name for item in serving("DB-SURV-001", DEFAULT)] == [f"pods-{region}" for region in REGIONS]
+    assert [item.name for item in experiments_for("DB-SURV-001", DEFAULT)] == [f"pods-{region}" for region in REGIONS]
 
 
 def test_names_are_unique():
-    names = [item.name for item in programme(PLAN, OutageMode, everything=True)]
+    names = [item.name for item in plan_experiments(PLAN, OutageMode, all_outages=True)]
     assert len(set(names)) == len(names)
 
 
 def test_omits_unsupported_modes():
-    possible = programme(PLAN, {OutageMode.PODS}, everything=True)
+    possible = plan_experiments(PLAN, {OutageMode.PODS}, all_outages=True)
     assert {item.mode for item in possible} == {OutageMode.PODS}
-    assert serving("DB-SURV-002", possible) == ()
+    assert experiments_for("DB-SURV-002", possible) == ()
 
 
 def test_quorum_loss_by_pods_is_opt_in():
-    default, extended = (programme(PLAN, {OutageMode.PODS}, everything=everything) for everything in (False, True))
-    assert serving("DB-SURV-006", default) == ()
-    assert [item.name for item in serving("DB-SURV-006", extended)] == ["pods-two-regions"]
-    assert serving("DB-SURV-001", extended) == serving("DB-SURV-001", default)
+    default, extended = (
+        plan_experiments(PLAN, {OutageMode.PODS}, all_outages=everything) for everything in (False, True)
+    )
+    assert experiments_for("DB-SURV-006", default) == ()
+    assert [item.name for item in experiments_for("DB-SURV-006", extended)] == ["pods-two-regions"]
+    assert experiments_for("DB-SURV-001", extended) == experiments_for("DB-SURV-001", default)
 
 
 def test_targets_depend_on_primary():
-    two = Experiment("two-regions", OutageMode.POWER, Victims.OTHERS)
+    two = Experiment("two-regions", OutageMode.POWER, TargetRegions.OTHERS)
     assert two.regions(PLAN, CENTRE) == (EAST, WEST)
     assert len(two.regions(aws_calico("large", regions=4).plan, CENTRE)) == 2
-    assert Experiment("isolation", OutageMode.ISOLATION, Victims.PRIMARY).regions(PLAN, WEST) == (WEST,)
+    assert Experiment("isolation", OutageMode.ISOLATION, TargetRegions.PRIMARY).regions(PLAN, WEST) == (WEST,)
 
 
 def outage(name, origin=0.0):
@@ -58,7 +60,7 @@ def outage(name, origin=0.0):
 
 
 def experiments(folder, run, selected=()):
-    return Experiments(folder, selected, lambda _experiments: nullcontext(run))
+    return OutageCache(folder, selected, lambda _experiments: nullcontext(run))
 
 
 def test_experiment_runs_once(tmp_path):
@@ -99,7 +101,7 @@ def test_failure_is_not_retried(tmp_path):
 
 def test_failed_precondition_skips_remaining_experiments(tmp_path):
     def fail_precondition(experiment):
-        raise Unfit("the database was unhealthy")
+        raise PreconditionError("the database was unhealthy")
 
     with pytest.raises(RequirementInconclusive):
         experiments(tmp_path, fail_precondition).read(PODS)

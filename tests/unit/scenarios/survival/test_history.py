@@ -5,46 +5,46 @@ from __future__ import annotations
 from datetime import timedelta
 from threading import Thread
 
-from analysis.history.operation import Act, Result
-from probes.database.interface import Answer
-from scenarios.survival.history import CUT_SHORT, History, read_history
+from analysis.history.operation import OperationResult, OperationType
+from probes.database.interface import OperationResponse
+from scenarios.survival.history import NO_COMPLETION, HistoryRecorder, read_history
 
-OK = Answer(Result.OK, (7,), node="cockroachdb-0.east")
+OK = OperationResponse(OperationResult.OK, (7,), node="cockroachdb-0.east")
 
 
 def test_invocation_without_completion_is_indeterminate(tmp_path):
     path = tmp_path / "history.jsonl"
-    history = History(path)
-    done = history.complete(history.invoke(1, "east", Act.READ_COUNTER, "counter-1", lambda _: ()), OK)
-    history.invoke(2, "west", Act.APPEND, "ledger", lambda number: (number,))
+    history = HistoryRecorder(path)
+    done = history.complete(history.invoke(1, "east", OperationType.READ_COUNTER, "counter-1", lambda _: ()), OK)
+    history.invoke(2, "west", OperationType.APPEND, "ledger", lambda number: (number,))
     first, second = read_history(path)  # not closed: its writer was killed
     assert first == done
-    assert (second.value, second.result, second.message) == ((2,), Result.UNKNOWN, CUT_SHORT)
+    assert (second.value, second.result, second.message) == ((2,), OperationResult.UNKNOWN, NO_COMPLETION)
     assert second.invoked == second.completed
 
 
 def test_ignores_truncated_line(tmp_path):
     path = tmp_path / "history.jsonl"
-    history = History(path)
-    history.invoke(1, "east", Act.WRITE, "register-1", lambda number: (number,))
+    history = HistoryRecorder(path)
+    history.invoke(1, "east", OperationType.WRITE, "register-1", lambda number: (number,))
     with path.open("a", encoding="utf-8") as file:
         file.write('{"done":1,"at":12.')
     (only,) = read_history(path)
-    assert only.result is Result.UNKNOWN
+    assert only.result is OperationResult.UNKNOWN
 
 
 def test_counts_are_minimum_over_regions_and_types(tmp_path):
-    history = History(tmp_path / "history.jsonl")
-    for op_type in (Act.READ, Act.READ, Act.APPEND):
+    history = HistoryRecorder(tmp_path / "history.jsonl")
+    for op_type in (OperationType.READ, OperationType.READ, OperationType.APPEND):
         history.complete(history.invoke(1, "east", op_type, "key", lambda _: ()), OK)
-    assert history.served(["east"], 0.0) == 1
-    assert history.served(["east", "west"], 0.0) == 0
-    assert history.tried(["east"], 0.0) == 1
+    assert history.min_acknowledged(["east"], 0.0) == 1
+    assert history.min_acknowledged(["east", "west"], 0.0) == 0
+    assert history.min_write_attempts(["east"], 0.0) == 1
 
 
 def test_completion_wakes_waiter(tmp_path):
-    history = History(tmp_path / "history.jsonl")
-    sent = history.invoke(1, "east", Act.APPEND, "ledger", lambda number: (number,))
+    history = HistoryRecorder(tmp_path / "history.jsonl")
+    sent = history.invoke(1, "east", OperationType.APPEND, "ledger", lambda number: (number,))
     Thread(target=history.complete, args=(sent, OK)).start()
     assert history.wait(lambda: bool(history.operations()), timedelta(seconds=5))
     assert not history.wait(lambda: False, timedelta(seconds=0.01))

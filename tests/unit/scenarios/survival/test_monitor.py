@@ -16,7 +16,7 @@ from kube.errors import ProbeError
 from probes.runtime.agent_client import COMMAND, ROUND_MARK, agent_program, framed
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
-from scenarios.survival.monitor import ProbeLookout, Rounds, Seen
+from scenarios.survival.monitor import MonitorSamples, ProbeMonitor, WatchParser
 from tests.unit.scenarios.survival.double import PLAN, REGIONS, MemoryDatabase
 
 EAST, CENTRE, WEST = REGIONS
@@ -50,7 +50,7 @@ def test_collects_logs_of_database_and_dependencies():
     handles = tuple(ClusterHandle(region, "", region) for region in REGIONS)
     with closing(Mesh(Fleet(PLAN, "double", handles, frozenset()), "run")) as mesh:
         mesh.cluster = FakeCluster
-        results = ProbeLookout(mesh, ProbeSet("run", "meshproof", "never", ()), MemoryDatabase()).logs()
+        results = ProbeMonitor(mesh, ProbeSet("run", "meshproof", "never", ()), MemoryDatabase()).logs()
     assert {pod: str(text) for pod, text in results.items()} == {
         f"{EAST}.cockroachdb-0": f"/api/v1/namespaces/{EAST}/pods/cockroachdb-0/log cockroachdb",
         f"{EAST}.database-store-0": f"/api/v1/namespaces/{EAST}/pods/database-store-0/log cockroachdb",
@@ -66,8 +66,8 @@ def stopped():
 
 
 def test_converts_to_runner_clock(stopped):
-    samples = Seen()
-    rounds = Rounds("east", ["centre", "west"], [], stopped, samples)
+    samples = MonitorSamples()
+    rounds = WatchParser("east", ["centre", "west"], [], stopped, samples)
     before = time.monotonic()
     text = ROUND_MARK + b"[1, 1000.0, 1000.5, [true, false], []]\n"
     assert rounds(text[:20]) == b""
@@ -81,8 +81,8 @@ def test_converts_to_runner_clock(stopped):
 
 
 def test_dns_and_tcp_samples_share_timestamp(stopped):
-    samples = Seen()
-    rounds = Rounds("east", ["west"], ["east", "centre", "west"], stopped, samples)
+    samples = MonitorSamples()
+    rounds = WatchParser("east", ["west"], ["east", "centre", "west"], stopped, samples)
     rounds(ROUND_MARK + b'[1, 5.0, 5.5, [true], ["NOERROR 10.0.0.1 10.0.0.2", "NXDOMAIN", ""]]\n')
     rounds(ROUND_MARK + b"[2, 6.0, 6.5, [true], []]\n")
     assert [(name.remote, name.code, name.addresses) for name in samples.names] == [
@@ -94,14 +94,14 @@ def test_dns_and_tcp_samples_share_timestamp(stopped):
 
 
 def test_sends_stop_once(stopped):
-    rounds = Rounds("east", [], [], stopped, Seen())
+    rounds = WatchParser("east", [], [], stopped, MonitorSamples())
     stopped.set()
     assert rounds(ROUND_MARK + b"[1, 1, 1, [], []]\n") == b"enough\n"
     assert rounds(ROUND_MARK + b"[2, 2, 2, [], []]\n") == b""
 
 
 def test_resends_stop_to_replacement_agent(stopped):
-    rounds = Rounds("east", [], [], stopped, Seen())
+    rounds = WatchParser("east", [], [], stopped, MonitorSamples())
     stopped.set()
     assert rounds(ROUND_MARK + b"[7, 1, 1, [], []]\n" + ROUND_MARK + b"[8, 2") == b"enough\n"
     assert rounds(ROUND_MARK + b"[1, 3, 3, [], []]\n") == b"enough\n"

@@ -12,16 +12,16 @@ import pytest
 from analysis.core.fleet import OutageMode
 from analysis.core.plan import Budgets
 from analysis.core.verdict import Outcome
-from analysis.facts import POSTGRESQL, Database, Moment, NodeSight, Outage
-from analysis.history.operation import READS, Act, Result
+from analysis.facts import POSTGRESQL, Database, Milestone, Outage, ReadinessSample
+from analysis.history.operation import READS, OperationResult, OperationType
 from analysis.survival.quorum import judge_two_regions
-from analysis.survival.recovery import judge_nothing_lost
+from analysis.survival.recovery import judge_durability
 from provision.outages import OutageError
-from scenarios.survival.experiments import Experiment, Victims
+from scenarios.survival.experiments import Experiment, TargetRegions
 from scenarios.survival.history import read_history
-from scenarios.survival.monitor import Seen
-from scenarios.survival.runner import Campaign, Unfit, not_ready
-from scenarios.survival.workload import Choices, Keys
+from scenarios.survival.monitor import MonitorSamples
+from scenarios.survival.runner import OutageRunner, PreconditionError, all_unready
+from scenarios.survival.workload import OperationGenerator, WorkloadKeys
 from storage.serialization import from_json, to_json
 from tests.unit.scenarios.survival.double import (
     CENTRE,
@@ -31,14 +31,14 @@ from tests.unit.scenarios.survival.double import (
     WEST,
     MemoryDatabase,
     MemoryOutages,
-    conduct,
-    stage,
+    build_context,
+    run_single,
 )
 
 PODS = Experiment("pods-east", OutageMode.PODS, region=EAST)
-CONTROL_PLANE = Experiment("control-plane-primary", OutageMode.CONTROL_PLANE, Victims.PRIMARY)
-ISOLATION = Experiment("isolation-primary", OutageMode.ISOLATION, Victims.PRIMARY)
-TWO = Experiment("two-regions", OutageMode.POWER, Victims.OTHERS)
+CONTROL_PLANE = Experiment("control-plane-primary", OutageMode.CONTROL_PLANE, TargetRegions.PRIMARY)
+ISOLATION = Experiment("isolation-primary", OutageMode.ISOLATION, TargetRegions.PRIMARY)
+TWO = Experiment("two-regions", OutageMode.POWER, TargetRegions.OTHERS)
 DEFAULT_PLAN = replace(PLAN, budgets=Budgets())
 
 
@@ -50,14 +50,14 @@ def folder(tmp_path_factory):
 @pytest.fixture(scope="module")
 def run_cached(folder):
     """Return a function that runs an experiment on an in-memory database and caches its record."""
-    return cache(lambda experiment, *defects: conduct(experiment, stage(folder, MemoryDatabase(*defects))))
+    return cache(lambda experiment, *defects: run_single(experiment, build_context(folder, MemoryDatabase(*defects))))
 
 
 def successes(outage, region, since, until=float("inf"), *, reads):
     return [
         op
         for op in outage.operations
-        if op.result is Result.OK
+        if op.result is OperationResult.OK
         and op.region == region
         and (op.op_type in READS) is reads
         and since <= op.invoked
@@ -68,7 +68,7 @@ def successes(outage, region, since, until=float("inf"), *, reads):
 def test_milestones_are_ordered(run_cached):
     outage = run_cached(PODS)
     assert [event.milestone for event in outage.events] == [
-        milestone for milestone in Moment if milestone is not Moment.REST
+        milestone for milestone in Milestone if milestone is not Milestone.HEALING_REMAINDER
     ]
     assert sorted(event.at for event in outage.events) == [event.at for event in outage.events]
 
@@ -76,9 +76,9 @@ def test_milestones_are_ordered(run_cached):
 def test_samples_every_region_in_every_phase(run_cached):
     outage = run_cached(PODS)
     phases = [
-        (outage.at(Moment.STEADY), outage.at(Moment.BEGUN)),
-        (outage.at(Moment.EFFECTIVE), outage.at(Moment.HEALING)),
-        (outage.at(Moment.HEALED), outage.at(Moment.ENDED)),
+        (outage.at(Milestone.STEADY), outage.at(Milestone.INJECTING)),
+        (outage.at(Milestone.EFFECTIVE), outage.at(Milestone.HEALING)),
+        (outage.at(Milestone.HEALED), outage.at(Milestone.ENDED)),
     ]
     for region in REGIONS:
         for since, until in phases:
@@ -94,7 +94,7 @@ def test_targets_primary_region(run_cached):
 
 def test_isolation_lasts_until_writes_and_readiness_fail(run_cached):
     outage = run_cached(ISOLATION)
-    since, until = outage.at(Moment.EFFECTIVE), outage.at(Moment.HEALING)
+    since, until = outage.at(Milestone.EFFECTIVE), outage.at(Milestone.HEALING)
     tried = [op for op in outage.operations if op.region == EAST and since <= op.invoked <= until]
     assert len([op for op in tried if op.op_type not in READS]) >= 3
     assert not successes(outage, EAST, since, until, reads=False)
@@ -105,23 +105,25 @@ def test_isolation_lasts_until_writes_and_readiness_fail(run_cached):
 def test_quorum_loss_lasts_until_writes_stop(run_cached):
     outage = run_cached(TWO)
     assert outage.regions == (CENTRE, WEST)
-    since, until = outage.at(Moment.EFFECTIVE), outage.at(Moment.HEALING)
+    since, until = outage.at(Milestone.EFFECTIVE), outage.at(Milestone.HEALING)
     assert not [op for region in REGIONS for op in successes(outage, region, since, until, reads=False)]
-    assert successes(outage, CENTRE, outage.at(Moment.HEALED), reads=False)
+    assert successes(outage, CENTRE, outage.at(Milestone.HEALED), reads=False)
 
 
 @pytest.mark.parametrize("two", [TWO, replace(TWO, name="pods-two-regions", mode=OutageMode.PODS)])
 def test_restores_one_region_first(run_cached, two):
     outage = run_cached(two)
     assert judge_two_regions(PLAN, [outage], Database(POSTGRESQL)).outcome is Outcome.MET
-    assert [event.milestone for event in outage.events] == list(Moment)
+    assert [event.milestone for event in outage.events] == list(Milestone)
     for region in (EAST, CENTRE):
-        assert successes(outage, region, outage.at(Moment.HEALING), outage.at(Moment.REST), reads=False)
+        assert successes(
+            outage, region, outage.at(Milestone.HEALING), outage.at(Milestone.HEALING_REMAINDER), reads=False
+        )
 
 
 def test_retires_client_after_indeterminate_operation(run_cached):
     outage = run_cached(ISOLATION)
-    unknown = [op for op in outage.operations if op.result is Result.UNKNOWN]
+    unknown = [op for op in outage.operations if op.result is OperationResult.UNKNOWN]
     assert unknown
     for op in unknown:
         assert not [later for later in outage.operations if later.client == op.client and later.number > op.number]
@@ -129,18 +131,22 @@ def test_retires_client_after_indeterminate_operation(run_cached):
 
 def test_final_reads_cover_all_keys_and_regions(run_cached):
     outage = run_cached(PODS)
-    assert len(outage.finals) == 2 * len(REGIONS) * len(Keys.of("pods-east").finals)
+    assert len(outage.finals) == 2 * len(REGIONS) * len(WorkloadKeys.of("pods-east").finals)
     assert {op.region for op in outage.finals} == set(REGIONS)
-    ledgers = {op.output for op in outage.finals if op.op_type is Act.READ_LEDGER}
-    appended = {op.value[0] for op in outage.operations if op.op_type is Act.APPEND and op.result is Result.OK}
+    ledgers = {op.output for op in outage.finals if op.op_type is OperationType.READ_LEDGER}
+    appended = {
+        op.value[0]
+        for op in outage.operations
+        if op.op_type is OperationType.APPEND and op.result is OperationResult.OK
+    }
     assert len(ledgers) == 1
     assert appended <= set(*ledgers)
 
 
 def test_reads_initial_balances_first(run_cached):
     outage = run_cached(PODS)
-    opening = next(op for op in outage.operations if op.op_type is Act.READ_BANK)
-    assert opening.completed <= min(op.invoked for op in outage.operations if op.op_type is Act.TRANSFER)
+    opening = next(op for op in outage.operations if op.op_type is OperationType.READ_BANK)
+    assert opening.completed <= min(op.invoked for op in outage.operations if op.op_type is OperationType.TRANSFER)
 
 
 def test_history_file_matches_record(run_cached, folder):
@@ -155,7 +161,7 @@ def test_record_json_round_trip(run_cached):
 
 def test_no_recovered_milestone_without_recovery(run_cached):
     outage = run_cached(PODS, "never recovers")
-    assert outage.at(Moment.WHOLE) is None
+    assert outage.at(Milestone.RECOVERED) is None
     assert "does not stream" in outage.remarks[0]
 
 
@@ -164,7 +170,7 @@ def test_keeps_remark_from_schema_setup(run_cached):
 
 
 def test_saves_logs_without_recovery(tmp_path):
-    outage = conduct(PODS, stage(tmp_path, MemoryDatabase("never recovers")))
+    outage = run_single(PODS, build_context(tmp_path, MemoryDatabase("never recovers")))
     for region in REGIONS:
         log = tmp_path / f"{outage.name}.{region}.cockroachdb-0.log"
         assert log.read_text(encoding="utf-8") == f"{region} waits for a leader\n"
@@ -173,7 +179,7 @@ def test_saves_logs_without_recovery(tmp_path):
 
 
 def test_saves_no_logs_within_budget(tmp_path):
-    outage = conduct(PODS, replace(stage(tmp_path, MemoryDatabase()), plan=DEFAULT_PLAN))
+    outage = run_single(PODS, replace(build_context(tmp_path, MemoryDatabase()), plan=DEFAULT_PLAN))
     assert outage.remarks == ()
     assert list(tmp_path.glob("*.log")) == []
 
@@ -181,58 +187,58 @@ def test_saves_no_logs_within_budget(tmp_path):
 def test_saves_logs_on_failed_precondition(tmp_path):
     database = MemoryDatabase()
     database.down.add(WEST)
-    with pytest.raises(Unfit, match=rf"pods-east\.{EAST}\.cockroachdb-0\.log"):
-        conduct(PODS, stage(tmp_path, database))
+    with pytest.raises(PreconditionError, match=rf"pods-east\.{EAST}\.cockroachdb-0\.log"):
+        run_single(PODS, build_context(tmp_path, database))
     assert len(list(tmp_path.glob("*.log"))) == len(REGIONS)
 
 
 def test_drops_workload_data(tmp_path):
     database = MemoryDatabase()
-    conduct(PODS, stage(tmp_path, database))
+    run_single(PODS, build_context(tmp_path, database))
     assert database.tables == {}
 
 
 def test_dead_mans_switch_outlasts_staged_recovery(tmp_path):
     database = MemoryDatabase()
     outages = MemoryOutages(database)
-    conduct(TWO, replace(stage(tmp_path, database, outages), plan=DEFAULT_PLAN))
+    run_single(TWO, replace(build_context(tmp_path, database, outages), plan=DEFAULT_PLAN))
     assert outages.ttl > DEFAULT_PLAN.budgets.rto + DEFAULT_PLAN.budgets.rejoin
 
 
 def test_reuses_clients_across_outages(tmp_path):
-    with Campaign(stage(tmp_path, MemoryDatabase()), [PODS, TWO]) as campaign:
-        first, second = (campaign.conduct(experiment) for experiment in (PODS, TWO))
+    with OutageRunner(build_context(tmp_path, MemoryDatabase()), [PODS, TWO]) as campaign:
+        first, second = (campaign.run_experiment(experiment) for experiment in (PODS, TWO))
     clients = [{op.client for op in outage.operations if op.op_type not in READS} for outage in (first, second)]
     assert clients[0] & clients[1]
     assert not {op.key for op in first.operations} & {op.key for op in second.operations}
-    assert first.at(Moment.ENDED) <= min(op.invoked for op in second.operations)
+    assert first.at(Milestone.ENDED) <= min(op.invoked for op in second.operations)
 
 
 @pytest.mark.parametrize(("defects", "outcome"), [((), Outcome.MET), (("loses old writes",), Outcome.VIOLATED)])
 def test_rereads_earlier_ledgers(tmp_path, defects, outcome):
     central = Experiment("pods-centre", OutageMode.PODS, region=CENTRE)
-    with Campaign(stage(tmp_path, MemoryDatabase(*defects)), [PODS, central]) as campaign:
-        records = [campaign.conduct(experiment) for experiment in (PODS, central)]
-    assert {read.key for read in records[1].rereads} == {Keys.of(PODS.name).ledger}
+    with OutageRunner(build_context(tmp_path, MemoryDatabase(*defects)), [PODS, central]) as campaign:
+        records = [campaign.run_experiment(experiment) for experiment in (PODS, central)]
+    assert {read.key for read in records[1].rereads} == {WorkloadKeys.of(PODS.name).ledger}
     assert {read.region for read in records[1].rereads} == set(REGIONS)
-    assert judge_nothing_lost(PLAN, records).outcome is outcome
+    assert judge_durability(PLAN, records).outcome is outcome
 
 
 def test_does_not_wait_twice_for_recovery(tmp_path):
-    with Campaign(stage(tmp_path, MemoryDatabase("never recovers")), [PODS, TWO]) as campaign:
-        campaign.conduct(PODS)
-        with pytest.raises(Unfit, match="after 0 s"):
-            campaign.conduct(TWO)
+    with OutageRunner(build_context(tmp_path, MemoryDatabase("never recovers")), [PODS, TWO]) as campaign:
+        campaign.run_experiment(PODS)
+        with pytest.raises(PreconditionError, match="after 0 s"):
+            campaign.run_experiment(TWO)
 
 
 def test_does_not_retry_unreadable_region(tmp_path):
-    outage = conduct(PODS, stage(tmp_path, MemoryDatabase("west stays down")))
+    outage = run_single(PODS, build_context(tmp_path, MemoryDatabase("west stays down")))
     assert [gap.region for gap in outage.gaps] == [WEST]
     assert {read.region for read in outage.finals} == {EAST, CENTRE}
 
 
 def test_interleaves_reads_and_writes():
-    generator = Choices(Keys.of("turns"), seed=3)
+    generator = OperationGenerator(WorkloadKeys.of("turns"), seed=3)
     reads = [generator()[0] in READS for _ in range(50)]
     assert not any(reads[at : at + 2] == [True, True] for at in range(len(reads)))
     assert not any(reads[at : at + 3] == [False] * 3 for at in range(len(reads)))
@@ -242,8 +248,8 @@ def test_no_fault_if_unhealthy(tmp_path):
     database = MemoryDatabase()
     database.down.add(WEST)
     outages = MemoryOutages(database)
-    with pytest.raises(Unfit, match="no fault was injected: the database was unhealthy"):
-        conduct(PODS, stage(tmp_path, database, outages))
+    with pytest.raises(PreconditionError, match="no fault was injected: the database was unhealthy"):
+        run_single(PODS, build_context(tmp_path, database, outages))
     assert outages.log == []
 
 
@@ -251,8 +257,8 @@ def test_no_fault_without_steady_state(tmp_path):
     database = MemoryDatabase()
     database.closed_until = float("inf")
     outages = MemoryOutages(database)
-    with pytest.raises(Unfit, match="reached no steady state"):
-        conduct(PODS, stage(tmp_path, database, outages))
+    with pytest.raises(PreconditionError, match="reached no steady state"):
+        run_single(PODS, build_context(tmp_path, database, outages))
     assert outages.log == []
 
 
@@ -261,23 +267,23 @@ class Recovering(MemoryDatabase):
 
     polls = 0
 
-    def whole(self) -> str:
+    def unhealthy_reason(self) -> str:
         self.polls += 1
         if self.polls == 2:
             self.closed_until = time.monotonic() + 0.4
-        return "no primary" if time.monotonic() < self.closed_until else super().whole()
+        return "no primary" if time.monotonic() < self.closed_until else super().unhealthy_reason()
 
 
 def test_repeats_baseline_after_stall(tmp_path):
     database = Recovering()
     strict = replace(PLAN, budgets=replace(PLAN.budgets, stall=timedelta(seconds=0.2)))
-    outage = conduct(CONTROL_PLANE, replace(stage(tmp_path, database), plan=strict))
-    assert outage.at(Moment.STEADY) >= database.closed_until
+    outage = run_single(CONTROL_PLANE, replace(build_context(tmp_path, database), plan=strict))
+    assert outage.at(Milestone.STEADY) >= database.closed_until
 
 
 def test_precondition_error_names_region(tmp_path):
-    with pytest.raises(Unfit, match=f"clients in {WEST} reached no steady state"):
-        conduct(PODS, stage(tmp_path, MemoryDatabase("west stalls")))
+    with pytest.raises(PreconditionError, match=f"clients in {WEST} reached no steady state"):
+        run_single(PODS, build_context(tmp_path, MemoryDatabase("west stalls")))
 
 
 @pytest.mark.parametrize("error", [OutageError("the API refused"), KeyboardInterrupt()])
@@ -285,7 +291,7 @@ def test_heals_and_stops_workload_after_error(tmp_path, error):
     database = MemoryDatabase()
     outages = MemoryOutages(database, broken=error)
     with pytest.raises(type(error)):
-        conduct(PODS, stage(tmp_path, database, outages))
+        run_single(PODS, build_context(tmp_path, database, outages))
     assert outages.log == ["begin pods us-east-1", "heal"]
     assert not database.down
     history = read_history(tmp_path / "pods-east.jsonl")
@@ -293,14 +299,14 @@ def test_heals_and_stops_workload_after_error(tmp_path, error):
 
 
 def sample(region, at, ready):
-    return NodeSight(at, region, "cockroachdb-0", ready)
+    return ReadinessSample(at, region, "cockroachdb-0", ready)
 
 
 def test_readiness_considers_only_given_regions():
-    samples = Seen(readiness=[sample(EAST, 1.0, True), sample(WEST, 3.0, True), sample(EAST, 3.0, False)])
-    assert not_ready(samples, [EAST], 2.0)
-    assert not not_ready(samples, [EAST, WEST], 2.0)
+    samples = MonitorSamples(readiness=[sample(EAST, 1.0, True), sample(WEST, 3.0, True), sample(EAST, 3.0, False)])
+    assert all_unready(samples, [EAST], 2.0)
+    assert not all_unready(samples, [EAST, WEST], 2.0)
 
 
 def test_unsampled_pods_are_not_unready():
-    assert not not_ready(Seen(readiness=[sample(EAST, 1.0, False)]), [EAST], 2.0)
+    assert not all_unready(MonitorSamples(readiness=[sample(EAST, 1.0, False)]), [EAST], 2.0)

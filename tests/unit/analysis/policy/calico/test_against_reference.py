@@ -8,7 +8,7 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from analysis.policy.calico.dead_rules import dead_rules_of_calico
+from analysis.policy.calico.dead_rules import find_dead_calico_rules
 from analysis.policy.calico.evaluation import CalicoEngine
 from analysis.policy.model import (
     Direction,
@@ -63,7 +63,7 @@ SELECTORS: dict[str, Any] = {
     'q in {"1", "2"} && has(p)': lambda labels: labels.get("q") in ("1", "2") and "p" in labels,
     'p == "1" && p == "2"': lambda labels: False,
 }
-TEAMS: dict[str, Any] = {
+NAMESPACE_SELECTORS: dict[str, Any] = {
     'team == "red"': lambda labels: labels.get("pcns.team") == "red",
     "all()": lambda labels: "projectcalico.org/namespace" in labels,
     "global()": lambda labels: "projectcalico.org/namespace" not in labels,
@@ -80,7 +80,7 @@ def labels_of(resource: Endpoint | NetworkSet) -> dict[str, str]:
     return labels
 
 
-def who_has(address: IPv4Address, cluster: str, federated: bool) -> list[Endpoint | NetworkSet]:
+def resources_at(address: IPv4Address, cluster: str, federated: bool) -> list[Endpoint | NetworkSet]:
     pods = [
         each
         for each in ENDPOINTS
@@ -89,8 +89,10 @@ def who_has(address: IPv4Address, cluster: str, federated: bool) -> list[Endpoin
     return [*pods, *(each for each in SETS if cluster == "a" and any(address in ip_network(net) for net in each.nets))]
 
 
-def side_holds(entity: dict, address: IPv4Address, port: int, protocol: str, policy: Policy, federated: bool) -> bool:
-    resources = who_has(address, policy.cluster, federated)
+def entity_matches(
+    entity: dict, address: IPv4Address, port: int, protocol: str, policy: Policy, federated: bool
+) -> bool:
+    resources = resources_at(address, policy.cluster, federated)
     has_selectors = {"selector", "notSelector", "serviceAccounts"} & entity.keys()
     only_negated = set(entity) & {"selector", "namespaceSelector", "serviceAccounts"} == set() and not policy.namespace
 
@@ -102,7 +104,7 @@ def side_holds(entity: dict, address: IPv4Address, port: int, protocol: str, pol
         if names and labels.get("projectcalico.org/serviceaccount") not in names:
             return False
         if "namespaceSelector" in entity:
-            if not TEAMS[entity["namespaceSelector"]](labels):
+            if not NAMESPACE_SELECTORS[entity["namespaceSelector"]](labels):
                 return False
         elif has_selectors and policy.namespace and labels.get("projectcalico.org/namespace") != policy.namespace:
             return False
@@ -121,10 +123,10 @@ def side_holds(entity: dict, address: IPv4Address, port: int, protocol: str, pol
         return False
     if "ports" not in entity:
         return True
-    return any(port_is(each, port, protocol, resources) for each in entity["ports"])
+    return any(port_matches(each, port, protocol, resources) for each in entity["ports"])
 
 
-def port_is(entry: int | str, port: int, protocol: str, resources: list) -> bool:
+def port_matches(entry: int | str, port: int, protocol: str, resources: list) -> bool:
     if entry == "web":
         pods = [resource for resource in resources if isinstance(resource, Endpoint)]
         return any(("web", Protocol(protocol), port) in pod.ports for pod in pods)
@@ -132,17 +134,17 @@ def port_is(entry: int | str, port: int, protocol: str, resources: list) -> bool
     return protocol != "ICMP" and int(low) <= port <= int(high or low)
 
 
-def rule_holds(rule: dict, flow: Flow, policy: Policy, federated: bool) -> bool:
+def rule_matches(rule: dict, flow: Flow, policy: Policy, federated: bool) -> bool:
     protocol = flow.protocol.value
     if rule.get("protocol", protocol) != protocol or rule.get("notProtocol") == protocol:
         return False
     source, target = rule.get("source", {}), rule.get("destination", {})
-    return side_holds(source, flow.source.address, flow.source_port, protocol, policy, federated) and side_holds(
-        target, flow.target.address, flow.port, protocol, policy, federated
-    )
+    return entity_matches(
+        source, flow.source.address, flow.source_port, protocol, policy, federated
+    ) and entity_matches(target, flow.target.address, flow.port, protocol, policy, federated)
 
 
-def naive(world: World, flow: Flow, direction: str) -> tuple[bool, str]:
+def reference_decision(world: World, flow: Flow, direction: str) -> tuple[bool, str]:
     pod = flow.source if direction == "egress" else flow.target
     if pod.kind is not EndpointKind.POD:
         return True, "not-policed"
@@ -169,7 +171,7 @@ def naive(world: World, flow: Flow, direction: str) -> tuple[bool, str]:
                 if (
                     match is None
                     and rule["action"] != "Log"
-                    and rule_holds(rule, flow, policy, world.options.federation)
+                    and rule_matches(rule, flow, policy, world.options.federation)
                 ):
                     match = rule["action"], f"{policy.path}/{direction}/{number}"
         if match is None and tier != "soft":
@@ -179,20 +181,20 @@ def naive(world: World, flow: Flow, direction: str) -> tuple[bool, str]:
     return True, f"profile/kns.{pod.namespace}"
 
 
-sides = st.fixed_dictionaries(
+entities = st.fixed_dictionaries(
     {},
     optional={
         "selector": st.sampled_from(list(SELECTORS)),
         "notSelector": st.sampled_from(list(SELECTORS)),
-        "namespaceSelector": st.sampled_from(list(TEAMS)),
+        "namespaceSelector": st.sampled_from(list(NAMESPACE_SELECTORS)),
         "serviceAccounts": st.just({"names": ["robot"]}),
         "nets": st.sampled_from([["10.0.0.0/24"], ["10.0.0.0/8", "192.0.2.0/25"]]),
         "notNets": st.just(["10.0.1.0/30"]),
     },
 )
 with_ports = st.one_of(
-    sides,
-    st.tuples(sides, st.lists(st.sampled_from([80, "79:81", "web"]), min_size=1, max_size=2)).map(
+    entities,
+    st.tuples(entities, st.lists(st.sampled_from([80, "79:81", "web"]), min_size=1, max_size=2)).map(
         lambda both: both[0] | {"ports": both[1]}
     ),
 )
@@ -203,7 +205,7 @@ rules = st.builds(
         optional={
             "protocol": st.sampled_from(["TCP", "UDP"]),
             "notProtocol": st.sampled_from(["TCP", "ICMP"]),
-            "source": sides,
+            "source": entities,
         },
     ),
     with_ports,
@@ -220,7 +222,7 @@ specs = st.fixed_dictionaries(
         "egress": st.lists(rules, min_size=1, max_size=4),
     },
 )
-places = st.sampled_from(
+scopes = st.sampled_from(
     [
         ("a", PolicyKind.GLOBAL_NETWORK_POLICY, ""),
         ("a", PolicyKind.NETWORK_POLICY, "x"),
@@ -234,7 +236,7 @@ places = st.sampled_from(
 def worlds(draw: st.DrawFn) -> World:
     policies = tuple(
         Policy(cluster, kind, f"p{number}", (draw(specs),), namespace)
-        for number, (cluster, kind, namespace) in enumerate(draw(st.lists(places, min_size=1, max_size=4)))
+        for number, (cluster, kind, namespace) in enumerate(draw(st.lists(scopes, min_size=1, max_size=4)))
     )
     options = EngineOptions(federation=draw(st.booleans()))
     accounts = {("a", "x", "robot"): {}, ("b", "x", "robot"): {}}
@@ -256,16 +258,16 @@ def test_engine_agrees_with_reference(world):
     engine = CalicoEngine(world)
     for flow in FLOWS:
         for direction in Direction:
-            decision = engine.end(flow, direction)
-            assert (decision.allowed, decision.decider) == naive(world, flow, direction.value)
+            decision = engine.decide_direction(flow, direction)
+            assert (decision.allowed, decision.decider) == reference_decision(world, flow, direction.value)
 
 
 @settings(max_examples=40, deadline=None)
 @given(worlds())
 def test_dead_rules_decide_no_flow(world):
-    dead = {(each.cluster, each.rule) for each in dead_rules_of_calico(world)}
+    dead = {(each.cluster, each.rule) for each in find_dead_calico_rules(world)}
     for flow in FLOWS:
         for direction, cluster in (("egress", flow.source.cluster), ("ingress", flow.target.cluster)):
-            decider = naive(world, flow, direction)[1]
+            decider = reference_decision(world, flow, direction)[1]
             assert (cluster, decider) not in dead
             assert (cluster, decider.rpartition(f"/{direction}/")[0]) not in dead

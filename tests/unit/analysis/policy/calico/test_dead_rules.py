@@ -8,7 +8,7 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from analysis.policy.calico.dead_rules import clusters, dead_rules_of_calico
+from analysis.policy.calico.dead_rules import find_dead_calico_rules, policy_clusters
 from analysis.policy.calico.evaluation import CalicoEngine
 from analysis.policy.model import (
     DeadRule,
@@ -22,7 +22,7 @@ from analysis.policy.model import (
     Tier,
     World,
 )
-from analysis.policy.selectors.label_index import numbers_of
+from analysis.policy.selectors.label_index import bit_positions
 from tests.unit.analysis.policy.vectors import dead_rule_vectors
 
 PODS = tuple(
@@ -47,37 +47,37 @@ def gnp(name: str, **spec) -> Policy:
     return Policy("a", PolicyKind.GLOBAL_NETWORK_POLICY, name, ({"selector": 'app == "one"'} | spec,))
 
 
-def found(*policies: Policy, with_pods: bool = True, **fields) -> dict[str, DeadRule]:
+def find_dead(*policies: Policy, with_pods: bool = True, **fields) -> dict[str, DeadRule]:
     world = World(Engine.CALICO, PODS if with_pods else (), policies, namespaces={("a", "db"): {}}, **fields)
-    return {dead.rule: dead for dead in dead_rules_of_calico(world)}
+    return {dead.rule: dead for dead in find_dead_calico_rules(world)}
 
 
-def selected(world: World) -> Iterator[str]:
+def selected_pod_names(world: World) -> Iterator[str]:
     """Yield the names of the pods that any policy selects."""
     engine = CalicoEngine(world)
-    for cluster in clusters(world):
+    for cluster in policy_clusters(world):
         view = engine.view(cluster)
         for tier in view.tiers:
             for policy in tier.policies:
-                resources = (view.known[number] for number in numbers_of(view.selected(policy)))
+                resources = (view.resources[number] for number in bit_positions(view.selected(policy)))
                 yield from (each.name for each in resources if isinstance(each, Endpoint))
 
 
 @pytest.mark.parametrize("vector", list(dead_rule_vectors(Engine.CALICO)), ids=lambda vector: vector.id)
 def test_dead_rule_vectors(vector):
     expected = vector.fields["expect"]
-    dead = dead_rules_of_calico(vector.world)
+    dead = find_dead_calico_rules(vector.world)
     assert [(each.rule, each.reason, each.by) for each in dead] == [
         (each["rule"], each["reason"], each.get("by", "")) for each in expected["dead"]
     ]
     assert all(each.explanation and each.cluster == "a" for each in dead)
-    assert set(selected(vector.world)) == set(expected["selected"])
+    assert set(selected_pod_names(vector.world)) == set(expected["selected"])
 
 
 def test_shadowed_by_union_of_two_rules():
     low, high = ({"protocol": "TCP", "destination": {"ports": [ports]}} for ports in ("1:1000", "1001:65535"))
     between = {"protocol": "TCP", "destination": {"ports": ["900:1100"]}, "source": {"nets": ["10.0.0.0/8"]}}
-    dead = found(
+    dead = find_dead(
         gnp("p", ingress=[{"action": "Allow"} | low, {"action": "Deny"} | high, {"action": "Allow"} | between])
     )
     assert dead["gnp/p/ingress/2"].by == "gnp/p/ingress/0, gnp/p/ingress/1"
@@ -87,22 +87,22 @@ def test_shadowed_by_wider_selector():
     wide = {"action": "Allow", "source": {"selector": 'zone in {"east", "west"}'}}
     narrow = {"action": "Deny", "source": {"selector": 'zone == "west" && app == "far"'}}
     federated = EngineOptions(federation=True)
-    assert found(gnp("p", ingress=[wide, narrow]), options=federated)["gnp/p/ingress/1"].reason == "shadowed"
-    assert not found(gnp("p", ingress=[narrow, wide]), options=federated)
+    assert find_dead(gnp("p", ingress=[wide, narrow]), options=federated)["gnp/p/ingress/1"].reason == "shadowed"
+    assert not find_dead(gnp("p", ingress=[narrow, wide]), options=federated)
 
 
 def test_reports_only_shadowing_without_inventory():
     everything = gnp("everything", order=1, selector="all()", ingress=[{"action": "Deny"}])
     later = gnp("later", order=2, ingress=[{"action": "Allow", "source": {"selector": 'app == "ghost"'}}])
-    assert found(everything, later, with_pods=False)["gnp/later/ingress/0"].by == "gnp/everything/ingress/0"
-    assert not found(later, with_pods=False)
+    assert find_dead(everything, later, with_pods=False)["gnp/later/ingress/0"].by == "gnp/everything/ingress/0"
+    assert not find_dead(later, with_pods=False)
 
 
 def test_passed_packets_reach_next_tier():
     passing = {"action": "Pass", "source": {"selector": 'zone == "east"'}}
     first = gnp("sec.p", tier="sec", ingress=[passing])
     east, west = ({"action": "Allow", "source": {"selector": f'zone == "{zone}"'}} for zone in ("east", "west"))
-    dead = found(
+    dead = find_dead(
         first, gnp("p", ingress=[east, west]), tiers=(Tier("a", "sec", 1),), options=EngineOptions(federation=True)
     )
     assert {rule: each.by for rule, each in dead.items()} == {"gnp/p/ingress/1": "tier/sec/end"}
@@ -111,7 +111,7 @@ def test_passed_packets_reach_next_tier():
 def test_rule_shadowed_on_some_endpoints_is_not_dead():
     first = gnp("first", order=1, ingress=[{"action": "Allow"}])
     both = gnp("both", order=2, selector="has(app)", ingress=[{"action": "Deny"}])
-    assert not found(first, both)
+    assert not find_dead(first, both)
 
 
 @pytest.mark.parametrize(
@@ -130,24 +130,24 @@ def test_rule_shadowed_on_some_endpoints_is_not_dead():
     ids=str,
 )
 def test_partial_match_does_not_shadow(first):
-    dead = found(gnp("p", ingress=[{"action": "Allow"} | first, {"action": "Deny"}]))
+    dead = find_dead(gnp("p", ingress=[{"action": "Allow"} | first, {"action": "Deny"}]))
     assert "gnp/p/ingress/1" not in dead
 
 
 def test_reports_policy_without_endpoints_once():
-    dead = found(gnp("p", selector='geography == "us-east-1"', ingress=[{"action": "Allow"}, {"action": "Deny"}]))
+    dead = find_dead(gnp("p", selector='geography == "us-east-1"', ingress=[{"action": "Allow"}, {"action": "Deny"}]))
     assert dead["gnp/p"].reason == "selects-no-endpoints"
     assert dead["gnp/p"].explanation.endswith("no endpoint has the label geography")
-    [remote] = found(gnp("p", selector='app == "far"', ingress=[{"action": "Allow"}])).values()
+    [remote] = find_dead(gnp("p", selector='app == "far"', ingress=[{"action": "Allow"}])).values()
     assert "only to the local cluster" in remote.explanation
 
 
 def test_remote_peer_requires_federation():
     policy = gnp("p", ingress=[{"action": "Allow", "source": {"selector": 'zone == "west"'}}])
-    dead = found(policy)["gnp/p/ingress/0"]
+    dead = find_dead(policy)["gnp/p/ingress/0"]
     assert dead.reason == "no-matching-peers"
     assert "federation" in dead.explanation
-    assert not found(policy, options=EngineOptions(federation=True))
+    assert not find_dead(policy, options=EngineOptions(federation=True))
 
 
 @pytest.mark.parametrize(
@@ -179,11 +179,11 @@ def test_remote_peer_requires_federation():
     ],
 )
 def test_reasons(policy, rule, reason):
-    assert found(policy)[rule].reason == reason
+    assert find_dead(policy)[rule].reason == reason
 
 
 def test_kubernetes_rule_is_dead_only_if_all_expansions_are():
     peers = [{"podSelector": {"matchLabels": {"app": app}}} for app in ("two", "ghost")]
     spec = {"podSelector": {}, "ingress": [{"from": peers}, {"from": peers[1:]}]}
     policy = Policy("a", PolicyKind.KUBERNETES_NETWORK_POLICY, "k", (spec,), "db")
-    assert list(found(policy)) == ["knp/db/k/ingress/1"]
+    assert list(find_dead(policy)) == ["knp/db/k/ingress/1"]

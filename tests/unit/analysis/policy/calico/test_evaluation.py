@@ -10,7 +10,7 @@ import pytest
 from analysis.policy.calico.evaluation import CalicoEngine
 from analysis.policy.model import (
     Direction,
-    EndDecision,
+    DirectionDecision,
     Endpoint,
     EndpointKind,
     Engine,
@@ -41,14 +41,14 @@ def gnp(name: str, **spec) -> Policy:
     return Policy("a", PolicyKind.GLOBAL_NETWORK_POLICY, name, (spec,))
 
 
-def ingress(world: World, port: int = 80, protocol: Protocol = Protocol.TCP, **flow) -> EndDecision:
-    return CalicoEngine(world).end(Flow(CLIENT, SERVER, protocol, port, **flow), Direction.INGRESS)
+def ingress(world: World, port: int = 80, protocol: Protocol = Protocol.TCP, **flow) -> DirectionDecision:
+    return CalicoEngine(world).decide_direction(Flow(CLIENT, SERVER, protocol, port, **flow), Direction.INGRESS)
 
 
 @pytest.mark.parametrize("vector", list(flow_vectors(Engine.CALICO)), ids=lambda vector: vector.id)
 def test_flow_vectors(vector):
     engine = CalicoEngine(vector.world)
-    egress, ingress = (engine.end(vector.flow, each) for each in (Direction.EGRESS, Direction.INGRESS))
+    egress, ingress = (engine.decide_direction(vector.flow, each) for each in (Direction.EGRESS, Direction.INGRESS))
     assert (egress.decider, ingress.decider) == (vector.egress, vector.ingress)
     assert (egress.allowed and ingress.allowed) is vector.allowed
 
@@ -56,7 +56,7 @@ def test_flow_vectors(vector):
 def test_undefined_tier_comes_last_and_denies():
     orphan = gnp("orphan", tier="undefined", selector="all()", ingress=[{"action": "Allow", "protocol": "UDP"}])
     passing = gnp("passing", selector="all()", ingress=[{"action": "Pass"}])
-    assert ingress(world(orphan, passing)) == EndDecision(False, "tier/undefined/end")
+    assert ingress(world(orphan, passing)) == DirectionDecision(False, "tier/undefined/end")
 
 
 def test_tier_default_action_pass():
@@ -69,7 +69,7 @@ def test_tier_default_action_pass():
 def test_invalid_policy_is_reported_and_not_enforced():
     broken = gnp("broken", selector='app = "server"', ingress=[{"action": "Deny"}])
     view = CalicoEngine(world(broken)).view("a")
-    [(policy, reason)] = view.refused
+    [(policy, reason)] = view.invalid_policies
     assert policy is broken
     assert "column 5" in reason
     assert ingress(world(broken)).allowed
@@ -85,7 +85,7 @@ def test_invalid_policy_is_reported_and_not_enforced():
     ],
 )
 def test_rejects_malformed_rule(rule):
-    [(_, reason)] = CalicoEngine(world(gnp("odd", ingress=[rule]))).view("a").refused
+    [(_, reason)] = CalicoEngine(world(gnp("odd", ingress=[rule]))).view("a").invalid_policies
     assert reason
 
 
@@ -96,12 +96,12 @@ def test_catch_all_not_nets_disables_rule():
 
 def test_http_rule_allows_at_layer_4_only():
     rule = {"action": "Allow", "http": {"methods": ["GET"]}}
-    assert ingress(world(gnp("web", ingress=[rule]))) == EndDecision(True, "gnp/web/ingress/0", layer_7=True)
+    assert ingress(world(gnp("web", ingress=[rule]))) == DirectionDecision(True, "gnp/web/ingress/0", layer_7=True)
 
 
 def test_denies_vxlan_from_pods():
     flow = Flow(CLIENT, SERVER, Protocol.UDP, 4789)
-    assert not CalicoEngine(world()).end(flow, Direction.EGRESS).allowed
+    assert not CalicoEngine(world()).decide_direction(flow, Direction.EGRESS).allowed
 
 
 @pytest.mark.parametrize(

@@ -11,16 +11,16 @@ from analysis.facts import (
     FlowTrial,
     LabelledNamespace,
     Participant,
-    Party,
+    PeerKind,
     Policies,
     PolicyEndpoint,
     PolicyObject,
+    PortSweep,
+    ProbeMode,
     ProbeOutcome,
-    RemoteKnowledge,
-    Sweep,
-    Way,
+    RemoteEndpoints,
 )
-from lab.topology import STORE, aws_calico
+from lab.topology import DCS_ROLE, aws_calico
 
 LAB = aws_calico("demo").plan
 PLAN = replace(LAB, database=replace(LAB.database, replicas=3))
@@ -40,10 +40,10 @@ def address(region, number):
 
 def _participants():
     for region in REGIONS:
-        for number, role in ((10, DATABASE), (11, DATABASE), (20, CLIENT), (30, STORE)):
+        for number, role in ((10, DATABASE), (11, DATABASE), (20, CLIENT), (30, DCS_ROLE)):
             yield Participant(
                 region,
-                Party.ROLE,
+                PeerKind.ROLE,
                 f"{role}-{number}",
                 address(region, number),
                 role,
@@ -52,14 +52,14 @@ def _participants():
                 LISTENING,
             )
         yield Participant(
-            region, Party.STRANGER, "no-role", address(region, 40), "", f"{region}-node-2", PROBES, LISTENING
+            region, PeerKind.NO_ROLE, "no-role", address(region, 40), "", f"{region}-node-2", PROBES, LISTENING
         )
         yield Participant(
-            region, Party.MEMBER, "cockroachdb-0", address(region, 50), DATABASE, f"{region}-node-3", region
+            region, PeerKind.MEMBER, "cockroachdb-0", address(region, 50), DATABASE, f"{region}-node-3", region
         )
-        yield Participant(region, Party.NODE, f"{region}-node-4", PLAN.region(region).node_cidr[4])
-        yield Participant(region, Party.DNS, "kube-dns", address(region, 60), namespace="kube-system")
-    yield Participant("", Party.OUTSIDE, "egress", PLAN.egress.address)
+        yield Participant(region, PeerKind.NODE, f"{region}-node-4", PLAN.region(region).node_cidr[4])
+        yield Participant(region, PeerKind.DNS, "kube-dns", address(region, 60), namespace="kube-system")
+    yield Participant("", PeerKind.OUTSIDE, "egress", PLAN.egress.address)
 
 
 PARTICIPANTS = tuple(_participants())
@@ -70,20 +70,20 @@ def find(region, party, role="", index=0):
     return [
         number
         for number, each in enumerate(PARTICIPANTS)
-        if (each.region, each.party, each.role) == (region, party, role)
+        if (each.region, each.kind, each.role) == (region, party, role)
     ][index]
 
 
 def role(region, name=DATABASE, index=0):
-    return find(region, Party.ROLE, name, index)
+    return find(region, PeerKind.ROLE, name, index)
 
 
-def stranger(region):
-    return find(region, Party.STRANGER)
+def no_role(region):
+    return find(region, PeerKind.NO_ROLE)
 
 
 def member(region):
-    return find(region, Party.MEMBER, DATABASE)
+    return find(region, PeerKind.MEMBER, DATABASE)
 
 
 def passed(source, target, port, protocol="TCP", **fields):
@@ -91,49 +91,49 @@ def passed(source, target, port, protocol="TCP", **fields):
     return FlowTrial(source, target, protocol, port, ProbeOutcome.OPEN, received=received, **fields)
 
 
-def stopped(source, target, port, protocol="TCP", **fields):
+def blocked(source, target, port, protocol="TCP", **fields):
     received = False if (protocol, port) in PARTICIPANTS[target].listening else None
     values = {"received": received, "control": True, **fields}
     return FlowTrial(source, target, protocol, port, ProbeOutcome.DROPPED, **values)
 
 
 def _trials():
-    outside = find("", Party.OUTSIDE)
+    outside = find("", PeerKind.OUTSIDE)
     for source in REGIONS:
         for target in REGIONS:
             index = int(source == target)
             for port in (SQL, CONSOLE):
                 yield passed(role(source), role(target, index=index), port)
                 yield passed(role(source, CLIENT), role(target), port)
-                yield stopped(stranger(source), role(target), port)
-                yield stopped(stranger(source), member(target), port)
-            yield stopped(role(source), role(target, index=index), OTHER_PORT)
-            yield stopped(role(source), role(target, index=index), SQL, "UDP")
-            yield stopped(role(source), stranger(target), OTHER_PORT)
+                yield blocked(no_role(source), role(target), port)
+                yield blocked(no_role(source), member(target), port)
+            yield blocked(role(source), role(target, index=index), OTHER_PORT)
+            yield blocked(role(source), role(target, index=index), SQL, "UDP")
+            yield blocked(role(source), no_role(target), OTHER_PORT)
             if source != target:
-                yield passed(stranger(source), stranger(target), SQL)
-                yield passed(stranger(source), stranger(target), OTHER_PORT, "UDP")
-                yield stopped(find(source, Party.NODE), role(target), SQL, mode=Way.NODE)
-                yield passed(role(source), find(target, Party.DNS), 53)
-        yield passed(role(source), role(source, STORE), ETCD)
-        yield passed(role(source), find(source, Party.DNS), 53, "UDP")
-        yield passed(role(source), find(source, Party.DNS), 53)
-        yield stopped(role(source), outside, PLAN.egress.port)
-        yield stopped(stranger(source), role(source, CLIENT), PROBE_PORT, "UDP", received=False, mode=Way.SPOOFED)
-        yield stopped(stranger(source), role(source), SQL, mode=Way.FRAGMENTED)
-        yield stopped(stranger(source), role(source), OTHER_PORT, mode=Way.NODE_PORT)
-        for mode in (Way.LABELLED_LATER, Way.AFTER_RESTART):
-            if mode is Way.LABELLED_LATER:
-                yield passed(stranger(source), role(source), SQL, mode=mode, detail="before the label")
+                yield passed(no_role(source), no_role(target), SQL)
+                yield passed(no_role(source), no_role(target), OTHER_PORT, "UDP")
+                yield blocked(find(source, PeerKind.NODE), role(target), SQL, mode=ProbeMode.NODE)
+                yield passed(role(source), find(target, PeerKind.DNS), 53)
+        yield passed(role(source), role(source, DCS_ROLE), ETCD)
+        yield passed(role(source), find(source, PeerKind.DNS), 53, "UDP")
+        yield passed(role(source), find(source, PeerKind.DNS), 53)
+        yield blocked(role(source), outside, PLAN.egress.port)
+        yield blocked(no_role(source), role(source, CLIENT), PROBE_PORT, "UDP", received=False, mode=ProbeMode.SPOOFED)
+        yield blocked(no_role(source), role(source), SQL, mode=ProbeMode.FRAGMENTED)
+        yield blocked(no_role(source), role(source), OTHER_PORT, mode=ProbeMode.NODE_PORT)
+        for mode in (ProbeMode.LABELLED_LATER, ProbeMode.AFTER_RESTART):
+            if mode is ProbeMode.LABELLED_LATER:
+                yield passed(no_role(source), role(source), SQL, mode=mode, detail="before the label")
             yield passed(role(source), role(source, index=1), SQL, mode=mode, detail="after the label")
-            yield stopped(stranger(source), role(source), SQL, mode=mode, detail="after the label")
-        yield passed(stranger(source), role(source), SQL, mode=Way.ESTABLISHED)
+            yield blocked(no_role(source), role(source), SQL, mode=mode, detail="after the label")
+        yield passed(no_role(source), role(source), SQL, mode=ProbeMode.ESTABLISHED)
 
 
 def _sweeps():
     for source in REGIONS:
         target = REGIONS[(REGIONS.index(source) + 1) % len(REGIONS)]
-        yield Sweep(role(source), role(target), "TCP", 1, 65535, (CONSOLE, SQL))
+        yield PortSweep(role(source), role(target), "TCP", 1, 65535, (CONSOLE, SQL))
 
 
 def enforcement():
@@ -225,7 +225,7 @@ def policies():
         (),
         tuple(Admission(each.region, each.kind, each.namespace, each.name, True) for each in objects),
         tuple(
-            RemoteKnowledge(
+            RemoteEndpoints(
                 source,
                 "",
                 target,
@@ -254,7 +254,7 @@ def without(facts, part, where):
     return replace(facts, **{part: tuple(item for item in items if not where(item))})
 
 
-def between(source, target, port=None, protocol=None, mode=Way.DIRECT):
+def between(source, target, port=None, protocol=None, mode=ProbeMode.DIRECT):
     """Return a predicate for the trials from one participant to another."""
     return lambda trial: (
         (trial.source, trial.target, trial.mode) == (source, target, mode)
@@ -263,11 +263,11 @@ def between(source, target, port=None, protocol=None, mode=Way.DIRECT):
     )
 
 
-def opened(facts, *args, **fields):
+def with_passed(facts, *args, **fields):
     """Mark the matching trials as passed."""
     return change(facts, "trials", between(*args, **fields), outcome=ProbeOutcome.OPEN, received=True)
 
 
-def silenced(facts, *args, **fields):
+def with_dropped(facts, *args, **fields):
     """Mark the matching trials as dropped."""
     return change(facts, "trials", between(*args, **fields), outcome=ProbeOutcome.DROPPED, received=False)

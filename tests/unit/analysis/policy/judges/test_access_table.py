@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from analysis.facts import Party
-from analysis.policy.judges.access_table import openings_table
+from analysis.facts import PeerKind
+from analysis.policy.judges.access_table import render_access_table
 from tests.unit.analysis.policy.judges.policy_world import (
     EAST,
     OTHER_PORT,
@@ -11,18 +11,18 @@ from tests.unit.analysis.policy.judges.policy_world import (
     REGIONS,
     WEST,
     enforcement,
-    opened,
     policies,
     policy_object,
     policy_spec,
     role,
+    with_passed,
 )
 
 ROW = f"| database pods of {EAST} | database pods of {WEST} | TCP 8080, 26257 | TCP 8080, 26257 |"
 
 
 def test_consistent_results_give_one_table():
-    table = openings_table(PLAN, policies(), enforcement())
+    table = render_access_table(PLAN, policies(), enforcement())
     assert "Mismatches" not in table
     assert f"{ROW} TCP 8080, 26257 |" in table
     assert f"| database pods of {EAST} | DNS of {EAST} | TCP 53; UDP 53 |" in table
@@ -31,14 +31,16 @@ def test_consistent_results_give_one_table():
 
 def test_clusters_may_share_dns_address():
     participants = enforcement().participants
-    shared = next(each.address for each in participants if each.party is Party.DNS)
-    same = tuple(replace(each, address=shared) if each.party is Party.DNS else each for each in participants)
-    policy_facts = replace(policies(), objects=tuple(policy_object(region, with_own_dns(region)) for region in REGIONS))
-    table = openings_table(PLAN, policy_facts, replace(enforcement(), participants=same))
+    shared = next(each.address for each in participants if each.kind is PeerKind.DNS)
+    same = tuple(replace(each, address=shared) if each.kind is PeerKind.DNS else each for each in participants)
+    policy_facts = replace(
+        policies(), objects=tuple(policy_object(region, with_local_dns(region)) for region in REGIONS)
+    )
+    table = render_access_table(PLAN, policy_facts, replace(enforcement(), participants=same))
     assert f"| database pods of {EAST} | DNS of {EAST} | TCP 53; UDP 53 | TCP 53; UDP 53 |" in table
 
 
-def with_own_dns(region):
+def with_local_dns(region):
     """Return the region's policy with DNS egress limited to its own cluster."""
     spec = policy_spec(region)
     for rule in spec["egress"][:2]:
@@ -47,13 +49,13 @@ def with_own_dns(region):
 
 
 def test_mismatches_come_first():
-    table = openings_table(PLAN, policies(), opened(enforcement(), role(EAST), role(WEST), OTHER_PORT))
+    table = render_access_table(PLAN, policies(), with_passed(enforcement(), role(EAST), role(WEST), OTHER_PORT))
     first = table.partition("## Consistent")[0]
     assert f"{ROW} TCP 8080, {OTHER_PORT}, 26257 |" in first
     assert first.count("\n| database") == 1
 
 
 def test_unread_policies_give_no_prediction():
-    table = openings_table(PLAN, replace(policies(), endpoints=()), enforcement())
+    table = render_access_table(PLAN, replace(policies(), endpoints=()), enforcement())
     assert "unknown" in table
     assert "Mismatches" not in table

@@ -12,10 +12,10 @@ from tests.unit.analysis.formation.database_world import at, change, cockroachdb
 from tests.unit.analysis.policy.judges.policy_world import EAST, PLAN, REGIONS, enforcement
 
 NODES = cockroachdb(PLAN)
-HELD = workloads(PLAN)
+WORKLOADS = workloads(PLAN)
 
 
-def readiness(pods=HELD, nodes=NODES, enforced=None):
+def readiness(pods=WORKLOADS, nodes=NODES, enforced=None):
     return judge_readiness(PLAN, enforced or enforcement(), pods, nodes)
 
 
@@ -23,7 +23,7 @@ def formation(nodes=NODES, enforced=None):
     return judge_formation(PLAN, enforced or enforcement(), nodes)
 
 
-def idle():
+def unenforced():
     """Return probe results without a denial of ingress in EAST."""
     facts = enforcement()
     kept = tuple(
@@ -43,13 +43,13 @@ def test_healthy_database_is_met(judge):
 
 @pytest.mark.parametrize("judge", [readiness, formation])
 def test_unenforced_policy_is_inconclusive(judge):
-    verdict = judge(enforced=idle())
+    verdict = judge(enforced=unenforced())
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert EAST in verdict.observed
 
 
 def test_healthy_unready_pod_blames_host_filter():
-    pods = change(HELD, "pods", lambda pod: replace(pod, ready=False), at(EAST, "cockroachdb-0"))
+    pods = change(WORKLOADS, "pods", lambda pod: replace(pod, ready=False), at(EAST, "cockroachdb-0"))
     verdict = readiness(pods)
     assert verdict.outcome is Outcome.VIOLATED
     assert verdict.layer is Layer.POLICY
@@ -58,7 +58,7 @@ def test_healthy_unready_pod_blames_host_filter():
 
 
 def test_unhealthy_pod_does_not_blame_policy():
-    pods = change(HELD, "pods", lambda pod: replace(pod, ready=False), at(EAST, "cockroachdb-0"))
+    pods = change(WORKLOADS, "pods", lambda pod: replace(pod, ready=False), at(EAST, "cockroachdb-0"))
     nodes = change(
         NODES,
         "health",
@@ -72,7 +72,7 @@ def test_unhealthy_pod_does_not_blame_policy():
 
 
 def test_unread_pods_are_inconclusive():
-    pods = replace(change(HELD, "pods", lambda pod: None, at(EAST)), gaps=(Gap(EAST, "pods", "403", ("pods",)),))
+    pods = replace(change(WORKLOADS, "pods", lambda pod: None, at(EAST)), gaps=(Gap(EAST, "pods", "403", ("pods",)),))
     assert readiness(pods).outcome is Outcome.INCONCLUSIVE
 
 

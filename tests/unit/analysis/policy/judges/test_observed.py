@@ -7,17 +7,17 @@ import pytest
 
 from analysis.core.plan import CLIENT, AllowedFlow, Cni
 from analysis.core.verdict import Outcome
-from analysis.facts import FlowTrial, Gap, Party, ProbeOutcome, Sweep, Way
+from analysis.facts import FlowTrial, Gap, PeerKind, PortSweep, ProbeMode, ProbeOutcome
 from analysis.policy.judges.allowed import (
     judge_clients,
     judge_console_port,
     judge_database_ports,
     judge_dns,
-    judge_inside_regions,
+    judge_intra_region,
 )
-from analysis.policy.judges.denied import judge_destinations, judge_other_ports, judge_strangers
+from analysis.policy.judges.denied import judge_undeclared_egress, judge_undeclared_ingress, judge_undeclared_ports
 from analysis.policy.judges.propagation import judge_baseline, judge_new_connections
-from lab.topology import STORE
+from lab.topology import DCS_ROLE
 from tests.unit.analysis.policy.judges.policy_world import (
     CONSOLE,
     EAST,
@@ -37,123 +37,126 @@ from tests.unit.analysis.policy.judges.policy_world import (
     enforcement,
     find,
     member,
-    opened,
+    no_role,
     policies,
     policy_object,
     policy_spec,
     role,
-    silenced,
-    stranger,
+    with_dropped,
+    with_passed,
     without,
 )
 
-LETTING_IN = (judge_database_ports, judge_console_port, judge_inside_regions, judge_dns, judge_clients, judge_baseline)
-KEEPING_OUT = (judge_other_ports, judge_strangers, judge_destinations)
-JUDGES = (*LETTING_IN, *KEEPING_OUT, judge_new_connections)
+ALLOW_JUDGES = (judge_database_ports, judge_console_port, judge_intra_region, judge_dns, judge_clients, judge_baseline)
+DENY_JUDGES = (judge_undeclared_ports, judge_undeclared_ingress, judge_undeclared_egress)
+JUDGES = (*ALLOW_JUDGES, *DENY_JUDGES, judge_new_connections)
 
-OPENED = {
-    "another port": (judge_other_ports, (role(EAST), role(WEST), OTHER_PORT)),
-    "UDP on a listed number": (judge_other_ports, (role(EAST), role(WEST), SQL, "UDP")),
-    "no-role pod of another region": (judge_strangers, (stranger(EAST), role(WEST), SQL)),
-    "no-role pod to workload pod": (judge_strangers, (stranger(EAST), member(WEST), CONSOLE)),
-    "a node": (judge_strangers, (find(EAST, Party.NODE), role(WEST), SQL, None, Way.NODE)),
-    "spoofed source": (judge_strangers, (stranger(EAST), role(EAST, CLIENT), PROBE_PORT, None, Way.SPOOFED)),
-    "fragments": (judge_strangers, (stranger(EAST), role(EAST), SQL, None, Way.FRAGMENTED)),
-    "egress to no-role pod": (judge_destinations, (role(EAST), stranger(WEST), OTHER_PORT)),
-    "egress to external host": (judge_destinations, (role(EAST), find("", Party.OUTSIDE))),
-    "recreated pod": (judge_new_connections, (stranger(EAST), role(EAST), SQL, None, Way.AFTER_RESTART)),
+UNDECLARED = {
+    "another port": (judge_undeclared_ports, (role(EAST), role(WEST), OTHER_PORT)),
+    "UDP on a listed number": (judge_undeclared_ports, (role(EAST), role(WEST), SQL, "UDP")),
+    "no-role pod of another region": (judge_undeclared_ingress, (no_role(EAST), role(WEST), SQL)),
+    "no-role pod to workload pod": (judge_undeclared_ingress, (no_role(EAST), member(WEST), CONSOLE)),
+    "a node": (judge_undeclared_ingress, (find(EAST, PeerKind.NODE), role(WEST), SQL, None, ProbeMode.NODE)),
+    "spoofed source": (
+        judge_undeclared_ingress,
+        (no_role(EAST), role(EAST, CLIENT), PROBE_PORT, None, ProbeMode.SPOOFED),
+    ),
+    "fragments": (judge_undeclared_ingress, (no_role(EAST), role(EAST), SQL, None, ProbeMode.FRAGMENTED)),
+    "egress to no-role pod": (judge_undeclared_egress, (role(EAST), no_role(WEST), OTHER_PORT)),
+    "egress to external host": (judge_undeclared_egress, (role(EAST), find("", PeerKind.OUTSIDE))),
+    "recreated pod": (judge_new_connections, (no_role(EAST), role(EAST), SQL, None, ProbeMode.AFTER_RESTART)),
 }
-SILENCED = {
+DECLARED = {
     "SQL": (judge_database_ports, (role(EAST), role(WEST), SQL)),
     "the console": (judge_console_port, (role(EAST), role(WEST), CONSOLE)),
-    "inside a region": (judge_inside_regions, (role(EAST), role(EAST, index=1), SQL)),
-    "dependency": (judge_inside_regions, (role(EAST), role(EAST, STORE), ETCD)),
-    "DNS over UDP": (judge_dns, (role(EAST), find(EAST, Party.DNS), 53, "UDP")),
-    "DNS over TCP": (judge_dns, (role(EAST), find(EAST, Party.DNS), 53, "TCP")),
+    "inside a region": (judge_intra_region, (role(EAST), role(EAST, index=1), SQL)),
+    "dependency": (judge_intra_region, (role(EAST), role(EAST, DCS_ROLE), ETCD)),
+    "DNS over UDP": (judge_dns, (role(EAST), find(EAST, PeerKind.DNS), 53, "UDP")),
+    "DNS over TCP": (judge_dns, (role(EAST), find(EAST, PeerKind.DNS), 53, "TCP")),
     "a client": (judge_clients, (role(EAST, CLIENT), role(EAST), SQL)),
-    "baseline": (judge_baseline, (stranger(EAST), stranger(WEST), SQL)),
-    "recreated pod": (judge_new_connections, (role(EAST), role(EAST, index=1), SQL, None, Way.AFTER_RESTART)),
+    "baseline": (judge_baseline, (no_role(EAST), no_role(WEST), SQL)),
+    "recreated pod": (judge_new_connections, (role(EAST), role(EAST, index=1), SQL, None, ProbeMode.AFTER_RESTART)),
 }
 
 
-def judged(judge, facts, plan=PLAN):
+def run_judge(judge, facts, plan=PLAN):
     return judge(plan, policies(), facts)
 
 
 @pytest.mark.parametrize("judge", JUDGES)
 def test_conforming_flows_are_met(judge):
-    assert judged(judge, enforcement()).outcome is Outcome.MET
+    assert run_judge(judge, enforcement()).outcome is Outcome.MET
 
 
 @pytest.mark.parametrize("judge", JUDGES)
 def test_no_probes_is_inconclusive(judge):
-    assert judged(judge, replace(enforcement(), trials=(), sweeps=())).outcome is Outcome.INCONCLUSIVE
+    assert run_judge(judge, replace(enforcement(), trials=(), sweeps=())).outcome is Outcome.INCONCLUSIVE
 
 
 @pytest.mark.parametrize("judge", JUDGES)
 def test_reports_probe_gap(judge):
-    verdict = judged(judge, replace(enforcement(), gaps=(Gap(EAST, "role pods", "quota exceeded", ("trials",)),)))
+    verdict = run_judge(judge, replace(enforcement(), gaps=(Gap(EAST, "role pods", "quota exceeded", ("trials",)),)))
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "quota exceeded" in verdict.observed
 
 
-@pytest.mark.parametrize("name", OPENED)
+@pytest.mark.parametrize("name", UNDECLARED)
 def test_passed_undeclared_flow_is_violated(name):
-    judge, flow = OPENED[name]
-    verdict = judged(judge, opened(enforcement(), *flow))
+    judge, flow = UNDECLARED[name]
+    verdict = run_judge(judge, with_passed(enforcement(), *flow))
     assert verdict.outcome is Outcome.VIOLATED
     assert EAST in verdict.findings[0].subject
-    others = {each for each in JUDGES if judged(each, opened(enforcement(), *flow)).outcome is Outcome.VIOLATED}
+    others = {each for each in JUDGES if run_judge(each, with_passed(enforcement(), *flow)).outcome is Outcome.VIOLATED}
     assert others == {judge}
 
 
-@pytest.mark.parametrize("name", SILENCED)
+@pytest.mark.parametrize("name", DECLARED)
 def test_blocked_declared_flow_is_violated(name):
-    judge, flow = SILENCED[name]
-    facts = silenced(enforcement(), *flow)
-    assert {each for each in JUDGES if judged(each, facts).outcome is Outcome.VIOLATED} == {judge}
+    judge, flow = DECLARED[name]
+    facts = with_dropped(enforcement(), *flow)
+    assert {each for each in JUDGES if run_judge(each, facts).outcome is Outcome.VIOLATED} == {judge}
 
 
-@pytest.mark.parametrize("name", OPENED)
+@pytest.mark.parametrize("name", UNDECLARED)
 @pytest.mark.parametrize(
     "weakness", [{"control": None}, {"control": False}, {"outcome": ProbeOutcome.INCONCLUSIVE, "received": None}]
 )
 def test_denial_needs_positive_control(name, weakness):
-    judge, flow = OPENED[name]
+    judge, flow = UNDECLARED[name]
     facts = change(enforcement(), "trials", lambda trial: between(*flow)(trial) and trial.control, **weakness)
-    assert judged(judge, facts).outcome is Outcome.INCONCLUSIVE
+    assert run_judge(judge, facts).outcome is Outcome.INCONCLUSIVE
 
 
-@pytest.mark.parametrize("judge", KEEPING_OUT)
+@pytest.mark.parametrize("judge", DENY_JUDGES)
 def test_unhealthy_target_is_inconclusive(judge):
     unhealthy = tuple(replace(each, healthy=False) for each in PARTICIPANTS)
-    assert judged(judge, replace(enforcement(), participants=unhealthy)).outcome is Outcome.INCONCLUSIVE
+    assert run_judge(judge, replace(enforcement(), participants=unhealthy)).outcome is Outcome.INCONCLUSIVE
 
 
-@pytest.mark.parametrize("judge", KEEPING_OUT)
+@pytest.mark.parametrize("judge", DENY_JUDGES)
 def test_listener_query_failure_is_inconclusive(judge):
     facts = change(enforcement(), "trials", lambda trial: trial.received is False, received=None)
-    assert judged(judge, facts).outcome is Outcome.INCONCLUSIVE
+    assert run_judge(judge, facts).outcome is Outcome.INCONCLUSIVE
 
 
 def test_udp_timeout_without_listener_is_inconclusive():
     facts = enforcement()
     no_listeners = tuple(replace(each, listening=()) for each in PARTICIPANTS)
     facts = change(facts, "trials", lambda trial: trial.received is False, received=None)
-    assert judged(judge_other_ports, replace(facts, participants=no_listeners)).outcome is Outcome.INCONCLUSIVE
+    assert run_judge(judge_undeclared_ports, replace(facts, participants=no_listeners)).outcome is Outcome.INCONCLUSIVE
 
 
 def test_received_packet_passes_without_response():
     facts = change(
-        enforcement(), "trials", between(stranger(EAST), role(EAST), SQL, None, Way.FRAGMENTED), received=True
+        enforcement(), "trials", between(no_role(EAST), role(EAST), SQL, None, ProbeMode.FRAGMENTED), received=True
     )
-    assert judged(judge_strangers, facts).outcome is Outcome.VIOLATED
+    assert run_judge(judge_undeclared_ingress, facts).outcome is Outcome.VIOLATED
 
 
 def test_node_port_bypass_is_violated():
     facts = enforcement()
-    by_node = FlowTrial(stranger(EAST), role(EAST), "TCP", SQL, ProbeOutcome.OPEN, Way.NODE_PORT, received=True)
-    verdict = judged(judge_strangers, replace(facts, trials=(*facts.trials, by_node)))
+    by_node = FlowTrial(no_role(EAST), role(EAST), "TCP", SQL, ProbeOutcome.OPEN, ProbeMode.NODE_PORT, received=True)
+    verdict = run_judge(judge_undeclared_ingress, replace(facts, trials=(*facts.trials, by_node)))
     assert verdict.outcome is Outcome.VIOLATED
     assert f"TCP {SQL} (node-port)" in verdict.observed
 
@@ -163,7 +166,7 @@ def test_node_port_bypass_is_violated():
     [("closed-node-ports", "from pods of east they are unreachable"), ("spoofing-disabled", "needs probes.capture")],
 )
 def test_unavailable_bypass_only_warns(part, error):
-    verdict = judged(judge_strangers, replace(enforcement(), gaps=(Gap(WEST, "bypass", error, (part,)),)))
+    verdict = run_judge(judge_undeclared_ingress, replace(enforcement(), gaps=(Gap(WEST, "bypass", error, (part,)),)))
     assert verdict.outcome is Outcome.MET
     assert any(error in warning for warning in verdict.warnings)
 
@@ -171,30 +174,32 @@ def test_unavailable_bypass_only_warns(part, error):
 @pytest.mark.parametrize("part", ["node-ports", "spoofing"])
 def test_failed_bypass_test_is_inconclusive(part):
     facts = replace(enforcement(), gaps=(Gap(WEST, "bypass", "403 Forbidden", (part,)),))
-    outcomes = [judged(judge, facts).outcome for judge in KEEPING_OUT]
+    outcomes = [run_judge(judge, facts).outcome for judge in DENY_JUDGES]
     assert outcomes == [Outcome.MET, Outcome.INCONCLUSIVE, Outcome.MET]
-    assert "403 Forbidden" in judged(judge_strangers, facts).observed
+    assert "403 Forbidden" in run_judge(judge_undeclared_ingress, facts).observed
 
 
 def test_unprobed_node_ports_are_inconclusive():
-    verdict = judged(judge_strangers, without(enforcement(), "trials", lambda trial: trial.mode is Way.NODE_PORT))
+    verdict = run_judge(
+        judge_undeclared_ingress, without(enforcement(), "trials", lambda trial: trial.mode is ProbeMode.NODE_PORT)
+    )
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "NodePorts: not probed" in verdict.observed
 
 
-@pytest.mark.parametrize("judge", KEEPING_OUT)
+@pytest.mark.parametrize("judge", DENY_JUDGES)
 def test_unprobed_ipv6_is_inconclusive(judge):
-    verdict = judged(judge, replace(enforcement(), ipv6=(WEST,)))
+    verdict = run_judge(judge, replace(enforcement(), ipv6=(WEST,)))
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert f"pods of {WEST}: their IPv6 addresses were not probed" in verdict.observed
 
 
 def test_reset_from_target_counts_as_passed():
-    facts = change(enforcement(), "trials", between(stranger(EAST), member(WEST), SQL), outcome=ProbeOutcome.REFUSED)
-    assert judged(judge_strangers, facts).outcome is Outcome.VIOLATED
+    facts = change(enforcement(), "trials", between(no_role(EAST), member(WEST), SQL), outcome=ProbeOutcome.REFUSED)
+    assert run_judge(judge_undeclared_ingress, facts).outcome is Outcome.VIOLATED
 
 
-def cut_off(source, target):
+def partitioned(source, target):
     """Drop all probes from one region to another."""
     regions = [each.region for each in PARTICIPANTS]
     return change(
@@ -209,7 +214,7 @@ def cut_off(source, target):
 
 @pytest.mark.parametrize("judge", JUDGES)
 def test_broken_path_is_not_violated(judge):
-    verdict = judged(judge, cut_off(EAST, WEST))
+    verdict = run_judge(judge, partitioned(EAST, WEST))
     assert verdict.outcome in (Outcome.INCONCLUSIVE, Outcome.MET)
     if judge in (judge_database_ports, judge_baseline):
         assert "no traffic passes" in verdict.observed
@@ -219,95 +224,95 @@ def test_deny_all_policy_is_violated():
     spec = policy_spec(WEST) | {"ingress": []}
     objects = tuple(policy_object(WEST, spec) if item.region == WEST else item for item in policies().objects)
     policy_facts = replace(policies(), objects=objects)
-    assert judge_database_ports(PLAN, policy_facts, cut_off(EAST, WEST)).outcome is Outcome.VIOLATED
+    assert judge_database_ports(PLAN, policy_facts, partitioned(EAST, WEST)).outcome is Outcome.VIOLATED
 
 
 def test_unprobed_flow_is_inconclusive():
     facts = without(enforcement(), "trials", between(role(MIDDLE), role(WEST), SQL, "TCP"))
-    verdict = judged(judge_database_ports, facts)
+    verdict = run_judge(judge_database_ports, facts)
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert MIDDLE in verdict.observed
     assert WEST in verdict.observed
 
 
 def test_sweep_finds_undeclared_port():
-    facts = replace(enforcement(), sweeps=(Sweep(role(EAST), role(WEST), "TCP", 1, 65535, (22, 23, CONSOLE, SQL)),))
-    verdict = judged(judge_other_ports, facts)
+    facts = replace(enforcement(), sweeps=(PortSweep(role(EAST), role(WEST), "TCP", 1, 65535, (22, 23, CONSOLE, SQL)),))
+    verdict = run_judge(judge_undeclared_ports, facts)
     assert verdict.outcome is Outcome.VIOLATED
     assert "22-23" in verdict.observed
 
 
 @pytest.mark.parametrize("reached", [(), (SQL,)])
 def test_sweep_missing_declared_port_is_inconclusive(reached):
-    facts = replace(enforcement(), sweeps=(Sweep(role(EAST), role(WEST), "TCP", 1, 65535, reached),))
-    assert judged(judge_other_ports, facts).outcome is Outcome.INCONCLUSIVE
+    facts = replace(enforcement(), sweeps=(PortSweep(role(EAST), role(WEST), "TCP", 1, 65535, reached),))
+    assert run_judge(judge_undeclared_ports, facts).outcome is Outcome.INCONCLUSIVE
 
 
 def test_sampled_sweep_may_omit_declared_ports():
-    facts = replace(enforcement(), sweeps=(Sweep(role(EAST), role(WEST), "TCP", 1, 65535, (), ports=(7, 99)),))
-    assert judged(judge_other_ports, facts).outcome is Outcome.MET
+    facts = replace(enforcement(), sweeps=(PortSweep(role(EAST), role(WEST), "TCP", 1, 65535, (), ports=(7, 99)),))
+    assert run_judge(judge_undeclared_ports, facts).outcome is Outcome.MET
     facts = replace(facts, sweeps=(replace(facts.sweeps[0], reached=(99,)),))
-    assert "2 of TCP 1-65535" in judged(judge_other_ports, facts).observed
+    assert "2 of TCP 1-65535" in run_judge(judge_undeclared_ports, facts).observed
 
 
 def test_failed_sweep_affects_only_port_check():
     facts = replace(enforcement(), gaps=(Gap(EAST, "sweeps from database-10", "timed out", ("sweeps",)),))
-    outcomes = [judged(judge, facts).outcome for judge in KEEPING_OUT]
+    outcomes = [run_judge(judge, facts).outcome for judge in DENY_JUDGES]
     assert outcomes == [Outcome.INCONCLUSIVE, Outcome.MET, Outcome.MET]
 
 
 def test_missing_sctp_only_warns():
     facts = replace(enforcement(), gaps=(Gap(WEST, "flows over SCTP", "no kernel has it", ("sctp",)),))
-    verdict = judged(judge_other_ports, facts)
+    verdict = run_judge(judge_undeclared_ports, facts)
     assert verdict.outcome is Outcome.MET
     assert any("SCTP" in warning and WEST in warning for warning in verdict.warnings)
 
 
 def test_local_node_is_always_allowed():
-    source = find(EAST, Party.NODE)
+    source = find(EAST, PeerKind.NODE)
     target = replace(PARTICIPANTS[role(EAST)], node=PARTICIPANTS[source].name)
     participants = tuple(target if number == role(EAST) else each for number, each in enumerate(PARTICIPANTS))
-    trial = replace(enforcement().trials[0], source=source, target=role(EAST), mode=Way.NODE)
+    trial = replace(enforcement().trials[0], source=source, target=role(EAST), mode=ProbeMode.NODE)
     facts = replace(enforcement(), participants=participants)
-    assert judged(judge_strangers, replace(facts, trials=(*facts.trials, trial))).outcome is Outcome.MET
+    assert run_judge(judge_undeclared_ingress, replace(facts, trials=(*facts.trials, trial))).outcome is Outcome.MET
 
 
 def test_no_declared_clients_is_not_applicable():
     intent = replace(PLAN.policy, allow=tuple(flow for flow in PLAN.policy.allow if flow.source != CLIENT))
-    verdict = judged(judge_clients, enforcement(), replace(PLAN, policy=intent))
+    verdict = run_judge(judge_clients, enforcement(), replace(PLAN, policy=intent))
     assert verdict.outcome is Outcome.NOT_APPLICABLE
 
 
 def test_additional_declared_port_is_required():
     intent = replace(PLAN.policy, allow=(*PLAN.policy.allow, AllowedFlow("database", "database", (OTHER_PORT,))))
-    assert judged(judge_database_ports, enforcement(), replace(PLAN, policy=intent)).outcome is Outcome.VIOLATED
+    assert run_judge(judge_database_ports, enforcement(), replace(PLAN, policy=intent)).outcome is Outcome.VIOLATED
 
 
 def test_finding_reports_unenforced_policy():
-    verdict = judged(judge_strangers, opened(enforcement(), stranger(EAST), role(WEST), SQL))
+    verdict = run_judge(judge_undeclared_ingress, with_passed(enforcement(), no_role(EAST), role(WEST), SQL))
     assert "policy denies it" in verdict.observed
     assert "yet it passed" in verdict.observed
     assert "has not programmed the policy" in (verdict.cause or "")
 
 
 def test_blocked_flow_names_allowing_rule():
-    verdict = judged(judge_database_ports, silenced(enforcement(), role(EAST), role(WEST), SQL))
+    verdict = run_judge(judge_database_ports, with_dropped(enforcement(), role(EAST), role(WEST), SQL))
     assert f"rule gnp/crdb-geography-isolation/ingress/0 of {WEST}" in verdict.observed
     assert "yet it was blocked" in verdict.observed
 
 
 def test_established_connections_only_warn():
-    verdict = judged(judge_new_connections, enforcement())
+    verdict = run_judge(judge_new_connections, enforcement())
     assert verdict.outcome is Outcome.MET
     assert any("stayed open" in warning for warning in verdict.warnings)
 
 
-@pytest.mark.parametrize("mode", [Way.LABELLED_LATER, Way.AFTER_RESTART])
+@pytest.mark.parametrize("mode", [ProbeMode.LABELLED_LATER, ProbeMode.AFTER_RESTART])
 def test_propagation_is_required_in_every_region(mode):
     facts = without(
         enforcement(), "trials", lambda trial: trial.mode is mode and PARTICIPANTS[trial.target].region == MIDDLE
     )
-    verdict = judged(judge_new_connections, facts)
+    verdict = run_judge(judge_new_connections, facts)
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert MIDDLE in verdict.observed
 
@@ -320,7 +325,7 @@ def test_relabelling_needs_prior_control():
         outcome=ProbeOutcome.DROPPED,
         received=False,
     )
-    assert judged(judge_new_connections, facts).outcome is Outcome.INCONCLUSIVE
+    assert run_judge(judge_new_connections, facts).outcome is Outcome.INCONCLUSIVE
 
 
 def namespaced(kind, *namespaces):
@@ -355,12 +360,12 @@ def namespaced(kind, *namespaces):
 NAMESPACED = {"NetworkPolicy": PLAN, "CiliumNetworkPolicy": replace(PLAN, cni=Cni.CILIUM_CLUSTERMESH)}
 
 
-def nobody_stops_the_trial():
+def unrestricted_test_pods():
     """Return probe results in which policy applies to workload pods but not to test pods."""
     facts = change(
         enforcement(),
         "trials",
-        lambda trial: PARTICIPANTS[trial.target].party is not Party.MEMBER and trial.mode is not Way.SPOOFED,
+        lambda trial: PARTICIPANTS[trial.target].kind is not PeerKind.MEMBER and trial.mode is not ProbeMode.SPOOFED,
         outcome=ProbeOutcome.OPEN,
         received=True,
     )
@@ -368,20 +373,20 @@ def nobody_stops_the_trial():
 
 
 @pytest.mark.parametrize("kind", NAMESPACED)
-@pytest.mark.parametrize("judge", [*KEEPING_OUT, judge_new_connections])
+@pytest.mark.parametrize("judge", [*DENY_JUDGES, judge_new_connections])
 def test_unrepresentative_pods_are_inconclusive(judge, kind):
-    verdict = judge(NAMESPACED[kind], namespaced(kind, ""), nobody_stops_the_trial())
+    verdict = judge(NAMESPACED[kind], namespaced(kind, ""), unrestricted_test_pods())
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert f"allows it for test pods in namespace {PROBES} but denies it for database pods" in verdict.observed
     assert "copy the policies to the test namespace" in verdict.observed
 
 
 @pytest.mark.parametrize("kind", NAMESPACED)
-@pytest.mark.parametrize("judge", [*KEEPING_OUT, judge_new_connections])
+@pytest.mark.parametrize("judge", [*DENY_JUDGES, judge_new_connections])
 def test_copied_policies_make_pods_representative(judge, kind):
     policy_facts = namespaced(kind, "", PROBES)
     assert judge(NAMESPACED[kind], policy_facts, enforcement()).outcome is Outcome.MET
-    assert judge(NAMESPACED[kind], policy_facts, nobody_stops_the_trial()).outcome is Outcome.VIOLATED
+    assert judge(NAMESPACED[kind], policy_facts, unrestricted_test_pods()).outcome is Outcome.VIOLATED
 
 
 def test_namespace_restricted_peers_are_inconclusive():
@@ -392,7 +397,7 @@ def test_namespace_restricted_peers_are_inconclusive():
     }
     spec["ingress"][0] |= {"source": source}
     policy_facts = replace(policies(), objects=(*policies().objects[:2], policy_object(WEST, spec)))
-    dropped = silenced(enforcement(), role(EAST), role(WEST), SQL)
+    dropped = with_dropped(enforcement(), role(EAST), role(WEST), SQL)
     verdict = judge_database_ports(PLAN, policy_facts, dropped)
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "denies it for test pods" in verdict.observed
@@ -410,10 +415,10 @@ def test_selection_by_other_label_is_inconclusive():
         for region in REGIONS
     ]
     policy_facts = replace(policy_facts, endpoints=pods, objects=tuple(by_chart))
-    assert judge_strangers(PLAN, policy_facts, nobody_stops_the_trial()).outcome is Outcome.INCONCLUSIVE
+    assert judge_undeclared_ingress(PLAN, policy_facts, unrestricted_test_pods()).outcome is Outcome.INCONCLUSIVE
 
 
-@pytest.mark.parametrize("judge", KEEPING_OUT)
+@pytest.mark.parametrize("judge", DENY_JUDGES)
 def test_unread_policies_are_inconclusive(judge):
     policy_facts = replace(policies(), gaps=(Gap(EAST, "objects of network policy", "forbidden", ("objects",)),))
     assert judge(PLAN, policy_facts, enforcement()).outcome is Outcome.INCONCLUSIVE

@@ -10,14 +10,14 @@ from analysis.core.layer import Layer
 from analysis.core.verdict import Outcome
 from analysis.facts import Admission, Gap, PolicyObject
 from analysis.policy.judges.admission import judge_admission
-from analysis.policy.judges.coverage import judge_present
+from analysis.policy.judges.coverage import judge_policy_coverage
 from analysis.policy.judges.labels import judge_labels
 from analysis.policy.judges.remote_endpoints import judge_remote_endpoints
 from analysis.policy.judges.rules import judge_matching, judge_satisfiable
-from analysis.policy.judges.scopes import judge_clusters_named, judge_namespaces_named
+from analysis.policy.judges.scopes import judge_cluster_scope, judge_namespace_scope
 from analysis.policy.judges.self_test import judge_sample
 from analysis.policy.read import world_of
-from analysis.policy.sample import read_sample
+from analysis.policy.sample import analyse_sample
 from lab.cilium.isolation import isolation_policy
 from lab.topology import azure_cilium
 from tests.unit.analysis.policy.judges.policy_world import (
@@ -32,23 +32,30 @@ from tests.unit.analysis.policy.judges.policy_world import (
     without,
 )
 
-JUDGES = (judge_satisfiable, judge_matching, judge_labels, judge_admission, judge_remote_endpoints, judge_present)
+JUDGES = (
+    judge_satisfiable,
+    judge_matching,
+    judge_labels,
+    judge_admission,
+    judge_remote_endpoints,
+    judge_policy_coverage,
+)
 PARTS = {
     judge_satisfiable: "objects",
     judge_matching: "objects",
     judge_labels: "endpoints",
     judge_admission: "admissions",
     judge_remote_endpoints: "remotes",
-    judge_present: "objects",
+    judge_policy_coverage: "objects",
 }
 AZURE = azure_cilium("demo")
 
 
 def outcome(judge, facts, plan=PLAN):
-    return judged(judge, facts, plan).outcome
+    return run_judge(judge, facts, plan).outcome
 
 
-def judged(judge, facts, plan=PLAN):
+def run_judge(judge, facts, plan=PLAN):
     return judge(facts) if judge is judge_admission else judge(plan, facts)
 
 
@@ -62,7 +69,7 @@ def member(fact):
 
 @pytest.mark.parametrize("judge", JUDGES)
 def test_conforming_policies_are_met(judge):
-    verdict = judged(judge, policies())
+    verdict = run_judge(judge, policies())
     assert verdict.outcome is Outcome.MET, verdict
 
 
@@ -70,7 +77,7 @@ def test_conforming_policies_are_met(judge):
 def test_read_error_is_inconclusive(judge):
     gap = Gap(EAST, "globalnetworkpolicies", "forbidden", (PARTS[judge],))
     facts = without(policies(), PARTS[judge], in_east)
-    verdict = judged(judge, replace(facts, gaps=(gap,)))
+    verdict = run_judge(judge, replace(facts, gaps=(gap,)))
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert "forbidden" in verdict.observed
 
@@ -201,7 +208,7 @@ class TestRemoteEndpoints:
 
 class TestCoverage:
     def test_cluster_without_policy(self):
-        verdict = judge_present(PLAN, without(policies(), "objects", in_east))
+        verdict = judge_policy_coverage(PLAN, without(policies(), "objects", in_east))
         assert verdict.outcome is Outcome.VIOLATED
         assert verdict.findings[0].subject == f"cluster {EAST}"
         assert "has no enforced policy" in verdict.observed
@@ -210,14 +217,14 @@ class TestCoverage:
         objects = tuple(
             policy_object(EAST, policy_spec(WEST)) if in_east(item) else item for item in policies().objects
         )
-        verdict = judge_present(PLAN, replace(policies(), objects=objects))
+        verdict = judge_policy_coverage(PLAN, replace(policies(), objects=objects))
         assert verdict.outcome is Outcome.VIOLATED
         assert f"selects the labels of {WEST}" in verdict.observed
 
     def test_ingress_only_policy(self):
         spec = policy_spec(EAST) | {"types": ["Ingress"]}
         objects = tuple(policy_object(EAST, spec) if in_east(item) else item for item in policies().objects)
-        verdict = judge_present(PLAN, replace(policies(), objects=objects))
+        verdict = judge_policy_coverage(PLAN, replace(policies(), objects=objects))
         assert verdict.outcome is Outcome.VIOLATED
         assert "egress" in verdict.observed
 
@@ -298,7 +305,7 @@ def cilium(edit=lambda region, document: None, kind="CiliumClusterwideNetworkPol
     return replace(policies(), objects=tuple(objects), namespaces=())
 
 
-def unsay(key):
+def without_key(key):
     def edit(region, document):
         for rule in document["spec"]["ingress"]:
             for peer in rule["fromEndpoints"]:
@@ -315,12 +322,12 @@ class TestSelfTest:
         assert "4 of 4 rules dead" in verdict.warnings[0]
 
     def test_wrong_analysis_is_violated(self):
-        result = read_sample()
+        result = analyse_sample()
         assert judge_sample(replace(result, dead=result.dead[1:])).outcome is Outcome.VIOLATED
 
 
 class TestScopes:
-    JUDGES = ((judge_clusters_named, "policy.cluster"), (judge_namespaces_named, "pod.namespace"))
+    JUDGES = ((judge_cluster_scope, "policy.cluster"), (judge_namespace_scope, "pod.namespace"))
 
     @pytest.mark.parametrize(("judge", "key"), JUDGES)
     def test_explicit_scope_is_met(self, judge, key):
@@ -330,7 +337,7 @@ class TestScopes:
 
     @pytest.mark.parametrize(("judge", "key"), JUDGES)
     def test_implicit_scope_is_violated(self, judge, key):
-        verdict = judge(AZURE.plan, cilium(unsay(key)))
+        verdict = judge(AZURE.plan, cilium(without_key(key)))
         assert verdict.outcome is Outcome.VIOLATED
         assert "ingress rule 1" in verdict.findings[0].subject
 
@@ -344,22 +351,23 @@ class TestScopes:
 
     def test_reports_effective_default_scope(self):
         facts = replace(
-            cilium(unsay("policy.cluster")), settings=((AZURE.regions[0].name, "policy-default-local-cluster", "true"),)
+            cilium(without_key("policy.cluster")),
+            settings=((AZURE.regions[0].name, "policy-default-local-cluster", "true"),),
         )
-        assert "the local cluster only" in judge_clusters_named(AZURE.plan, facts).observed
+        assert "the local cluster only" in judge_cluster_scope(AZURE.plan, facts).observed
 
     def test_unknown_cluster(self):
         def misspell(region, document):
             rows = document["spec"]["ingress"][0]["fromEndpoints"][0]["matchExpressions"]
             next(row for row in rows if row["key"].endswith("policy.cluster"))["values"][0] += "x"
 
-        assert outcome(judge_clusters_named, cilium(misspell), AZURE.plan) is Outcome.VIOLATED
+        assert outcome(judge_cluster_scope, cilium(misspell), AZURE.plan) is Outcome.VIOLATED
 
 
 def test_coverage_ignores_enforcement_mode():
     first = AZURE.regions[0].name
     facts = replace(cilium(), settings=((first, "enable-policy", "never"),))
-    assert outcome(judge_present, facts, AZURE.plan) is Outcome.MET
+    assert outcome(judge_policy_coverage, facts, AZURE.plan) is Outcome.MET
     world = world_of(facts, AZURE.plan)
     assert [world.options_of(region.name).enforcement_mode for region in AZURE.regions[:2]] == ["never", "default"]
 

@@ -16,22 +16,22 @@ from tests.unit.analysis.policy.judges.policy_world import (
     REGIONS,
     SQL,
     WEST,
+    blocked,
+    no_role,
     passed,
     policies,
     role,
-    stopped,
-    stranger,
 )
 
-HEALTHY = (passed, stopped, passed)
-uncontrolled = partial(stopped, control=False)
+HEALTHY = (passed, blocked, passed)
+uncontrolled = partial(blocked, control=False)
 
 
-def judged(stages, target, regions=REGIONS):
+def run_judge(stages, target, regions=REGIONS):
     """Judge one flow with the given stages, along with healthy flows between all regions."""
-    pairs = [(stranger(local), role(remote, CLIENT)) for local, remote in product(regions, repeat=2)]
+    pairs = [(no_role(local), role(remote, CLIENT)) for local, remote in product(regions, repeat=2)]
     trials = (
-        (*(healthy(*pair, SQL) for pair in pairs), stage(stranger(EAST), target, SQL))
+        (*(healthy(*pair, SQL) for pair in pairs), stage(no_role(EAST), target, SQL))
         for healthy, stage in zip(HEALTHY, stages, strict=True)
     )
     return judge_removal(PLAN, policies(), PolicyRemoval(PARTICIPANTS, *trials)).outcome
@@ -41,20 +41,20 @@ def judged(stages, target, regions=REGIONS):
     ("stages", "outcome"),
     [
         (HEALTHY, Outcome.MET),
-        ((passed, stopped, stopped), Outcome.VIOLATED),
-        ((stopped, stopped, stopped), Outcome.VIOLATED),
+        ((passed, blocked, blocked), Outcome.VIOLATED),
+        ((blocked, blocked, blocked), Outcome.VIOLATED),
         ((passed, passed, passed), Outcome.INCONCLUSIVE),
         ((passed, uncontrolled, passed), Outcome.INCONCLUSIVE),
-        ((passed, stopped, uncontrolled), Outcome.INCONCLUSIVE),
+        ((passed, blocked, uncontrolled), Outcome.INCONCLUSIVE),
     ],
 )
 def test_before_during_and_after(stages, outcome):
-    assert judged(stages, stranger(WEST)) is outcome
+    assert run_judge(stages, no_role(WEST)) is outcome
 
 
 def test_denial_by_existing_policy_is_inconclusive():
-    assert judged((stopped, stopped, stopped), role(WEST)) is Outcome.INCONCLUSIVE
+    assert run_judge((blocked, blocked, blocked), role(WEST)) is Outcome.INCONCLUSIVE
 
 
 def test_every_pair_of_regions_must_be_probed():
-    assert judged(HEALTHY, stranger(WEST), REGIONS[1:]) is Outcome.INCONCLUSIVE
+    assert run_judge(HEALTHY, no_role(WEST), REGIONS[1:]) is Outcome.INCONCLUSIVE

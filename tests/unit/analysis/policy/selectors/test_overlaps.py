@@ -5,31 +5,33 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from analysis.policy.selectors.label_index import numbers_of
-from analysis.policy.selectors.label_selector import read_selector
-from analysis.policy.selectors.overlaps import Overlaps, demands_of
+from analysis.policy.selectors.label_index import bit_positions
+from analysis.policy.selectors.label_selector import parse_label_selector
+from analysis.policy.selectors.overlaps import OverlapIndex, required_labels
 from analysis.policy.selectors.parser import parse_selector
 
-TESTS = ['a == "x"', 'a == "y"', 'b in {"x", "y"}', 'b in {"y", "z"}', 'a != "x"', "has(b)", "all()"]
-SELECTORS = st.lists(st.sampled_from(TESTS), min_size=1, max_size=3).map(" && ".join)
+TERMS = ['a == "x"', 'a == "y"', 'b in {"x", "y"}', 'b in {"y", "z"}', 'a != "x"', "has(b)", "all()"]
+SELECTORS = st.lists(st.sampled_from(TERMS), min_size=1, max_size=3).map(" && ".join)
 LABELS = st.dictionaries(st.sampled_from("ab"), st.sampled_from("xyz"))
 
 
 @given(st.lists(SELECTORS, min_size=1, max_size=6), SELECTORS, LABELS)
 def test_overlapping_selectors_are_candidates(texts: list[str], text: str, labels: dict[str, str]) -> None:
     selector, others = parse_selector(text), [parse_selector(each) for each in texts]
-    candidates = set(numbers_of(Overlaps([demands_of(each) for each in others]).near(demands_of(selector))))
+    candidates = set(
+        bit_positions(OverlapIndex([required_labels(each) for each in others]).candidates(required_labels(selector)))
+    )
     if selector.matches(labels):
         assert {number for number, each in enumerate(others) if each.matches(labels)} <= candidates
 
 
 def test_excludes_conflicting_values() -> None:
     texts = ['app == "a"', 'app in {"b", "c"}', 'tier == "x"', 'app == "b" && tier == "x"', "all()"]
-    overlaps = Overlaps([demands_of(parse_selector(each)) for each in texts])
-    assert list(numbers_of(overlaps.near({"app": frozenset("a")}))) == [0, 2, 4]
-    assert list(numbers_of(overlaps.near({"app": frozenset("b"), "tier": frozenset("y")}))) == [1, 4]
+    overlaps = OverlapIndex([required_labels(parse_selector(each)) for each in texts])
+    assert list(bit_positions(overlaps.candidates({"app": frozenset("a")}))) == [0, 2, 4]
+    assert list(bit_positions(overlaps.candidates({"app": frozenset("b"), "tier": frozenset("y")}))) == [1, 4]
 
 
 def test_required_labels_of_kubernetes_selector() -> None:
     document = {"matchLabels": {"a": "x"}, "matchExpressions": [{"key": "b", "operator": "NotIn", "values": ["x"]}]}
-    assert demands_of(read_selector(document)) == {"a": frozenset("x")}
+    assert required_labels(parse_label_selector(document)) == {"a": frozenset("x")}

@@ -20,18 +20,18 @@ from analysis.policy.selectors.terms import (
     Has,
     In,
     Not,
+    NotEqual,
     NotIn,
     Or,
     Selector,
     StartsWith,
-    Unequal,
-    both,
+    conjoin,
 )
 from tests.unit.analysis.policy.vectors import relation_vectors, selector_vectors
 
 KEYS = ("a", "b")
-TEXTS = ("", "x", "y", "xy", "xx")
-LONGEST = 6
+VALUES = ("", "x", "y", "xy", "xx")
+LENGTH_BOUND = 6
 """Exclusive bound on the length of the label values that the brute-force search tries."""
 
 
@@ -42,7 +42,7 @@ def test_satisfiability_vectors(vector):
 
 def implies(first: Selector, second: Selector) -> bool:
     """Whether everything that `first` matches is matched by `second`."""
-    return satisfiable(both(first, Not(second))) is False
+    return satisfiable(conjoin(first, Not(second))) is False
 
 
 @pytest.mark.parametrize("vector", relation_vectors(), ids=lambda vector: vector["id"])
@@ -101,15 +101,15 @@ def test_policy_cannot_select_network_set():
 
 
 keys = st.sampled_from(KEYS)
-texts = st.sampled_from(TEXTS)
-tests = st.one_of(
+values = st.sampled_from(VALUES)
+leaves = st.one_of(
     st.sampled_from([All(), Global()]),
     st.builds(Has, keys),
-    *(st.builds(kind, keys, texts) for kind in (Equal, Unequal, Contains, StartsWith, EndsWith)),
-    *(st.builds(kind, keys, st.frozensets(texts, max_size=2)) for kind in (In, NotIn)),
+    *(st.builds(kind, keys, values) for kind in (Equal, NotEqual, Contains, StartsWith, EndsWith)),
+    *(st.builds(kind, keys, st.frozensets(values, max_size=2)) for kind in (In, NotIn)),
 )
 selectors = st.recursive(
-    tests,
+    leaves,
     lambda inner: st.one_of(
         st.builds(Not, inner),
         *(st.builds(kind, st.lists(inner, min_size=2, max_size=3).map(tuple)) for kind in (And, Or)),
@@ -117,11 +117,11 @@ selectors = st.recursive(
     max_leaves=5,
 )
 
-WORDS = ["".join(letters) for length in range(LONGEST) for letters in product("xyz", repeat=length)]
+WORDS = ["".join(letters) for length in range(LENGTH_BOUND) for letters in product("xyz", repeat=length)]
 CHOICES = [None, *WORDS]
 
 
-def found_by_search(selector: Selector) -> bool:
+def brute_force(selector: Selector) -> bool:
     used = [key for key in KEYS if f"{key} " in selector.canonical or f"({key})" in selector.canonical]
     return any(
         selector.matches({key: text for key, text in zip(used, choice, strict=True) if text is not None})
@@ -132,7 +132,7 @@ def found_by_search(selector: Selector) -> bool:
 @settings(max_examples=150, deadline=None)
 @given(selectors)
 def test_agrees_with_brute_force(selector):
-    assert satisfiable(selector) is found_by_search(selector)
+    assert satisfiable(selector) is brute_force(selector)
 
 
 @settings(max_examples=200, deadline=None)

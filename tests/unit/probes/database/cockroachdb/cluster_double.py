@@ -20,7 +20,7 @@ from tests.unit.probes.database.cockroachdb.wire_double import (
     TEXTS,
     TIMESTAMP,
     Client,
-    RefusalError,
+    SqlError,
     Table,
 )
 
@@ -112,9 +112,9 @@ class ClusterDouble:
     def admit(self, region: str) -> None:
         """Accept or reject a login. Reading the user table needs quorum."""
         if region in self.rejecting_regions or not self.initialised:
-            raise RefusalError("57P01", "server is shutting down")
+            raise SqlError("57P01", "server is shutting down")
         if not self.quorum:
-            raise RefusalError("XXUUU", "internal error while retrieving user account: operation timed out after 10s")
+            raise SqlError("XXUUU", "internal error while retrieving user account: operation timed out after 10s")
 
     def execute(self, region: str, client: Client, statement: str, arguments: Sequence[str | None]) -> Table:
         """Execute a statement on a region's gateway node. Raises SqlError."""
@@ -125,18 +125,18 @@ class ClusterDouble:
                 change()
         for word, (code, message) in self.errors.items():
             if text.upper().startswith(word):
-                raise RefusalError(code, message)
+                raise SqlError(code, message)
         for pattern, method in _STATEMENTS:
             if re.match(pattern, text, re.I):
                 return method(self, region, client, text)
         if region in self.read_only and text.startswith("INSERT"):
-            raise RefusalError("XXUUU", "replica unavailable: (n4,s6):2 unable to serve request to r71: lost quorum")
+            raise SqlError("XXUUU", "replica unavailable: (n4,s6):2 unable to serve request to r71: lost quorum")
         follows = self.follower_reads and client.settings.get("default_transaction_use_follower_reads") != "off"
         if (region in self.stale or follows) and text.startswith("SELECT"):
             return Table([("?column?", INT8)])
-        return self._on_rows(client, text, arguments)
+        return self._run_on_sqlite(client, text, arguments)
 
-    def _on_rows(self, client: Client, text: str, arguments: Sequence[str | None]) -> Table:
+    def _run_on_sqlite(self, client: Client, text: str, arguments: Sequence[str | None]) -> Table:
         """Run a workload statement on SQLite."""
         if client.rows is None:
             client.rows = sqlite3.connect(self.rows, timeout=20, isolation_level=None, check_same_thread=False)
@@ -147,7 +147,7 @@ class ClusterDouble:
             cursor = client.rows.execute(text, values)
             rows = cursor.fetchall()
         except sqlite3.OperationalError as error:
-            raise RefusalError("42601", f"at or near {text.split()[0]!r}: syntax error: {error}") from error
+            raise SqlError("42601", f"at or near {text.split()[0]!r}: syntax error: {error}") from error
         word = text.split()[0].upper()
         if cursor.description:
             texts = [isinstance(value, str) for value in rows[0]] if rows else [False] * len(cursor.description)
@@ -164,7 +164,7 @@ class ClusterDouble:
     def _set(self, region, client, text):
         name, _, value = re.match(r"SET (?:SESSION )?(\w+)(?: =| TO)? ?(.*)", text, re.I)[0][4:].partition(" ")
         if name == "allow_unsafe_internals" and self.release < (25, 4):
-            raise RefusalError("42704", 'unrecognized configuration parameter "allow_unsafe_internals"')
+            raise SqlError("42704", 'unrecognized configuration parameter "allow_unsafe_internals"')
         client.settings[name] = value.strip("= ")
         return Table((), tag="SET")
 
@@ -249,13 +249,13 @@ class ClusterDouble:
     def _old_ranges(self, region, client, text):
         self._internal(client)
         if self.release >= (23, 2):
-            raise RefusalError("42703", 'column "database_name" does not exist')
+            raise SqlError("42703", 'column "database_name" does not exist')
         columns = [("range_id", INT8), ("start_key", TEXT), ("database_name", TEXT), ("table_name", TEXT)]
         return Table([*columns, *_REPLICAS], [self._row(each)[:4] + self._replicas(each) for each in self.ranges])
 
     def _ranges(self, region, client, text):
         if self.release < (23, 2):
-            raise RefusalError("42601", 'at or near "ranges": syntax error')
+            raise SqlError("42601", 'at or near "ranges": syntax error')
         columns = [("range_id", INT8), ("start_key", TEXT), ("database_name", TEXT), ("table_name", TEXT), *_REPLICAS]
         rows = []
         for each in self.ranges:
@@ -267,9 +267,9 @@ class ClusterDouble:
 
     def _leases(self, region, client, text):
         if ("WITH" in text) is (self.release < (23, 2)):
-            raise RefusalError("42703", 'column "lease_holder" does not exist')
+            raise SqlError("42703", 'column "lease_holder" does not exist')
         if not self.leaseholders_available:
-            raise RefusalError("XXUUU", "replica unavailable: (n1,s1):1 unable to serve request to r71: lost quorum")
+            raise SqlError("XXUUU", "replica unavailable: (n1,s1):1 unable to serve request to r71: lost quorum")
         localities = {node.number: node.locality for node in self.nodes}
         rows = [(each.number, localities[each.leaseholder]) for each in self.ranges if each.database == "meshproof"]
         return Table([("range_id", INT8), ("lease_holder_locality", TEXT)], rows)
@@ -278,7 +278,7 @@ class ClusterDouble:
         name = re.search(r"DATABASE (?:IF NOT EXISTS )?\"?(\w+)", text, re.I)[1]
         primary = re.search(r'PRIMARY REGION "([^"]+)"', text, re.I)
         if primary and not self.licensed:
-            raise RefusalError("XXC02", "use of multi-region features requires an enterprise license")
+            raise SqlError("XXC02", "use of multi-region features requires an enterprise license")
         if name not in self.databases:
             self.databases[name] = (
                 primary[1] if primary else None,
@@ -292,15 +292,15 @@ class ClusterDouble:
         primary, regions, goal = self.databases[name]
         if added := re.search(r'ADD REGION (?:IF NOT EXISTS )?"([^"]+)"', text, re.I):
             if added[1] not in self._known_regions():
-                raise RefusalError("42602", f'region "{added[1]}" does not exist')
+                raise SqlError("42602", f'region "{added[1]}" does not exist')
             regions = (*dict.fromkeys((*regions, added[1])),)
         elif first := re.search(r'PRIMARY REGION "([^"]+)"', text, re.I):
             if not self.licensed:
-                raise RefusalError("XXC02", "use of multi-region features requires an enterprise license")
+                raise SqlError("XXC02", "use of multi-region features requires an enterprise license")
             primary, regions, goal = first[1], tuple(dict.fromkeys((*regions, first[1]))), goal or "zone"
         elif survive := re.search(r"SURVIVE (ZONE|REGION) FAILURE", text, re.I):
             if survive[1].upper() == "REGION" and len(regions) < 3:
-                raise RefusalError("42602", "at least 3 regions are required for surviving a region failure")
+                raise SqlError("42602", "at least 3 regions are required for surviving a region failure")
             goal = survive[1].lower()
         self.databases[name] = (primary, regions, goal)
         return Table((), tag="ALTER DATABASE")
@@ -314,7 +314,7 @@ class ClusterDouble:
         """Reject access to crdb_internal if the release restricts it."""
         allowed = client.settings.get("allow_unsafe_internals") or ("off" if self.release >= (26, 1) else "on")
         if self.internals_forbidden or allowed not in ("on", "true"):
-            raise RefusalError("42501", "Access to crdb_internal and system is restricted.")
+            raise SqlError("42501", "Access to crdb_internal and system is restricted.")
 
     def _gateway(self, region: str) -> Node:
         return next(node for node in self.nodes if node.region == region)

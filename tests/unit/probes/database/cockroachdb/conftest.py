@@ -12,7 +12,7 @@ from analysis.core.fleet import Capability, DatabaseAccess, Fleet
 from analysis.facts import COCKROACHDB
 from lab.topology import aws_calico
 from probes.database.cockroachdb import CockroachDB
-from provision.pki import Authority, node_names
+from provision.pki import CertificateAuthority, node_certificate_sans
 from tests.unit.probes.database.cockroachdb.cluster_double import REGIONS, RELEASES, ClusterDouble
 from tests.unit.probes.database.cockroachdb.wire_double import WireDouble, free_port
 
@@ -25,11 +25,11 @@ class LocalDialer:
     def __init__(self, ports):
         self.ports = ports
 
-    def door(self, region, host, port):
+    def forward(self, region, host, port):
         del region  # every region reaches all
         return ("127.0.0.1", self.ports.get((host, port)) or free_port())
 
-    def last_problem(self, region, host, port):
+    def last_error(self, region, host, port):
         return ""
 
     def close(self):
@@ -63,12 +63,14 @@ def plan():
 def certificates(tmp_path_factory, plan):
     """The server TLS contexts by region, and root's credentials."""
     folder = tmp_path_factory.mktemp("pki")
-    ca = Authority("double", folder)
+    ca = CertificateAuthority("double", folder)
     contexts = {}
     for region in REGIONS:
         region_dir = folder / region
         region_dir.mkdir()
-        pair = ca.issue("node", usages=NODE_USAGES, names=node_names(plan.database, region), folder=region_dir)
+        pair = ca.issue(
+            "node", usages=NODE_USAGES, names=node_certificate_sans(plan.database, region), folder=region_dir
+        )
         contexts[region] = context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(pair.certificate, pair.key)
         context.load_verify_locations(ca.certificate_file)

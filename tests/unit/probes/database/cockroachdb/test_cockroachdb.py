@@ -9,7 +9,7 @@ import pytest
 from analysis.core.verdict import Outcome
 from analysis.facts import COCKROACHDB
 from analysis.formation import client_access, membership, placement
-from analysis.history.operation import Act, Result
+from analysis.history.operation import OperationResult, OperationType
 from probes.database.cockroachdb import adapter as cockroachdb
 from probes.database.cockroachdb import rebalancing
 from probes.database.interface import DatabaseError, SessionError
@@ -27,11 +27,11 @@ JUDGES = {
     "DB-FORM-003": membership.judge_localities,
     "DB-FORM-008": membership.judge_advertised_names,
     "DB-FORM-010": membership.judge_links,
-    "DB-FORM-011": client_access.judge_crossings,
+    "DB-FORM-011": client_access.judge_read_after_write,
     "DB-FORM-012": client_access.judge_reads_and_writes,
-    "DB-FORM-013": lambda plan, facts: placement.judge_counts(facts),
-    "DB-FORM-014": placement.judge_spread,
-    "DB-FORM-018": client_access.judge_entrances,
+    "DB-FORM-013": lambda plan, facts: placement.judge_range_health(facts),
+    "DB-FORM-014": placement.judge_replica_placement,
+    "DB-FORM-018": client_access.judge_sql_endpoints,
     "DB-FORM-019": client_access.judge_health,
     "DB-FORM-022": membership.judge_clock_offsets,
     "NET-MTU-010": client_access.judge_large_rows,
@@ -49,10 +49,10 @@ def test_healthy_cluster_meets_all_requirements(cluster, database, plan):
     assert facts.gaps == ()
     assert facts.engine == COCKROACHDB
     assert facts.version == cluster.tag
-    assert facts.accepts_region is True
+    assert facts.accepts_region_goal is True
     verdicts = {name: judge(plan, facts) for name, judge in JUDGES.items()}
     assert {name: verdict for name, verdict in verdicts.items() if verdict.outcome is not Outcome.MET} == {}
-    assert database.whole() == ""
+    assert database.unhealthy_reason() == ""
     assert set(cluster.databases) == {"defaultdb", "shop", "system"}, "the temporary database is dropped"
 
 
@@ -178,8 +178,8 @@ class TestRebalancing:
 
     @pytest.fixture(autouse=True)
     def short_timeouts(self, monkeypatch):
-        monkeypatch.setattr(rebalancing, "LOOK_EVERY", timedelta(0))
-        monkeypatch.setattr(rebalancing, "ARRIVES_WITHIN", timedelta(seconds=0.5))
+        monkeypatch.setattr(rebalancing, "POLL_INTERVAL", timedelta(0))
+        monkeypatch.setattr(rebalancing, "REBALANCE_TIMEOUT", timedelta(seconds=0.5))
 
     def test_waits_for_stable_placement(self, cluster, database, plan):
         orders, node = cluster.ranges[-1], cluster.nodes[0]
@@ -203,7 +203,7 @@ class TestRebalancing:
         assert len(ledger.voters) == 5
 
     def test_prepare_warns_of_under_replication(self, cluster, database, monkeypatch):
-        monkeypatch.setattr(cockroachdb, "PLACED_WITHIN", timedelta(seconds=0.1))
+        monkeypatch.setattr(cockroachdb, "REPLICATION_TIMEOUT", timedelta(seconds=0.1))
         cluster.ranges[-2].voters = (1, 4, 7)
         assert "still under-replicated" in database.prepare(())
 
@@ -227,9 +227,9 @@ def test_metrics_fall_back_to_sql(cluster, database, plan):
     cluster.console_down = True
     results = outcomes(plan, database.observe())
     assert {name for name, outcome in results.items() if outcome is not Outcome.MET} == {"DB-FORM-019"}
-    assert database.whole() == ""
+    assert database.unhealthy_reason() == ""
     cluster.nodes[0].underreplicated = 2
-    assert database.whole() == "2 ranges are under-replicated or unavailable"
+    assert database.unhealthy_reason() == "2 ranges are under-replicated or unavailable"
 
 
 @newest_release
@@ -253,7 +253,7 @@ def test_detects_voters_in_two_regions(cluster, database, plan):
 def test_unlicensed_cluster_works_without_region_goal(cluster, database, plan):
     without_licence(cluster)
     facts = database.observe()
-    assert facts.accepts_region is False
+    assert facts.accepts_region_goal is False
     assert set(outcomes(plan, facts).values()) == {Outcome.MET}
     assert "license" in database.prepare(("ledger",))
     assert cluster.databases["meshproof"] == (None, (), None)
@@ -264,7 +264,7 @@ def test_unlicensed_cluster_works_without_region_goal(cluster, database, plan):
 def test_unrelated_error_leaves_region_goal_unknown(cluster, database, plan, error):
     cluster.errors["CREATE DATABASE"] = error
     facts = database.observe()
-    assert facts.accepts_region is None
+    assert facts.accepts_region_goal is None
     results = {name: outcome for name, outcome in outcomes(plan, facts).items() if outcome is not Outcome.MET}
     assert results == dict.fromkeys(("DB-FORM-011", "DB-FORM-012", "NET-MTU-010"), Outcome.INCONCLUSIVE)
     with pytest.raises(DatabaseError, match=error[1]):
@@ -312,7 +312,7 @@ def test_unreachable_cluster_is_a_gap(plan, certificates):
     database = adapter(plan, {}, certificates)
     facts = database.observe()
     assert outcomes(plan, facts)["DB-FORM-001"] is Outcome.INCONCLUSIVE
-    assert "refused" in database.whole()
+    assert "refused" in database.unhealthy_reason()
     with pytest.raises(SessionError):
         database.connect("us-east-1", within=TIMEOUT)
 
@@ -325,7 +325,7 @@ def test_client_fails_over_to_remote_pods(cluster, database, servers, certificat
     assert session.node == "4"
     session.close()
 
-    monkeypatch.setattr(cockroachdb, "HOST_PATIENCE", timedelta(seconds=0.5))
+    monkeypatch.setattr(cockroachdb, "HOST_TIMEOUT", timedelta(seconds=0.5))
     with socket.create_server(("127.0.0.1", 0)) as silent:
         ports = servers | {("cockroachdb-public.us-west-1.svc.cluster.local", 26257): silent.getsockname()[1]}
         session = adapter(plan, ports, certificates).connect("us-west-1", within=TIMEOUT)
@@ -336,30 +336,37 @@ def test_client_fails_over_to_remote_pods(cluster, database, servers, certificat
 def test_runs_workload_operations(database):
     database.prepare(("ledger", "bank"))
     session = database.connect("us-west-1", within=TIMEOUT)
-    assert session.run(Act.APPEND, "ledger", (7,), within=TIMEOUT).result is Result.OK
-    assert session.run(Act.READ_LEDGER, "ledger", (), within=TIMEOUT).answer == (7,)
-    assert session.run(Act.TRANSFER, "bank", (0, 1, 30), within=TIMEOUT).result is Result.OK
-    assert session.run(Act.READ_BANK, "bank", (), within=TIMEOUT).answer[:2] == (70, 130)
-    assert session.run(Act.TRANSFER, "bank", (0, 1, 71), within=TIMEOUT).result is Result.FAILED
-    assert session.run(Act.WRITE, "register-1", (1,), within=TIMEOUT).result is Result.OK
-    assert session.run(Act.COMPARE_AND_SET, "register-1", (2, 3), within=TIMEOUT).result is Result.FAILED
-    assert session.run(Act.INCREMENT, "counter-1", (), within=TIMEOUT).answer == (1,)
+    assert session.run(OperationType.APPEND, "ledger", (7,), within=TIMEOUT).result is OperationResult.OK
+    assert session.run(OperationType.READ_LEDGER, "ledger", (), within=TIMEOUT).values == (7,)
+    assert session.run(OperationType.TRANSFER, "bank", (0, 1, 30), within=TIMEOUT).result is OperationResult.OK
+    assert session.run(OperationType.READ_BANK, "bank", (), within=TIMEOUT).values[:2] == (70, 130)
+    assert session.run(OperationType.TRANSFER, "bank", (0, 1, 71), within=TIMEOUT).result is OperationResult.FAILED
+    assert session.run(OperationType.WRITE, "register-1", (1,), within=TIMEOUT).result is OperationResult.OK
+    assert (
+        session.run(OperationType.COMPARE_AND_SET, "register-1", (2, 3), within=TIMEOUT).result
+        is OperationResult.FAILED
+    )
+    assert session.run(OperationType.INCREMENT, "counter-1", (), within=TIMEOUT).values == (1,)
     session.close()
 
 
 @pytest.mark.parametrize(
     ("code", "message", "result"),
     [
-        ("40001", "restart transaction: TransactionRetryWithProtoRefreshError", Result.FAILED),
-        ("40003", "result is ambiguous: error=replica unavailable", Result.UNKNOWN),
-        ("XXUUU", "replica unavailable: (n1,s1):1 unable to serve request to r71: lost quorum", Result.UNKNOWN),
-        ("58C01", "internal connection failure", Result.UNKNOWN),
+        ("40001", "restart transaction: TransactionRetryWithProtoRefreshError", OperationResult.FAILED),
+        ("40003", "result is ambiguous: error=replica unavailable", OperationResult.UNKNOWN),
+        (
+            "XXUUU",
+            "replica unavailable: (n1,s1):1 unable to serve request to r71: lost quorum",
+            OperationResult.UNKNOWN,
+        ),
+        ("58C01", "internal connection failure", OperationResult.UNKNOWN),
     ],
 )
 def test_classifies_write_errors(cluster, database, code, message, result):
     database.prepare(("ledger",))
     session = database.connect("us-east-1", within=TIMEOUT)
     cluster.errors["INSERT"] = (code, message)
-    response = session.run(Act.APPEND, "ledger", (7,), within=TIMEOUT)
+    response = session.run(OperationType.APPEND, "ledger", (7,), within=TIMEOUT)
     assert (response.result, response.code) == (result, code)
     session.close()

@@ -8,9 +8,9 @@ import pytest
 from analysis.facts import COCKROACHDB, Database
 from analysis.formation.members import planned_members
 from kube.errors import PodGone
-from kube.exec import Completed
-from probes.database.cockroachdb.init import Shell, try_init
-from probes.observers.formation.database import initialised_again
+from kube.exec import ExecResult
+from probes.database.cockroachdb.init import ClientContainer, try_init
+from probes.observers.formation.database import probe_second_init
 from tests.unit.analysis.formation.database_world import cockroachdb
 
 
@@ -37,15 +37,15 @@ class FakeCluster:
 @pytest.mark.parametrize(
     ("result", "refused"),
     [
-        (Completed(1, b"", b'ERROR: cluster has already been initialized\nFailed running "init"\n'), True),
-        (Completed(0, b"Cluster successfully initialized\n", b""), False),
-        (Completed(1, b"", b"ERROR: cannot dial server.\n"), None),
+        (ExecResult(1, b"", b'ERROR: cluster has already been initialized\nFailed running "init"\n'), True),
+        (ExecResult(0, b"Cluster successfully initialized\n", b""), False),
+        (ExecResult(1, b"", b"ERROR: cannot dial server.\n"), None),
         (PodGone("cockroachdb-0 is gone"), None),
     ],
 )
 def test_classifies_init_output(plan, result, refused):
     fake = FakeCluster(result)
-    attempt = try_init(fake, planned_members(plan)[0], plan.database, Shell("client", "shell", "/certs"))
+    attempt = try_init(fake, planned_members(plan)[0], plan.database, ClientContainer("client", "shell", "/certs"))
     assert attempt.refused is refused
     assert attempt.detail
     [(*location, command)] = fake.commands
@@ -54,7 +54,7 @@ def test_classifies_init_output(plan, result, refused):
     assert "--certs-dir=/certs" in command
 
 
-REFUSAL = Completed(1, b"", b"ERROR: cluster has already been initialized\n")
+REFUSAL = ExecResult(1, b"", b"ERROR: cluster has already been initialized\n")
 
 
 def test_targets_only_live_nodes(plan):
@@ -63,11 +63,11 @@ def test_targets_only_live_nodes(plan):
     mesh = SimpleNamespace(fleet=SimpleNamespace(plan=plan), cluster=lambda region: fake)
     healthy = cockroachdb(plan)
     joined = replace(healthy, nodes=(replace(healthy.nodes[0], live=False), *healthy.nodes[1:]), init=())
-    [attempt] = initialised_again(mesh, joined).init
+    [attempt] = probe_second_init(mesh, joined).init
     assert (attempt.pod, attempt.refused) == ("cockroachdb-1", True)
 
     fake.commands.clear()
-    unseen = initialised_again(mesh, Database(COCKROACHDB))
+    unseen = probe_second_init(mesh, Database(COCKROACHDB))
     assert (unseen.init, unseen.gaps[0].parts) == ((), ("init",))
     assert fake.commands == []
 
@@ -98,7 +98,7 @@ CLIENT = pod_object("cockroachdb-client-secure", ("client",), "cockroachdb.clien
 def test_prefers_running_client_pod(plan, objects, location):
     fake = FakeCluster(REFUSAL, *objects)
     mesh = SimpleNamespace(fleet=SimpleNamespace(plan=plan), cluster=lambda region: fake)
-    [attempt] = initialised_again(mesh, replace(cockroachdb(plan), init=())).init
+    [attempt] = probe_second_init(mesh, replace(cockroachdb(plan), init=())).init
     assert attempt.refused is True
     [(_, *actual, _)] = fake.commands
     assert actual == location
@@ -107,7 +107,10 @@ def test_prefers_running_client_pod(plan, objects, location):
 def test_explains_missing_root_certificate(plan):
     stderr = b"ERROR: cannot load certificates.\nproblem with client cert for user root: not found\n"
     attempt = try_init(
-        FakeCluster(Completed(1, b"", stderr)), planned_members(plan)[0], plan.database, Shell("db", "db", "/certs")
+        FakeCluster(ExecResult(1, b"", stderr)),
+        planned_members(plan)[0],
+        plan.database,
+        ClientContainer("db", "db", "/certs"),
     )
     assert attempt.refused is None
     assert "cockroachdb.client.root" in attempt.detail

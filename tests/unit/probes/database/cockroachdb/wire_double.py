@@ -33,7 +33,7 @@ class Table:
 
 
 @dataclass(frozen=True)
-class RefusalError(Exception):
+class SqlError(Exception):
     """An ErrorResponse with its SQLSTATE."""
 
     code: str
@@ -101,7 +101,7 @@ class _SessionHandler(socketserver.BaseRequestHandler):
             self.request = self.server.context.wrap_socket(self.request, server_side=True)
             body = self._read_exactly(struct.unpack("!I", self._read_exactly(4))[0] - 4)
         elif self.server.secure:
-            self._error(RefusalError("08P01", "node is running secure mode, SSL connection required"))
+            self._error(SqlError("08P01", "node is running secure mode, SSL connection required"))
             return
         words = body[4:].split(b"\0")
         parameters = {key.decode(): value.decode() for key, value in zip(words[::2], words[1::2], strict=False) if key}
@@ -110,7 +110,7 @@ class _SessionHandler(socketserver.BaseRequestHandler):
             return
         try:
             self.server.admit()
-        except RefusalError as error:
+        except SqlError as error:
             self._error(error)
             return
         self._send(b"R", struct.pack("!I", 0))
@@ -126,13 +126,13 @@ class _SessionHandler(socketserver.BaseRequestHandler):
         if names.get("commonName") == self._client.user:
             return True
         if names:
-            self._error(RefusalError("28000", f"certificate authentication failed for user {self._client.user}"))
+            self._error(SqlError("28000", f"certificate authentication failed for user {self._client.user}"))
             return False
         self._send(b"R", struct.pack("!I", 3))
         kind, body = self._message()
         if kind == b"p" and self.server.logins.get(self._client.user) == body[:-1].decode():
             return True
-        self._error(RefusalError("28P01", f"password authentication failed for user {self._client.user}"))
+        self._error(SqlError("28P01", f"password authentication failed for user {self._client.user}"))
         return False
 
     def _serve(self) -> None:
@@ -158,7 +158,7 @@ class _SessionHandler(socketserver.BaseRequestHandler):
             elif kind in (b"D", b"E"):
                 try:
                     table = table or self._run(statement, arguments)
-                except RefusalError as error:
+                except SqlError as error:
                     self._error(error)
                     failed = True
                     continue
@@ -167,7 +167,7 @@ class _SessionHandler(socketserver.BaseRequestHandler):
     def _simple(self, statement: str) -> None:
         try:
             table = self._run(statement, ())
-        except RefusalError as error:
+        except SqlError as error:
             self._error(error)
         else:
             if table.columns:
@@ -178,10 +178,10 @@ class _SessionHandler(socketserver.BaseRequestHandler):
     def _run(self, statement: str, arguments: Sequence[str | None]) -> Table:
         client, word = self._client, statement.strip().split(None, 1)[0].upper() if statement.strip() else ""
         if client.status == b"E" and word not in ("ROLLBACK", "COMMIT"):
-            raise RefusalError("25P02", "current transaction is aborted")
+            raise SqlError("25P02", "current transaction is aborted")
         try:
             table = self.server.execute(client, statement, arguments)
-        except RefusalError:
+        except SqlError:
             client.status = b"E" if client.status != b"I" else b"I"
             raise
         if word in ("BEGIN", "START"):
@@ -209,7 +209,7 @@ class _SessionHandler(socketserver.BaseRequestHandler):
         count = f" {len(table.rows)}" if table.columns else ""
         self._send(b"C", f"{table.tag}{count}".encode() + b"\0")
 
-    def _error(self, error: RefusalError) -> None:
+    def _error(self, error: SqlError) -> None:
         fields = f"SERROR\0VERROR\0C{error.code}\0M{error.message}\0\0"
         self._send(b"E", fields.encode())
 

@@ -4,11 +4,11 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from analysis.facts import Access, Credential, Link
+from analysis.facts import AccessKind, CredentialKind, NetworkDevice
 from kube.errors import ApiError
 from probes.observers.calico.components import observe_components, read_datapath, read_tigera_status
-from probes.observers.calico.federation import observe_federation, read_door, read_remote, read_words
-from probes.observers.calico.services import CHOSEN, FEDERATED, SELECTOR, SLICES, observe_services
+from probes.observers.calico.federation import observe_federation, parse_typha_log, read_remote, verify_api_certificate
+from probes.observers.calico.services import BACKING_LABEL, FEDERATED, SELECTOR, SLICES, observe_services
 from probes.runtime.deploy import OWNED
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 
@@ -35,7 +35,7 @@ UNUSABLE = (
     ],
 )
 def test_last_typha_event_wins(log, synced, usable, failures):
-    state = read_words("\n".join([*log, "unrelated line"]))[NAME]
+    state = parse_typha_log("\n".join([*log, "unrelated line"]))[NAME]
     assert (state.synced, state.usable, state.failures) == (synced, usable, failures)
     assert read_remote(EAST, OHIO, state).connected is synced
 
@@ -94,8 +94,8 @@ def test_observes_connection_and_configuration(make_mesh, federated):
 def test_service_account_is_read_only(make_mesh, federated):
     facts = observe_federation(make_mesh(*federated), EMPTY)
     assert {(t.region, t.credential, t.access): t.allowed for t in facts.trials} == {
-        (OHIO, Credential.REMOTE, Access.READ): True,
-        (OHIO, Credential.REMOTE, Access.WRITE): False,
+        (OHIO, CredentialKind.REMOTE, AccessKind.READ): True,
+        (OHIO, CredentialKind.REMOTE, AccessKind.WRITE): False,
     }
 
 
@@ -104,7 +104,7 @@ def test_reports_write_permission(make_cluster, make_mesh):
     ohio = cluster_of(make_cluster, OHIO, 1, log="-", remotes=["other"])
     ohio.allows = lambda verb, resource: verb == "delete" and resource == "ippools"
     facts = observe_federation(make_mesh(east, ohio), EMPTY)
-    (write,) = (t for t in facts.trials if t.access is Access.WRITE)
+    (write,) = (t for t in facts.trials if t.access is AccessKind.WRITE)
     assert write.allowed
     assert "delete ippools" in write.detail
 
@@ -139,7 +139,7 @@ def test_counts_foreign_nodes_and_blocks(make_cluster, make_mesh):
 
 
 def test_missing_certificate_is_unverified():
-    certificate = read_door(OHIO, EAST, IPv4Address("10.1.1.10"), {"outcome": "dropped"}, "", None)
+    certificate = verify_api_certificate(OHIO, EAST, IPv4Address("10.1.1.10"), {"outcome": "dropped"}, "", None)
     assert certificate.verified is None
     assert "dropped" in certificate.problem
 
@@ -179,7 +179,7 @@ def test_reads_workloads(make_cluster, make_mesh):
         },
     )
     (component,) = observe_components(make_mesh(cluster), EMPTY).components
-    assert (component.name, component.wanted, component.ready, component.version) == ("calico-node", 3, 2, "v3.24.5")
+    assert (component.name, component.desired, component.ready, component.version) == ("calico-node", 3, 2, "v3.24.5")
 
 
 def test_forbidden_request_is_gap(make_cluster, make_mesh):
@@ -192,9 +192,9 @@ def test_forbidden_request_is_gap(make_cluster, make_mesh):
 
 def test_datapath_from_tunnel_interface():
     links = [
-        Link(EAST, "n", "eth0", "", 1500, up=True),
-        Link(EAST, "n", "vxlan.calico", "vxlan", 1450, up=True, vni=4096, port=4789),
-        Link(EAST, "n", "flannel.1", "vxlan", 1450, up=True, vni=1, port=8472),
+        NetworkDevice(EAST, "n", "eth0", "", 1500, up=True),
+        NetworkDevice(EAST, "n", "vxlan.calico", "vxlan", 1450, up=True, vni=4096, port=4789),
+        NetworkDevice(EAST, "n", "flannel.1", "vxlan", 1450, up=True, vni=1, port=8472),
     ]
     facts = read_datapath(EAST, "n", links, [])
     assert (facts.routing, facts.encapsulation, facts.port, facts.vni) == ("tunnel", "vxlan", 4789, 4096)
@@ -234,9 +234,12 @@ def test_attributes_backends_to_clusters(make_cluster, make_mesh):
 def test_federated_test_service(make_cluster):
     metadata = {"name": "global", "namespace": "meshproof", "labels": {OWNED: "true"}, "annotations": {}}
     federated, local = FEDERATED.objects({"metadata": metadata, "spec": {"selector": {"a": "b"}, "ports": []}})
-    assert federated["metadata"]["annotations"] == {SELECTOR: f"{CHOSEN} == 'global'"}
+    assert federated["metadata"]["annotations"] == {SELECTOR: f"{BACKING_LABEL} == 'global'"}
     assert (federated["spec"], local["spec"]["selector"]) == ({"ports": []}, {"a": "b"})
-    assert (CHOSEN in federated["metadata"]["labels"], local["metadata"]["labels"][CHOSEN]) == (False, "global")
+    assert (BACKING_LABEL in federated["metadata"]["labels"], local["metadata"]["labels"][BACKING_LABEL]) == (
+        False,
+        "global",
+    )
 
     slice_metadata = {"namespace": "meshproof", "labels": {"kubernetes.io/service-name": "global"}}
     endpoints = [{"addresses": ["10.10.0.7"]}, {"addresses": ["10.11.0.7"], "conditions": {"ready": False}}]

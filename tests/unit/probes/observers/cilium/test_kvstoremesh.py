@@ -9,15 +9,15 @@ import pytest
 from cryptography import x509
 
 from analysis.core.plan import Cni, Encapsulation
-from analysis.facts import Access
+from analysis.facts import AccessKind
 from kube.errors import PodGone
 from lab.topology import aws_calico
-from probes.observers.cilium.api import ask_agent
+from probes.observers.cilium.api import query_agent
 from probes.observers.cilium.federation import observe_federation
-from probes.observers.cilium.kvstore import read_question, shown_certificate, with_settings
-from probes.observers.cilium.kvstoremesh import observe_readers
+from probes.observers.cilium.kvstore import read_command, verify_kvstore_certificate, with_config_file
+from probes.observers.cilium.kvstoremesh import observe_kvstore_clients
 from probes.observers.cilium.settings import read_files, read_settings
-from probes.observers.tls.handshakes import throwaway_credential
+from probes.observers.tls.handshakes import self_signed_credential
 from tests.unit.probes.observers.cilium.test_observers import (
     EAST,
     NO_PROBES,
@@ -25,9 +25,9 @@ from tests.unit.probes.observers.cilium.test_observers import (
     STATUS,
     WEST,
     agent,
-    answer,
     cilium_pod,
-    told,
+    command_output,
+    framed,
 )
 
 BASE = aws_calico("unit", regions=2).plan
@@ -40,7 +40,7 @@ PLAN = replace(
         for region, name, number in zip(BASE.regions, ("mesh-east", "mesh-west"), ("1", "2"), strict=True)
     ),
 )
-CA, REMOTE = throwaway_credential("Cilium CA").certificate, throwaway_credential("remote").certificate
+CA, REMOTE = self_signed_credential("Cilium CA").certificate, self_signed_credential("remote").certificate
 ADDRESSES = (IPv4Address("10.1.1.10"), IPv4Address("10.1.1.11"))
 ALIASES = [{"ip": str(address), "hostnames": ["mesh-west.mesh.cilium.io"]} for address in ADDRESSES]
 LOCAL = """endpoints:
@@ -54,7 +54,7 @@ FILES = {
     "common-etcd-client.crt": REMOTE,
     "common-etcd-client.key": "",
     "local-etcd-client-ca.crt": CA,
-    "local-etcd-client.crt": throwaway_credential("local-mesh-east").certificate,
+    "local-etcd-client.crt": self_signed_credential("local-mesh-east").certificate,
     "local-etcd-client.key": "",
     "mesh-west": LOCAL,
 }
@@ -66,7 +66,7 @@ def serial(pem):
     return ":".join(digits[start : start + 2] for start in range(0, len(digits), 2))
 
 
-def report(own=REMOTE, authority=CA, resolved="❌ Cannot resolve hostname: no such host"):
+def report(client=REMOTE, ca=CA, resolved="❌ Cannot resolve hostname: no such host"):
     return f"""Found 1 cluster configurations
 
 Cluster "mesh-west":
@@ -78,9 +78,9 @@ Cluster "mesh-west":
 
 🔑 Digital certificates:
    ✅ TLS Root CA certificates:
-      - Serial number:       {serial(authority)}
+      - Serial number:       {serial(ca)}
    ✅ TLS client certificates:
-      - Serial number:       {serial(own)}
+      - Serial number:       {serial(client)}
 """
 
 
@@ -88,7 +88,7 @@ def link(**fields):
     return {"name": "mesh-west", "connected": True, "ready": True, **fields}
 
 
-def store_pod(aliases=ALIASES):
+def apiserver_pod(aliases=ALIASES):
     labels = {"k8s-app": "clustermesh-apiserver"}
     spec = {"nodeName": "e1", "containers": [{"name": "kvstoremesh"}], "hostAliases": aliases}
     metadata = {"namespace": "kube-system", "name": "clustermesh-apiserver-1", "labels": labels}
@@ -105,19 +105,19 @@ def make_cached_mesh(make_mesh, make_cluster):
     """Return a factory for a mesh whose first cluster runs KVStoreMesh."""
 
     def build(output, pod=None, **outputs):
-        collections = {"/api/v1/pods": [cilium_pod(), pod or store_pod()], "/api/v1/services": []}
-        agents = told(
-            status=answer(
+        collections = {"/api/v1/pods": [cilium_pod(), pod or apiserver_pod()], "/api/v1/services": []}
+        agents = framed(
+            status=command_output(
                 json.dumps(STATUS | {"cluster-mesh": {"clusters": [link(config={"kvstoremesh": True})]}}),
             ),
-            nodes=answer(NODES),
-            identities=answer("[]"),
-            health=answer('{"nodes": []}'),
-            settings=answer(MOUNTED),
+            nodes=command_output(NODES),
+            identities=command_output("[]"),
+            health=command_output('{"nodes": []}'),
+            settings=command_output(MOUNTED),
             **outputs,
         )
         by_pod = {"cilium-e1": agents, "clustermesh-apiserver-1": output}
-        mesh = make_mesh(make_cluster(EAST, collections, told=by_pod))
+        mesh = make_mesh(make_cluster(EAST, collections, exec_outputs=by_pod))
         mesh.fleet = replace(mesh.fleet, plan=PLAN)
         return mesh
 
@@ -125,15 +125,15 @@ def make_cached_mesh(make_mesh, make_cluster):
 
 
 def test_uses_kvstoremesh_endpoints(make_cached_mesh):
-    denied = answer(code=1, error="etcdserver: permission denied")
+    denied = command_output(code=1, error="etcdserver: permission denied")
     kvstore_outputs = {
-        "setup": answer(),
-        "read": answer("x => y"),
+        "setup": command_output(),
+        "read": command_output("x => y"),
         "write": denied,
-        "state": answer("{}"),
+        "state": command_output("{}"),
         "cache": denied,
         "config": denied,
-        "cleanup": answer(),
+        "cleanup": command_output(),
     }
     mesh = make_cached_mesh(kvstoremesh(report()), **{f"0.{name}": output for name, output in kvstore_outputs.items()})
     facts = observe_federation(mesh, NO_PROBES)
@@ -146,8 +146,8 @@ def test_uses_kvstoremesh_endpoints(make_cached_mesh):
         (None, "mesh-west", False),
     ]
     assert [(item.region, item.access, item.allowed) for item in facts.trials] == [
-        (WEST, Access.READ, True),
-        (WEST, Access.WRITE, False),
+        (WEST, AccessKind.READ, True),
+        (WEST, AccessKind.WRITE, False),
     ]
 
 
@@ -159,37 +159,39 @@ def test_unreachable_kvstoremesh_is_gap(make_cached_mesh):
     assert {"settings", "remotes", "trials"} <= set(gap.parts)
 
 
-def readers(mesh):
-    return observe_readers(mesh, read_settings(agent(), MOUNTED), {EAST: read_files(MOUNTED)})
+def kvstore_clients(mesh):
+    return observe_kvstore_clients(mesh, read_settings(agent(), MOUNTED), {EAST: read_files(MOUNTED)})
 
 
 def test_truncated_report_is_gap(make_cached_mesh):
-    (gap,) = readers(make_cached_mesh(kvstoremesh(report().splitlines()[0]))).gaps
+    (gap,) = kvstore_clients(make_cached_mesh(kvstoremesh(report().splitlines()[0]))).gaps
     assert "troubleshoot: unrecognized output" in gap.error
-    (gap,) = readers(make_cached_mesh(kvstoremesh("Found 0 cluster configurations"))).gaps
+    (gap,) = kvstore_clients(make_cached_mesh(kvstoremesh("Found 0 cluster configurations"))).gaps
     assert "does not report on mesh-west" in gap.error
 
 
 def test_detects_cache_in_external_etcd(make_cached_mesh):
     external = MOUNTED.replace("clustermesh-apiserver.kube-system.svc:2379", "etcd.example.org:2379")
     settings = read_settings(agent(), external)
-    (setting,) = observe_readers(make_cached_mesh(kvstoremesh(report())), settings, {}, {(EAST, "mesh-west")}).settings
+    (setting,) = observe_kvstore_clients(
+        make_cached_mesh(kvstoremesh(report())), settings, {}, {(EAST, "mesh-west")}
+    ).settings
     assert setting.fact.addresses == ADDRESSES
 
 
 def test_uses_resolved_addresses(make_cached_mesh):
     output = report(resolved="✅ Hostname resolved to: 203.0.113.7")
-    (setting,) = readers(make_cached_mesh(kvstoremesh(output), store_pod(aliases=[]))).settings
+    (setting,) = kvstore_clients(make_cached_mesh(kvstoremesh(output), apiserver_pod(aliases=[]))).settings
     assert setting.fact.addresses == (IPv4Address("203.0.113.7"),)
 
 
 def test_certificates_unavailable_to_agents(make_cached_mesh):
-    other = throwaway_credential("other").certificate
-    (setting,) = readers(make_cached_mesh(kvstoremesh(report(own=other, authority=other)))).settings
+    other = self_signed_credential("other").certificate
+    (setting,) = kvstore_clients(make_cached_mesh(kvstoremesh(report(client=other, ca=other)))).settings
     assert setting.fact.credentials == ("ca", "certificate", "key")
     assert (setting.file, setting.content) == ("", "")
     # Only the CA's serial number is known, so the result is unknown rather than invalid.
-    assert shown_certificate(WEST, setting, {"certificate": "AAAA"}).verified is None
+    assert verify_kvstore_certificate(WEST, setting, {"certificate": "AAAA"}).verified is None
 
 
 def test_temporary_etcd_config_is_removed(make_cached_mesh, make_cluster, tmp_path, monkeypatch):
@@ -197,9 +199,9 @@ def test_temporary_etcd_config_is_removed(make_cached_mesh, make_cluster, tmp_pa
     tool.write_text('#!/bin/sh\nfor last; do :; done\ncat "${last#etcd.config=}"\n')
     tool.chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
-    (setting,) = readers(make_cached_mesh(kvstoremesh(report()))).settings
-    commands = with_settings(setting, {"read": read_question(setting)})
-    config = json.loads(ask_agent(make_cluster(EAST), agent(), commands)["read"].text)
+    (setting,) = kvstore_clients(make_cached_mesh(kvstoremesh(report()))).settings
+    commands = with_config_file(setting, {"read": read_command(setting)})
+    config = json.loads(query_agent(make_cluster(EAST), agent(), commands)["read"].text)
     assert config["endpoints"] == [f"https://{address}:32380" for address in ADDRESSES]
     assert config["key-file"] == "/var/lib/cilium/clustermesh/common-etcd-client.key"
     assert not Path(setting.file).exists()

@@ -12,27 +12,39 @@ from types import SimpleNamespace
 import pytest
 
 from analysis.core.plan import Cni, Encapsulation
-from analysis.facts import Access, BalanceTrial, Credential, FibRoute, KnownNode, Link, PolicyEndpoint
+from analysis.facts import (
+    AccessKind,
+    CredentialKind,
+    FibRoute,
+    KnownNode,
+    LoadBalancingTrial,
+    NetworkDevice,
+    PolicyEndpoint,
+)
 from analysis.parsers.cilium import ListedService, parse_ipcache, parse_status
 from kube.errors import ExecFailed, PodGone
 from lab.topology import aws_calico
 from probes.observers import observe
 from probes.observers.cilium.addressing import read_blocks, read_pools
-from probes.observers.cilium.api import AgentPod, Answer, agent_on, agents_of, ask_agent, read_answers
+from probes.observers.cilium.api import AgentPod, CliOutput, find_agent, list_agents, query_agent, split_outputs
 from probes.observers.cilium.components import read_datapath
-from probes.observers.cilium.federation import lost_clusters, observe_federation
-from probes.observers.cilium.forwarding import forwarded, map_questions, read_tunnels
-from probes.observers.cilium.kvstore import read_trial, shown_certificate
+from probes.observers.cilium.federation import observe_federation, unsynced_clusters
+from probes.observers.cilium.forwarding import effective_routes, map_commands, read_tunnels
+from probes.observers.cilium.kvstore import classify_access, verify_kvstore_certificate
 from probes.observers.cilium.services import GLOBAL, global_services, observe_services
 from probes.observers.cilium.settings import read_settings
 from probes.observers.control_plane import global_service
-from probes.observers.control_plane.global_service import declare_service, try_service, withdraw_service
+from probes.observers.control_plane.global_service import (
+    create_global_service,
+    delete_global_service,
+    probe_global_service,
+)
 from probes.observers.policy.remote_endpoints import read_identities
-from probes.observers.tls.handshakes import throwaway_credential
+from probes.observers.tls.handshakes import self_signed_credential
 from probes.runtime import deploy
 from probes.runtime.probe_pods import ProbePod, ProbeSet
-from scenarios.control_plane_outage import knows_address
-from scenarios.global_service import SpanningService
+from scenarios.control_plane_outage import in_ipcache
+from scenarios.global_service import GlobalServiceScenario
 
 NO_PROBES = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())
 CONFIG = "/api/v1/namespaces/kube-system/configmaps/cilium-config"
@@ -56,11 +68,11 @@ def agent(node="e1", aliases=()):
     return AgentPod(EAST, node, cilium_pod(node, aliases))
 
 
-def answer(text="", code=0, error=""):
-    return Answer(code, text, error)
+def command_output(text="", code=0, error=""):
+    return CliOutput(code, text, error)
 
 
-def told(**outputs):
+def framed(**outputs):
     """Frame command outputs as a batched exec prints them."""
     return "".join(f"\x1e{name}\n{item.text}\n\x1e={item.exit_code} {item.error}\n" for name, item in outputs.items())
 
@@ -79,9 +91,11 @@ def cilium_mesh(make_mesh):
 
 
 def test_splits_batched_output():
-    outputs = read_answers(told(a=answer('{"x": 1}\n'), b=answer(code=1, error="Error: no\nsuch thing")))
+    outputs = split_outputs(
+        framed(a=command_output('{"x": 1}\n'), b=command_output(code=1, error="Error: no\nsuch thing"))
+    )
     assert json.loads(outputs["a"].text) == {"x": 1}
-    assert (outputs["b"].exit_code, outputs["b"].words) == (1, "Error: no such thing")
+    assert (outputs["b"].exit_code, outputs["b"].summary) == (1, "Error: no such thing")
 
 
 # --- addressing -------------------------------------------------------------------------------------------------------
@@ -139,11 +153,13 @@ def test_missing_pool_reports_ipam_mode(cilium_mesh, make_cluster):
 # --- forwarding -------------------------------------------------------------------------------------------------------
 
 
-def maps(tunnels='{"192.168.64.0": ["10.1.1.10:0"]}', ipcache="{}", gone=False):
+def maps(tunnels='{"192.168.64.0": ["10.1.1.10:0"]}', ipcache="{}", no_tunnel_map=False):
     return {
-        "nodes": answer(NODES),
-        "tunnels": answer(code=1, error='unknown command "tunnel list"') if gone else answer(tunnels),
-        "ipcache": answer(ipcache),
+        "nodes": command_output(NODES),
+        "tunnels": command_output(code=1, error='unknown command "tunnel list"')
+        if no_tunnel_map
+        else command_output(tunnels),
+        "ipcache": command_output(ipcache),
     }
 
 
@@ -157,16 +173,16 @@ def test_tunnel_map_uses_node_prefix_lengths():
 
 def test_falls_back_to_ipcache():
     ipcache = json.dumps({"192.168.64.0/26": entry("10.1.1.10"), "192.168.64.9/32": entry("10.1.1.10", 131912)})
-    assert read_tunnels(PLAN, maps(ipcache=ipcache, gone=True)) == {
+    assert read_tunnels(PLAN, maps(ipcache=ipcache, no_tunnel_map=True)) == {
         IPv4Network("192.168.64.0/26"): IPv4Address("10.1.1.10")
     }
 
 
 def test_removed_tunnel_command_is_not_an_error():
     usage = "Error: unknown shorthand flag: 'o' in -o\nUsage:\n  cilium-dbg bpf [command]\n" + 400 * " "
-    assert read_tunnels(PLAN, maps() | {"tunnels": answer(code=1, error=usage)}) == {}
+    assert read_tunnels(PLAN, maps() | {"tunnels": command_output(code=1, error=usage)}) == {}
     with pytest.raises(ExecFailed, match="not reachable"):
-        read_tunnels(PLAN, maps() | {"tunnels": answer(code=1, error="Error: the agent is not reachable")})
+        read_tunnels(PLAN, maps() | {"tunnels": command_output(code=1, error="Error: the agent is not reachable")})
 
 
 def test_ipcache_override_becomes_host_route():
@@ -193,14 +209,14 @@ def test_bpf_maps_replace_kernel_routes():
         kernel_route("192.168.64.128/26", "10.0.1.1", "eth0"),
     ]
     tunnels = {IPv4Network("192.168.64.0/26"): IPv4Address("10.1.1.10")}
-    routes = {str(route.prefix): route for route in forwarded(PLAN, agent(), kernel, tunnels)}
+    routes = {str(route.prefix): route for route in effective_routes(PLAN, agent(), kernel, tunnels)}
     assert set(routes) == {"192.168.0.0/26", "192.168.64.0/26", "192.168.64.128/26"}
     assert routes["192.168.64.0/26"].gateways == ((IPv4Address("10.1.1.10"), "cilium_vxlan"),)
     assert routes["192.168.64.0/26"].tunnel_endpoints == (IPv4Address("10.1.1.10"),)
 
 
 def test_unreadable_maps_are_gap(cilium_mesh, make_cluster):
-    cluster = make_cluster(EAST, {"/api/v1/pods": [cilium_pod()]}, told={"cilium-e1": PodGone("pod deleted")})
+    cluster = make_cluster(EAST, {"/api/v1/pods": [cilium_pod()]}, exec_outputs={"cilium-e1": PodGone("pod deleted")})
     facts = observe("forwarding", cilium_mesh(cluster), NO_PROBES)
     assert facts.routes == ()
     assert ("node e1: tunnel map", "pod deleted") in [(gap.subject, gap.error) for gap in facts.gaps]
@@ -225,7 +241,9 @@ def test_reports_configured_and_running_identity(cilium_mesh, make_cluster):
             "data": {"Corefile": ".:53 {\n forward . 10.9.9.9\n}\n"},
         },
     }
-    cluster = make_cluster(EAST, collections, told={"cilium-e1": told(status=answer(json.dumps(STATUS)))})
+    cluster = make_cluster(
+        EAST, collections, exec_outputs={"cilium-e1": framed(status=command_output(json.dumps(STATUS)))}
+    )
     facts = observe("configuration", cilium_mesh(cluster), NO_PROBES)
     assert [(item.cluster_id, item.cluster_name) for item in facts.identities] == [(1, "mesh-east"), (2, "mesh-east")]
     (forward,) = facts.dns_forwards
@@ -234,9 +252,11 @@ def test_reports_configured_and_running_identity(cilium_mesh, make_cluster):
 
 def test_falls_back_to_next_agent(cilium_mesh, make_cluster):
     collections = {CONFIG: {"data": {"cluster-id": "1"}}, "/api/v1/pods": [cilium_pod("e1"), cilium_pod("e2")]}
-    healthy = told(status=answer(json.dumps(STATUS)))
+    healthy = framed(status=command_output(json.dumps(STATUS)))
     for others, ids in ((healthy, [1, 2]), (PodGone("pod deleted"), [])):
-        cluster = make_cluster(EAST, collections, told={"cilium-e1": PodGone("pod deleted"), "cilium-e2": others})
+        cluster = make_cluster(
+            EAST, collections, exec_outputs={"cilium-e1": PodGone("pod deleted"), "cilium-e2": others}
+        )
         facts = observe("configuration", cilium_mesh(cluster), NO_PROBES)
         assert [item.cluster_id for item in facts.identities] == ids
 
@@ -257,17 +277,19 @@ def test_missing_workload_and_unhealthy_agent(cilium_mesh, make_cluster):
         f"{apps}/deployments/clustermesh-apiserver": {"metadata": {"name": "clustermesh-apiserver"}, **deployment},
     }
     failure = STATUS | {"cilium": {"state": "Failure", "msg": "Kubernetes service is not ready"}}
-    cluster = make_cluster(EAST, collections, told={"cilium-e1": told(status=answer(json.dumps(failure)))})
+    cluster = make_cluster(
+        EAST, collections, exec_outputs={"cilium-e1": framed(status=command_output(json.dumps(failure)))}
+    )
     facts = {item.name: item for item in observe("components", cilium_mesh(cluster), NO_PROBES).components}
-    assert (facts["cilium"].healthy, facts["cilium"].wanted) == (False, 0)
-    assert (facts["clustermesh-apiserver"].wanted, facts["clustermesh-apiserver"].ready) == (2, 1)
+    assert (facts["cilium"].healthy, facts["cilium"].desired) == (False, 0)
+    assert (facts["clustermesh-apiserver"].desired, facts["clustermesh-apiserver"].ready) == (2, 1)
     assert facts["clustermesh-apiserver"].version == "v1.16.5"
     assert (facts["cilium-agent on e1"].healthy, facts["cilium-agent on e1"].version) == (False, "1.16.5")
 
 
 def test_reads_datapath():
     def link(name, kind="", up=True, **fields):
-        return Link(EAST, "e1", name, kind, 1500, up, **fields)
+        return NetworkDevice(EAST, "e1", name, kind, 1500, up, **fields)
 
     tunnel = link("cilium_vxlan", "vxlan", port=8473, vni=0)
     links = [tunnel, link("cni0"), link("tunl0", "ipip", up=False), link("eth0")]
@@ -294,7 +316,7 @@ def settings_files(ca):
 
 
 def test_reads_endpoint_and_credentials():
-    (setting,) = read_settings(agent(aliases=ALIASES), settings_files(throwaway_credential("ca").certificate))
+    (setting,) = read_settings(agent(aliases=ALIASES), settings_files(self_signed_credential("ca").certificate))
     fact = setting.fact
     assert (fact.remote, fact.host, fact.port) == ("mesh-west", "mesh-west.mesh.cilium.io", 32380)
     assert fact.addresses == (IPv4Address("10.1.1.10"),)
@@ -303,15 +325,15 @@ def test_reads_endpoint_and_credentials():
 
 
 def test_verifies_kvstore_certificate():
-    server, other = throwaway_credential("mesh-west.mesh.cilium.io"), throwaway_credential("other")
+    server, other = self_signed_credential("mesh-west.mesh.cilium.io"), self_signed_credential("other")
     handshake = {"certificate": base64.b64encode(der(server.certificate)).decode()}
     (trusting,) = read_settings(agent(aliases=ALIASES), settings_files(server.certificate))
     (distrusting,) = read_settings(agent(aliases=ALIASES), settings_files(other.certificate))
-    assert shown_certificate(WEST, trusting, handshake).verified is True
-    assert "not signed by any of 1 trusted CAs" in shown_certificate(WEST, distrusting, handshake).problem
+    assert verify_kvstore_certificate(WEST, trusting, handshake).verified is True
+    assert "not signed by any of 1 trusted CAs" in verify_kvstore_certificate(WEST, distrusting, handshake).problem
     untrusted = {"certificate": base64.b64encode(der(other.certificate)).decode()}
-    assert "not valid for mesh-west.mesh.cilium.io" in shown_certificate(WEST, trusting, untrusted).problem
-    assert shown_certificate(WEST, trusting, {"detail": "hung up"}).verified is None
+    assert "not valid for mesh-west.mesh.cilium.io" in verify_kvstore_certificate(WEST, trusting, untrusted).problem
+    assert verify_kvstore_certificate(WEST, trusting, {"detail": "hung up"}).verified is None
 
 
 @pytest.mark.parametrize(
@@ -320,18 +342,18 @@ def test_verifies_kvstore_certificate():
 def test_unsynced_clusters(make_cluster, clusters, lost):
     kinds = dict.fromkeys(("nodes", "endpoints", "identities", "services"), "synced" in clusters)
     west = {"name": "mesh-west", "connected": True, "ready": "ready" in clusters, "synced": kinds}
-    status = answer(json.dumps(STATUS | {"cluster-mesh": {"clusters": [west]}}))
-    cluster = make_cluster(EAST, {"/api/v1/pods": [cilium_pod()]}, told={"cilium-e1": told(status=status)})
-    assert lost_clusters(cluster, ProbePod(EAST, "e1", "meshproof", "probe", on_host=True)) == lost
+    status = command_output(json.dumps(STATUS | {"cluster-mesh": {"clusters": [west]}}))
+    cluster = make_cluster(EAST, {"/api/v1/pods": [cilium_pod()]}, exec_outputs={"cilium-e1": framed(status=status)})
+    assert unsynced_clusters(cluster, ProbePod(EAST, "e1", "meshproof", "probe", on_host=True)) == lost
 
 
 def test_finds_agent_by_field_selector(make_cluster):
     """Listing all agents for each node would be quadratic."""
     cluster = make_cluster(EAST, {"/api/v1/pods": [cilium_pod("e1"), cilium_pod("e2")]})
-    assert [result.node for result in agents_of(cluster, "e2")] == ["e2"]
-    assert agent_on(cluster, "e2").pod["metadata"]["name"] == "cilium-e2"
+    assert [result.node for result in list_agents(cluster, "e2")] == ["e2"]
+    assert find_agent(cluster, "e2").pod["metadata"]["name"] == "cilium-e2"
     with pytest.raises(PodGone, match="no running cilium pod on node e3"):
-        agent_on(cluster, "e3")
+        find_agent(cluster, "e3")
 
 
 IPCACHE = """
@@ -363,19 +385,19 @@ def run_in_shell(make_cluster, tmp_path, monkeypatch):
 
 
 def test_ipcache_lookup(run_in_shell):
-    assert run_in_shell(knows_address(IPv4Address("10.1.2.3"))) == (True, "")
-    assert run_in_shell(knows_address(IPv4Address("10.2.0.9")))[0]
-    assert not run_in_shell(knows_address(IPv4Address("10.1.2.0")))[0]
-    assert not run_in_shell(knows_address(IPv4Address("10.2.0.0")))[0], "that is a block"
+    assert run_in_shell(in_ipcache(IPv4Address("10.1.2.3"))) == (True, "")
+    assert run_in_shell(in_ipcache(IPv4Address("10.2.0.9")))[0]
+    assert not run_in_shell(in_ipcache(IPv4Address("10.1.2.0")))[0]
+    assert not run_in_shell(in_ipcache(IPv4Address("10.2.0.0")))[0], "that is a block"
     with pytest.raises(ExecFailed, match="no agent"):
-        run_in_shell(knows_address(IPv4Address("10.1.2.3")), fail=True)
+        run_in_shell(in_ipcache(IPv4Address("10.1.2.3")), fail=True)
 
 
 def test_ipcache_sampled_per_block_and_endpoint(run_in_shell):
     """The total output must not grow as nodes times pods."""
 
     def run(cluster, observer):
-        outputs = ask_agent(cluster, agent_on(cluster, observer.node), {"ipcache": map_questions(PLAN)["ipcache"]})
+        outputs = query_agent(cluster, find_agent(cluster, observer.node), {"ipcache": map_commands(PLAN)["ipcache"]})
         return [str(entry.prefix) for entry in outputs["ipcache"].read(parse_ipcache)]
 
     blocks_of_64 = ["10.1.2.3/32", "10.2.0.0/24", "10.2.0.9/32", "10.2.0.11/32", "10.2.0.73/32"]
@@ -387,13 +409,13 @@ def test_ipcache_filtered_to_database_pods(cilium_mesh, make_cluster):
 
     def respond(command):
         scripts.append(command[-1])
-        return told(ipcache=answer(IPCACHE), status=answer(json.dumps(STATUS)))
+        return framed(ipcache=command_output(IPCACHE), status=command_output(json.dumps(STATUS)))
 
     pods = [
         PolicyEndpoint(region, region, f"cockroachdb-{number}", "n", IPv4Address(address), False, ())
         for number, (region, address) in enumerate([(EAST, "10.1.2.3"), (WEST, "10.2.0.9"), (WEST, "10.2.0.99")])
     ]
-    cluster = make_cluster(EAST, {"/api/v1/pods": [cilium_pod()]}, told={"cilium-e1": respond})
+    cluster = make_cluster(EAST, {"/api/v1/pods": [cilium_pod()]}, exec_outputs={"cilium-e1": respond})
     (known,) = read_identities(cilium_mesh(cluster), pods).remotes
     assert (known.node, known.remote, known.networks) == ("e1", WEST, (IPv4Network("10.2.0.9/32"),))
     assert all(f" {pod.address}/32 " in scripts[0] for pod in pods)
@@ -406,30 +428,30 @@ def der(pem):
 @pytest.mark.parametrize(
     ("output", "allowed"),
     [
-        (answer("key => value"), True),
-        (answer(code=1, error="Error: key cilium/x is not found"), True),
-        (answer(code=1, error="Unable to set key: etcdserver: permission denied"), False),
-        (answer(code=1, error="Unable to setup kvstore: connection refused"), None),
+        (command_output("key => value"), True),
+        (command_output(code=1, error="Error: key cilium/x is not found"), True),
+        (command_output(code=1, error="Unable to set key: etcdserver: permission denied"), False),
+        (command_output(code=1, error="Unable to setup kvstore: connection refused"), None),
     ],
 )
 def test_classifies_kvstore_errors(output, allowed):
-    assert read_trial(output)[0] is allowed
+    assert classify_access(output)[0] is allowed
 
 
 def test_kvstore_access_with_agent_credentials(cilium_mesh, make_cluster):
     west = {"name": "mesh-west", "connected": True, "ready": True, "config": {"retrieved": True, "cluster-id": 2}}
     entries = {"cilium/state/nodes/v1/mesh-west/w1": {"Data": ""}}
-    denied = answer(code=1, error="etcdserver: permission denied")
-    outputs = told(
-        status=answer(json.dumps(STATUS | {"cluster-mesh": {"clusters": [west]}})),
-        nodes=answer(NODES),
-        identities=answer('[{"id": 131900, "labels": ["k8s:io.cilium.k8s.policy.cluster=mesh-west"]}]'),
-        health=answer(code=1, error="no daemon"),
-        settings=answer(settings_files(throwaway_credential("ca").certificate)),
+    denied = command_output(code=1, error="etcdserver: permission denied")
+    outputs = framed(
+        status=command_output(json.dumps(STATUS | {"cluster-mesh": {"clusters": [west]}})),
+        nodes=command_output(NODES),
+        identities=command_output('[{"id": 131900, "labels": ["k8s:io.cilium.k8s.policy.cluster=mesh-west"]}]'),
+        health=command_output(code=1, error="no daemon"),
+        settings=command_output(settings_files(self_signed_credential("ca").certificate)),
         **{
-            "0.read": answer("x => y"),
+            "0.read": command_output("x => y"),
             "0.write": denied,
-            "0.state": answer(json.dumps(entries)),
+            "0.state": command_output(json.dumps(entries)),
             "0.cache": denied,
             "0.config": denied,
         },
@@ -442,18 +464,18 @@ def test_kvstore_access_with_agent_credentials(cilium_mesh, make_cluster):
         ),
     )
     collections = {"/api/v1/pods": [cilium_pod(aliases=ALIASES)], "/api/v1/services": []}
-    mesh = cilium_mesh(make_cluster(EAST, collections, told={"cilium-e1": outputs}))
+    mesh = cilium_mesh(make_cluster(EAST, collections, exec_outputs={"cilium-e1": outputs}))
     mesh.fleet = replace(mesh.fleet, plan=plan)
     facts = observe_federation(mesh, NO_PROBES)
     (remote,) = facts.remotes
     assert (remote.remote, remote.ready, remote.synced, remote.cluster_id) == ("mesh-west", True, False, 2)
     assert [(item.region, item.tried_from, item.credential, item.access, item.allowed) for item in facts.trials] == [
-        (WEST, EAST, Credential.REMOTE, Access.READ, True),
-        (WEST, EAST, Credential.REMOTE, Access.WRITE, False),
+        (WEST, EAST, CredentialKind.REMOTE, AccessKind.READ, True),
+        (WEST, EAST, CredentialKind.REMOTE, AccessKind.WRITE, False),
     ]
     (content,) = facts.contents
     assert (content.region, content.owner, content.kind, content.entries) == (WEST, "mesh-west", "nodes", 1)
-    assert [(item.cluster, item.identities, item.foreign_numbers) for item in facts.identities] == [("mesh-west", 1, 0)]
+    assert [(item.cluster, item.identities, item.out_of_range) for item in facts.identities] == [("mesh-west", 1, 0)]
     assert [gap.subject for gap in facts.gaps] == ["node e1: node health", "connections from its nodes"]
     assert facts.balance == ()
 
@@ -477,9 +499,9 @@ def test_counts_backends_by_cluster():
 def test_cache_ttl(cilium_mesh, make_cluster, settings, keeps):
     declared = {"namespace": "app", "name": "echo", "annotations": {"service.cilium.io/global": "true"}}
     collections = {"/api/v1/services": [{"metadata": declared}], CONFIG: {"data": settings}}
-    cluster = make_cluster(EAST, collections, told={"cilium-e1": told(services=answer("[]"))})
+    cluster = make_cluster(EAST, collections, exec_outputs={"cilium-e1": framed(services=command_output("[]"))})
     (service,), gaps = observe_services(cilium_mesh(cluster), {EAST: agent()}, ())
-    assert (service.keeps_lost, gaps) == (keeps, [])
+    assert (service.keeps_stale_backends, gaps) == (keeps, [])
 
 
 @pytest.fixture
@@ -489,7 +511,7 @@ def probe_cluster(make_cluster):
     address = IPv4Address("127.2.1.1")
     name = f"probe-{secrets.token_hex(4)}"
     pod = ProbePod(EAST, "e1", "meshproof", name, on_host=False, address=address)
-    pod = deploy._start_listeners(cluster, pod=pod, life=timedelta(seconds=30)).pod
+    pod = deploy._start_listeners(cluster, pod=pod, ttl=timedelta(seconds=30)).pod
     metadata = {
         "name": name,
         "namespace": "meshproof",
@@ -505,7 +527,7 @@ def probe_cluster(make_cluster):
 def test_counts_connections_by_region(cilium_mesh, probe_cluster):
     cluster, pod = probe_cluster
     mesh, probe_set = cilium_mesh(cluster), replace(NO_PROBES, pods=(pod,))
-    service = declare_service(mesh, probe_set, GLOBAL)
+    service = create_global_service(mesh, probe_set, GLOBAL)
     ((_, created),) = cluster.created
     assert created["metadata"]["annotations"]["service.cilium.io/global"] == "true"
     assert created["metadata"]["ownerReferences"][0]["name"] == pod.name
@@ -515,44 +537,44 @@ def test_counts_connections_by_region(cilium_mesh, probe_cluster):
     flags = {"namespace": "meshproof", "name": created["metadata"]["name"]}
     known = [{"spec": {"flags": flags, "backend-addresses": [{"ip": str(pod.address)}]}}]
     cluster.collections["/api/v1/pods"] = [cilium_pod()]
-    cluster.told["cilium-e1"] = told(services=answer(json.dumps(known)))
-    assert try_service(mesh, probe_set, service, [pod], ()) == (
-        [BalanceTrial(EAST, "e1", known=(EAST,), direct=(EAST,), answers=((EAST, 1),))],
+    cluster.exec_outputs["cilium-e1"] = framed(services=command_output(json.dumps(known)))
+    assert probe_global_service(mesh, probe_set, service, [pod], ()) == (
+        [LoadBalancingTrial(EAST, "e1", known=(EAST,), direct=(EAST,), served_by=((EAST, 1),))],
         [],
     )
-    withdraw_service(mesh, service)
+    delete_global_service(mesh, service)
     assert cluster.deleted == [f"/api/v1/namespaces/meshproof/services/{created['metadata']['name']}"]
 
 
 def test_resamples_until_datapath_is_ready(cilium_mesh, probe_cluster, monkeypatch):
     cluster, pod = probe_cluster
     mesh, probe_set = cilium_mesh(cluster), replace(NO_PROBES, pods=(pod,))
-    service = declare_service(mesh, probe_set, GLOBAL)
+    service = create_global_service(mesh, probe_set, GLOBAL)
     flags = {"namespace": "meshproof", "name": service.objects[EAST][0]["metadata"]["name"]}
     known = [{"spec": {"flags": flags, "backend-addresses": [{"ip": str(pod.address)}]}}]
     cluster.collections["/api/v1/pods"] = [cilium_pod()]
-    cluster.told["cilium-e1"] = told(services=answer(json.dumps(known)))
-    early, later = (BalanceTrial(EAST, "e1", (EAST,), (EAST,), outputs) for outputs in ((), ((EAST, 1),)))
+    cluster.exec_outputs["cilium-e1"] = framed(services=command_output(json.dumps(known)))
+    early, later = (LoadBalancingTrial(EAST, "e1", (EAST,), (EAST,), outputs) for outputs in ((), ((EAST, 1),)))
     samples = iter((early, later))
-    monkeypatch.setattr(global_service, "IN_FORCE_WITHIN", timedelta(0))  # expires during the first sample
+    monkeypatch.setattr(global_service, "DATAPATH_TIMEOUT", timedelta(0))  # expires during the first sample
     monkeypatch.setattr(global_service, "_connect", lambda *_: next(samples))
-    assert try_service(mesh, probe_set, service, [pod], ()) == ([later], [])
+    assert probe_global_service(mesh, probe_set, service, [pod], ()) == ([later], [])
 
 
 def test_scenario_detects_backend_and_failures(cilium_mesh, probe_cluster):
     cluster, pod = probe_cluster
     churn = SimpleNamespace(run="run-churn-1", standing=lambda **_where: ())
-    service = SpanningService(cilium_mesh(cluster), replace(NO_PROBES, pods=(pod,)), churn)
-    assert service.is_declared(EAST)
+    service = GlobalServiceScenario(cilium_mesh(cluster), replace(NO_PROBES, pods=(pod,)), churn)
+    assert service.create(EAST)
     ((_, created),) = cluster.created
     assert created["spec"]["selector"][deploy.RUN] == churn.run
 
     flags = {"namespace": "meshproof", "name": created["metadata"]["name"]}
     known = [{"spec": {"flags": flags, "backend-addresses": [{"ip": str(pod.address)}]}}]
     cluster.collections["/api/v1/pods"] = [cilium_pod()]
-    cluster.told["cilium-e1"] = told(services=answer(json.dumps(known)))
-    assert service.has_behind(pod)(cluster, pod)[0]
-    assert not service.has_behind(replace(pod, address=IPv4Address("127.2.1.2")))(cluster, pod)[0]
+    cluster.exec_outputs["cilium-e1"] = framed(services=command_output(json.dumps(known)))
+    assert service.has_backend(pod)(cluster, pod)[0]
+    assert not service.has_backend(replace(pod, address=IPv4Address("127.2.1.2")))(cluster, pod)[0]
 
     (served,) = service._service.objects[EAST]
     served["spec"]["clusterIP"], served["spec"]["ports"][0]["port"] = str(pod.address), pod.tcp_port

@@ -7,18 +7,18 @@ from types import SimpleNamespace
 
 import pytest
 
-from analysis.facts import COCKROACHDB, DatabaseMember, Gap, Networks, ProbeProtocol, Purpose
+from analysis.facts import COCKROACHDB, CloudNetworks, DatabasePodDns, Gap, ProbeProtocol, QueryPurpose
 from kube.errors import ApiError
 from lab import database
 from lab.boot import seed
 from lab.topology import aws_calico, azure_cilium
 from probes.observers.dns.resolution import (
-    ask_patiently,
+    build_queries,
     join_list,
     list_dns,
     outside_targets,
-    questions_of,
-    read_complaints,
+    parse_log_errors,
+    query_with_retry,
     read_frontends,
     read_member,
     read_service,
@@ -33,14 +33,14 @@ REFUSED = ["[INFO] Reloading", "[ERROR] Restart failed: Corefile:12 - Error duri
     [([], 0), (RELOADED, 0), (REFUSED, 1), (REFUSED * 2, 1), ([*REFUSED, *RELOADED], 0), ([*RELOADED, *REFUSED], 1)],
 )
 def test_successful_reload_clears_log_errors(lines, error_count):
-    assert len(read_complaints(lines)) == error_count
+    assert len(parse_log_errors(lines)) == error_count
 
 
 def test_loop_is_log_error():
-    assert read_complaints(["[FATAL] plugin/loop: Loop (127.0.0.1:53 -> :53) detected for zone ."])
+    assert parse_log_errors(["[FATAL] plugin/loop: Loop (127.0.0.1:53 -> :53) detected for zone ."])
 
 
-MEMBER = DatabaseMember("eastus", "cockroachdb-0", "eastus", IPv4Address("10.10.0.7"), ready=True)
+MEMBER = DatabasePodDns("eastus", "cockroachdb-0", "eastus", IPv4Address("10.10.0.7"), ready=True)
 SCRIPT_OUTPUT = """\
 cockroachdb-0.cockroachdb.eastus.svc.cluster.local
 search eastus.svc.cluster.local svc.cluster.local cluster.local
@@ -73,7 +73,7 @@ def cilium():
     return azure_cilium("demo", engine=COCKROACHDB)
 
 
-class Api:
+class FakeDnsCluster:
     """A fake cluster that serves the lab's initial objects."""
 
     log = recent_log = ""
@@ -101,7 +101,7 @@ class Api:
 def test_lists_dns_objects(topology):
     lab = topology("demo", engine=COCKROACHDB)
     region = lab.regions[0]
-    listed = list_dns(Api(lab, region), lab.plan)
+    listed = list_dns(FakeDnsCluster(lab, region), lab.plan)
     assert listed.configuration.files[0][0] == "coredns/Corefile"
     assert len(listed.servers) == 2
     assert [member.pod for member in listed.members] == ["cockroachdb-0", "cockroachdb-1", "cockroachdb-2"]
@@ -114,7 +114,7 @@ def test_lists_dns_objects(topology):
 
 
 def test_parse_failure_counts_only_while_recent(cilium):
-    api = Api(cilium, cilium.regions[0])
+    api = FakeDnsCluster(cilium, cilium.regions[0])
     api.log = api.recent_log = "[WARNING] plugin/reload: Corefile parse failed: Corefile:9 - Unexpected EOF\n"
     assert all(server.errors for server in list_dns(api, cilium.plan).servers)
     api.recent_log = "[INFO] 10.0.0.1:5 - 7 NOERROR\n"
@@ -122,7 +122,7 @@ def test_parse_failure_counts_only_while_recent(cilium):
 
 
 def test_detects_k3s_ownership(cilium):
-    api = Api(cilium, cilium.regions[0])
+    api = FakeDnsCluster(cilium, cilium.regions[0])
     assert list_dns(api, cilium.plan).configuration.reconciler == ""
     config_map = api.get("/api/v1/namespaces/kube-system/configmaps/coredns")
     config_map["metadata"]["annotations"] = {"objectset.rio.cattle.io/owner-gvk": "k3s.cattle.io/v1, Kind=Addon"}
@@ -131,22 +131,22 @@ def test_detects_k3s_ownership(cilium):
 
 def test_node_port_frontends(cilium):
     region = cilium.regions[0]
-    frontends = [e for e in list_dns(Api(cilium, region), cilium.plan).frontends if not e.internal]
+    frontends = [e for e in list_dns(FakeDnsCluster(cilium, region), cilium.plan).frontends if not e.internal]
     assert {frontend.address for frontend in frontends} == {node.address for node in region.nodes}
     assert {frontend.port for frontend in frontends} == {region.dns_port}
     assert {frontend.protocol for frontend in frontends} == {ProbeProtocol.UDP, ProbeProtocol.TCP}
 
 
 def test_ignores_unrelated_services(cilium):
-    services = Api(cilium, cilium.regions[0]).items("/api/v1/services")
+    services = FakeDnsCluster(cilium, cilium.regions[0]).items("/api/v1/services")
     others = [each for each in services if not each["metadata"]["name"].startswith("kube-dns")]
     assert others
     assert not list(read_frontends("eastus", others, [], {}))
 
 
-def behind_a_balancer(lab, **ingress):
+def list_with_load_balancer(lab, **ingress):
     """List a cluster whose DNS is exposed through a load balancer."""
-    api = Api(lab, lab.regions[0])
+    api = FakeDnsCluster(lab, lab.regions[0])
     (service,) = [each for each in api.items("/api/v1/services") if each["metadata"]["name"] == "kube-dns-lb"]
     service["status"] = {"loadBalancer": {"ingress": [ingress]}}
     return list_dns(api, lab.plan)
@@ -154,7 +154,7 @@ def behind_a_balancer(lab, **ingress):
 
 @pytest.mark.parametrize("ingress", [{"ip": "127.0.0.1"}, {"hostname": "localhost"}])
 def test_load_balancer_frontends(cilium, ingress):
-    listed = behind_a_balancer(cilium, **ingress)
+    listed = list_with_load_balancer(cilium, **ingress)
     (frontends,) = {(str(e.address), e.port) for e in listed.frontends if e.balancer}
     assert frontends == ("127.0.0.1", 53)
     assert not listed.gaps
@@ -165,7 +165,7 @@ def test_unresolved_load_balancer_is_gap(cilium, monkeypatch):
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
     monkeypatch.setattr(socket, "getaddrinfo", refuse)
-    listed = behind_a_balancer(cilium, hostname="dns.elb.example")
+    listed = list_with_load_balancer(cilium, hostname="dns.elb.example")
     (gap,) = listed.gaps
     assert (gap.region, gap.parts) == (cilium.regions[0].name, ("frontends",))
     assert "dns.elb.example" in gap.error
@@ -185,17 +185,17 @@ def test_the_headless_service_publishes_unready_pods(cilium):
 
 
 def test_queries_cover_all_names_and_upstreams(cilium):
-    listed = {region.name: list_dns(Api(cilium, region), cilium.plan) for region in cilium.regions}
-    queries = list(questions_of(cilium.plan, "eastus", listed, databases=True))
+    listed = {region.name: list_dns(FakeDnsCluster(cilium, region), cilium.plan) for region in cilium.regions}
+    queries = list(build_queries(cilium.plan, "eastus", listed, databases=True))
     for protocol in ProbeProtocol.UDP, ProbeProtocol.TCP:
         names = [each.name for each in queries if each.protocol is protocol and "database" in each.purpose.value]
         assert len(names) == len(set(names)) == 3 * (3 + 3)
         assert "cockroachdb-public.westus.svc.cluster.local" in names
     targets = {(query.server, query.port) for query in queries if query.direct}
     assert targets == {(node.address, r.dns_port) for r in cilium.regions[1:] for node in r.nodes}
-    absent = [query.name for query in queries if query.purpose is Purpose.ABSENT and not query.direct]
+    absent = [query.name for query in queries if query.purpose is QueryPurpose.ABSENT and not query.direct]
     assert len(absent) == len(set(absent)) == 4
-    without = list(questions_of(cilium.plan, "eastus", listed, databases=False))
+    without = list(build_queries(cilium.plan, "eastus", listed, databases=False))
     assert not any(query.purpose.value.startswith("database") for query in without)
 
 
@@ -205,22 +205,22 @@ def test_queries_cover_all_names_and_upstreams(cilium):
     ids=["in-time", "late", "failed", "timeout"],
 )
 def test_retries_late_or_failed_query_with_new_name(cilium, first_result, retried):
-    listed = {region.name: list_dns(Api(cilium, region), cilium.plan) for region in cilium.regions}
+    listed = {region.name: list_dns(FakeDnsCluster(cilium, region), cilium.plan) for region in cilium.regions}
     names = []
 
     def send(queries):
         code, seconds = ("NXDOMAIN", 0.1) if names else first_result
-        names.extend(query.name for query in queries if query.purpose is Purpose.ABSENT)
+        names.extend(query.name for query in queries if query.purpose is QueryPurpose.ABSENT)
         return [SimpleNamespace(code=code, seconds=seconds) for _ in queries]
 
-    responses = ask_patiently(send, lambda: list(questions_of(cilium.plan, "eastus", listed, databases=False)), 1.0)
+    responses = query_with_retry(send, lambda: list(build_queries(cilium.plan, "eastus", listed, databases=False)), 1.0)
     assert (responses[-1].code, responses[-1].seconds) == (("NXDOMAIN", 0.1) if retried else first_result)
     assert len(set(names)) == (12 if retried else 6)
 
 
 def test_public_addresses_fall_back_to_node_objects(cilium):
-    east, west, north = (list_dns(Api(cilium, region), cilium.plan) for region in cilium.regions)
-    networks = Networks((), gaps=tuple(Gap(region.name, "network", "attach") for region in cilium.regions))
+    east, west, north = (list_dns(FakeDnsCluster(cilium, region), cilium.plan) for region in cilium.regions)
+    networks = CloudNetworks((), gaps=tuple(Gap(region.name, "network", "attach") for region in cilium.regions))
     public = IPv4Address("198.51.100.7")
     first, *others = east.nodes
     east = replace(east, nodes=(replace(first, external_ip=public), *others))

@@ -3,9 +3,17 @@
 import pytest
 
 from analysis.core.plan import DatabasePlan
-from analysis.facts import Binding, DatabasePod, DisruptionBudget, NodeRoom, StatefulSet, Subject, VolumeClaim
+from analysis.facts import (
+    BindingSubject,
+    DatabasePod,
+    DisruptionBudget,
+    NodeCapacity,
+    RoleBinding,
+    StatefulSet,
+    VolumeClaim,
+)
 from kube.errors import ApiError
-from probes.observers.formation.capacity import read_rooms
+from probes.observers.formation.capacity import read_node_capacities
 from probes.observers.formation.workloads import (
     observe_database_workloads,
     read_bindings,
@@ -113,7 +121,7 @@ def test_reads_stateful_set_and_service_account(cluster):
             A,
             A,
             "cockroachdb",
-            wanted=2,
+            replicas=2,
             ready=1,
             image="img:v1",
             command=("/bin/bash", "-ecx", "exec start"),
@@ -168,8 +176,8 @@ def test_reads_capacity_of_eligible_nodes(cluster):
         node("cordoned", labels=ssd, unschedulable=True),
         node("another", labels=ssd, taints=[{"key": "dedicated", "value": "web", "effect": "NoExecute"}]),
     ]
-    capacities = read_rooms(cluster(pods=[member, init, completed, limited], nodes=nodes), PLAN)
-    assert capacities == (NodeRoom(A, "n1", 4000, 16 * GIB, 1100, GIB), NodeRoom(A, "n2", 4000, 16 * GIB))
+    capacities = read_node_capacities(cluster(pods=[member, init, completed, limited], nodes=nodes), PLAN)
+    assert capacities == (NodeCapacity(A, "n1", 4000, 16 * GIB, 1100, GIB), NodeCapacity(A, "n2", 4000, 16 * GIB))
 
 
 def test_reads_member_claims(cluster):
@@ -228,8 +236,8 @@ def test_filters_cluster_role_bindings_by_account_name(cluster):
         PLAN,
     )
     assert facts.bindings == (
-        Binding(A, A, "local", "role", (Subject("User", "", "cockroachdb"),)),
-        Binding(A, "", "everywhere", "role", (Subject("ServiceAccount", "default", "cockroachdb"),)),
+        RoleBinding(A, A, "local", "role", (BindingSubject("User", "", "cockroachdb"),)),
+        RoleBinding(A, "", "everywhere", "role", (BindingSubject("ServiceAccount", "default", "cockroachdb"),)),
     )
 
 

@@ -11,8 +11,8 @@ import pytest
 
 from analysis.core.plan import Encapsulation
 from probes.agent.capture import attach_filter
-from probes.observers.mtu.capture import SNAP_BYTES, capture_filter, dissect, pcap
-from probes.observers.mtu.crafted_packets import IP_IN_IP, UDP, datagram, internet_checksum, wrapped
+from probes.observers.mtu.capture import SNAP_BYTES, capture_filter, dissect, encode_pcap
+from probes.observers.mtu.crafted_packets import IP_IN_IP, UDP, build_udp_packet, encapsulate, internet_checksum
 
 PODS = (IPv4Network("192.168.0.0/18"), IPv4Network("192.168.64.0/18"))
 POD, OTHER_POD = IPv4Address("192.168.0.66"), IPv4Address("192.168.64.70")
@@ -20,7 +20,7 @@ NODE, OTHER_NODE = IPv4Address("10.0.1.11"), IPv4Address("10.1.1.11")
 PORT = 20257
 RECORDED = Path(__file__).parent / "pcap"
 MAC = "66:00:00:01:00:02"
-INNER = datagram(POD, OTHER_POD, PORT, b"mark")
+INNER = build_udp_packet(POD, OTHER_POD, PORT, b"mark")
 
 
 def outer(protocol, body, source=NODE, destination=OTHER_NODE, *, fragment=0):
@@ -35,7 +35,7 @@ def over_udp(port, payload, **options):
 
 
 def encapsulated(encapsulation, port=4789, packet=INNER, vni=4096):
-    payload = wrapped(encapsulation, packet, vni=vni, mac=MAC)
+    payload = encapsulate(encapsulation, packet, vni=vni, mac=MAC)
     return outer(IP_IN_IP, payload) if encapsulation is Encapsulation.IPIP else over_udp(port, payload)
 
 
@@ -72,7 +72,7 @@ def test_captures_probes_with_wrong_port_and_vni(apply_filter):
 
 
 def test_geneve_options_are_skipped(apply_filter):
-    plain = wrapped(Encapsulation.GENEVE, INNER, vni=6, mac=MAC)
+    plain = encapsulate(Encapsulation.GENEVE, INNER, vni=6, mac=MAC)
     packet = over_udp(6081, bytes([2]) + plain[1:8] + bytes(8) + plain[8:])
     assert apply_filter(packet)
     assert dissect(packet).inner_source == POD
@@ -100,12 +100,14 @@ def test_captures_any_outer_pod_address(apply_filter):
 @pytest.mark.parametrize(
     "packet",
     [
-        pytest.param(encapsulated(Encapsulation.VXLAN, packet=datagram(POD, OTHER_POD, 53, b"q")), id="other traffic"),
+        pytest.param(
+            encapsulated(Encapsulation.VXLAN, packet=build_udp_packet(POD, OTHER_POD, 53, b"q")), id="other traffic"
+        ),
         pytest.param(over_udp(123, bytes(48)), id="no tunnel"),
         pytest.param(outer(6, bytes(40)), id="between nodes"),
         pytest.param(outer(UDP, b"short"), id="truncated"),
         pytest.param(
-            over_udp(4789, wrapped(Encapsulation.VXLAN, INNER, vni=1, mac=MAC), fragment=100), id="later fragment"
+            over_udp(4789, encapsulate(Encapsulation.VXLAN, INNER, vni=1, mac=MAC), fragment=100), id="later fragment"
         ),
         pytest.param(bytes([0x60]) + bytes(60), id="IPv6"),
         pytest.param(b"\x00\x01\x08\x00\x06\x04" + bytes(22), id="ARP"),
@@ -182,7 +184,7 @@ def test_pcap_preserves_timestamps_and_packets(tmp_path):
 
     packet = encapsulated(Encapsulation.VXLAN)
     file = tmp_path / "wire.pcap"
-    file.write_bytes(base64.b64decode(pcap([(1_700_000_000.25, packet)])))
+    file.write_bytes(base64.b64decode(encode_pcap([(1_700_000_000.25, packet)])))
     with RawPcapReader(str(file)) as reader:
         ((data, meta),) = list(reader)
     assert data == packet

@@ -18,14 +18,14 @@ def pods(**sizes):
     ]
 
 
-def crossed(pairs):
+def node_pairs(pairs):
     return {frozenset((pair.source.node, pair.target.node)) for pair in pairs}
 
 
 def test_probes_each_cross_region_pair_once():
     all_pods = pods(east=4, west=3, north=2)
     pairs = encapsulation.choose_pairs(all_pods)
-    assert len(pairs) == len(crossed(pairs)) == 4 * 3 + 4 * 2 + 3 * 2
+    assert len(pairs) == len(node_pairs(pairs)) == 4 * 3 + 4 * 2 + 3 * 2
     assert all(pair.source.region != pair.target.region for pair in pairs)
 
 
@@ -42,8 +42,8 @@ def test_marks_are_unique():
 def test_bounded_sample_includes_every_node():
     all_pods = pods(east=60, west=60, north=60)
     pairs = encapsulation.choose_pairs(all_pods)
-    assert len(pairs) <= encapsulation.MOST_PAIRS
-    assert {node for pair in crossed(pairs) for node in pair} == {pod.node for pod in all_pods}
+    assert len(pairs) <= encapsulation.MAX_PAIRS
+    assert {node for pair in node_pairs(pairs) for node in pair} == {pod.node for pod in all_pods}
 
 
 def test_single_region_has_no_pairs():
@@ -53,7 +53,7 @@ def test_single_region_has_no_pairs():
 def test_extracts_complete_marks():
     probe = (0.1, b"\0\0some probe")
     injected = [(0.2, b"\0\0mark 0a1b.before.12"), (0.3, b"\0\0mark 0a1b.external.-3")]
-    others, marks = encapsulation.sort_out("0a1b", [probe, *injected])
+    others, marks = encapsulation.split_crafted("0a1b", [probe, *injected])
     assert others == [probe]
     assert marks == {b"mark 0a1b.before.12", b"mark 0a1b.external.-3"}
 
@@ -68,7 +68,7 @@ LINKS = [
 
 
 def test_cni_device_sorts_first():
-    devices = encapsulation.tunnel_ends("east", "east-1", LINKS, Encapsulation.VXLAN)
+    devices = encapsulation.parse_tunnel_devices("east", "east-1", LINKS, Encapsulation.VXLAN)
     assert [(device.name, device.port, device.vni) for device in devices] == [
         ("vxlan.calico", 4789, 4096),
         ("other0", 4790, 7),
@@ -78,11 +78,11 @@ def test_cni_device_sorts_first():
 @pytest.mark.parametrize("vni", [0, None])
 def test_wildcard_vni_becomes_none(vni):
     link = {"name": "cilium_vxlan", "kind": "vxlan", "up": True, "mac": "66:c1:00:00:00:01", "vni": vni, "port": 8472}
-    (device,) = encapsulation.tunnel_ends("east", "east-1", [link], Encapsulation.VXLAN)
+    (device,) = encapsulation.parse_tunnel_devices("east", "east-1", [link], Encapsulation.VXLAN)
     assert (device.vni, device.port) == (None, 8472)
 
 
 def test_ipip_has_no_port_and_down_devices_are_ignored():
-    (device,) = encapsulation.tunnel_ends("east", "east-1", LINKS, Encapsulation.IPIP)
+    (device,) = encapsulation.parse_tunnel_devices("east", "east-1", LINKS, Encapsulation.IPIP)
     assert (device.name, device.port, device.vni) == ("tunl0", None, None)
-    assert encapsulation.tunnel_ends("east", "east-1", LINKS, Encapsulation.GENEVE) == []
+    assert encapsulation.parse_tunnel_devices("east", "east-1", LINKS, Encapsulation.GENEVE) == []

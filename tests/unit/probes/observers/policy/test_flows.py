@@ -5,13 +5,15 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from analysis.facts import FlowTrial, Participant, Party, ProbeOutcome, Way
+from analysis.facts import FlowTrial, Participant, PeerKind, ProbeMode, ProbeOutcome
 from probes.observers.policy import flows
-from probes.observers.policy.flows import Flow, Side, Tried, try_flows
+from probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows
 
-SIDES = [Side(Participant("east", Party.STRANGER, f"pod-{n}", IPv4Address(f"10.1.0.{n}"))) for n in (1, 2)]
-FORBIDDEN = Flow(0, 1, "tcp", 5432)
-DENIED = FlowTrial(0, 1, "TCP", 5432, ProbeOutcome.DROPPED, Way.DIRECT, received=False, control=True)
+ENDPOINTS = [
+    FlowEndpoint(Participant("east", PeerKind.NO_ROLE, f"pod-{n}", IPv4Address(f"10.1.0.{n}"))) for n in (1, 2)
+]
+FORBIDDEN = FlowSpec(0, 1, "tcp", 5432)
+DENIED = FlowTrial(0, 1, "TCP", 5432, ProbeOutcome.DROPPED, ProbeMode.DIRECT, received=False, control=True)
 
 
 @pytest.fixture
@@ -20,8 +22,8 @@ def final_trial(monkeypatch):
 
     def probe(flow, *tries):
         results = iter(tries)
-        monkeypatch.setattr(flows, "_try_once", lambda *_, **__: Tried((next(results),)))
-        return try_flows(None, SIDES, [flow]).trials[0]
+        monkeypatch.setattr(flows, "_try_once", lambda *_, **__: TrialBatch((next(results),)))
+        return probe_flows(None, ENDPOINTS, [flow]).trials[0]
 
     return probe
 

@@ -5,10 +5,10 @@ from ipaddress import IPv4Address
 import pytest
 
 from analysis.core.plan import AllowedFlow, PolicyPlan, PolicyRole
-from analysis.facts import Participant, Party, Way
-from probes.observers.policy.flows import Side
-from probes.observers.policy.matrix import Scene
-from probes.observers.policy.pods import ARBITRARY, ports_to_try
+from analysis.facts import Participant, PeerKind, ProbeMode
+from probes.observers.policy.flows import FlowEndpoint
+from probes.observers.policy.matrix import FlowMatrix
+from probes.observers.policy.pods import UNDECLARED_PORT, ports_to_probe
 from probes.runtime.probe_pods import ProbePod
 
 POLICY = PolicyPlan(
@@ -23,44 +23,46 @@ POLICY = PolicyPlan(
         AllowedFlow("database", "store", (2379,), same_region=True),
     ),
 )
-DOORS = (("TCP", 8080), ("TCP", 26257), ("TCP", ARBITRARY), ("TCP", 2379), ("UDP", 26257))
+LISTENERS = (("TCP", 8080), ("TCP", 26257), ("TCP", UNDECLARED_PORT), ("TCP", 2379), ("UDP", 26257))
 
 
-def side(region, kind, role="", node="n1", listeners=DOORS, name=""):
+def make_endpoint(region, kind, role="", node="n1", listeners=LISTENERS, name=""):
     address = IPv4Address("127.0.0.1")
     name = name or f"{region}-{role or kind.value}-{node}"
-    pod = ProbePod(region, node, "meshproof", name, kind is Party.NODE, address, 1, 1)
-    agent_pod = pod if listeners or kind is Party.NODE else None
-    return Side(
+    pod = ProbePod(region, node, "meshproof", name, kind is PeerKind.NODE, address, 1, 1)
+    agent_pod = pod if listeners or kind is PeerKind.NODE else None
+    return FlowEndpoint(
         Participant(region, kind, name, address, role, node, listening=listeners), agent_pod, identity=pod.identity
     )
 
 
-def a_region(name):
+def region_endpoints(name):
     return [
-        side(name, Party.ROLE, "database", "n1"),
-        side(name, Party.ROLE, "database", "n2"),
-        side(name, Party.STRANGER),
-        side(name, Party.ROLE, "client", "n1"),
-        side(name, Party.ROLE, "client", "n2"),
-        side(name, Party.ROLE, "store", "n2"),
-        side(name, Party.NODE, node="n1", listeners=()),
-        side(name, Party.MEMBER, "database", listeners=()),
-        side(name, Party.MEMBER, "store", listeners=()),
-        side(name, Party.DNS, listeners=()),
-        side(name, Party.API_SERVER, listeners=()),
+        make_endpoint(name, PeerKind.ROLE, "database", "n1"),
+        make_endpoint(name, PeerKind.ROLE, "database", "n2"),
+        make_endpoint(name, PeerKind.NO_ROLE),
+        make_endpoint(name, PeerKind.ROLE, "client", "n1"),
+        make_endpoint(name, PeerKind.ROLE, "client", "n2"),
+        make_endpoint(name, PeerKind.ROLE, "store", "n2"),
+        make_endpoint(name, PeerKind.NODE, node="n1", listeners=()),
+        make_endpoint(name, PeerKind.MEMBER, "database", listeners=()),
+        make_endpoint(name, PeerKind.MEMBER, "store", listeners=()),
+        make_endpoint(name, PeerKind.DNS, listeners=()),
+        make_endpoint(name, PeerKind.API_SERVER, listeners=()),
     ]
 
 
 @pytest.fixture
 def matrix():
-    outside = side("", Party.OUTSIDE, listeners=(), name="port 80")
-    return Scene(POLICY, services_routed=True, sides=(*a_region("east"), *a_region("west"), outside))
+    outside = make_endpoint("", PeerKind.OUTSIDE, listeners=(), name="port 80")
+    return FlowMatrix(
+        POLICY, services_routed=True, endpoints=(*region_endpoints("east"), *region_endpoints("west"), outside)
+    )
 
 
 def ends(matrix, flow):
-    sender, receiver = matrix.sides[flow.source].participant, matrix.sides[flow.target].participant
-    return (sender.party, sender.role, sender.region), (receiver.party, receiver.role, receiver.region)
+    sender, receiver = matrix.endpoints[flow.source].participant, matrix.endpoints[flow.target].participant
+    return (sender.kind, sender.role, sender.region), (receiver.kind, receiver.role, receiver.region)
 
 
 def test_flows_are_unique_and_denials_have_controls(matrix):
@@ -73,7 +75,7 @@ def test_controls_are_allowed_or_unrestricted(matrix):
     for flow in matrix.flows():
         for control in flow.controls:
             (_, source, _), (kind, target, _) = ends(matrix, control)
-            restricted = "database" in (source, target) and kind is not Party.OUTSIDE
+            restricted = "database" in (source, target) and kind is not PeerKind.OUTSIDE
             assert control.must_pass or not restricted, ends(matrix, control)
 
 
@@ -81,63 +83,65 @@ def test_controls_are_allowed_or_unrestricted(matrix):
 @pytest.mark.parametrize("target", ["east", "west"])
 def test_covers_all_peer_kinds_and_regions(matrix, source, target):
     probed = {ends(matrix, flow) for flow in matrix.flows()}
-    database, no_role = (Party.ROLE, "database"), (Party.STRANGER, "")
+    database, no_role = (PeerKind.ROLE, "database"), (PeerKind.NO_ROLE, "")
     for sender, receiver in (
         (database, database),
         (no_role, database),
         (database, no_role),
-        ((Party.ROLE, "client"), database),
-        (database, (Party.ROLE, "client")),
-        (database, (Party.ROLE, "store")),
-        ((Party.ROLE, "store"), database),
-        (no_role, (Party.MEMBER, "database")),
-        (database, (Party.MEMBER, "store")),
-        (database, (Party.DNS, "")),
-        ((Party.NODE, ""), database),
+        ((PeerKind.ROLE, "client"), database),
+        (database, (PeerKind.ROLE, "client")),
+        (database, (PeerKind.ROLE, "store")),
+        ((PeerKind.ROLE, "store"), database),
+        (no_role, (PeerKind.MEMBER, "database")),
+        (database, (PeerKind.MEMBER, "store")),
+        (database, (PeerKind.DNS, "")),
+        ((PeerKind.NODE, ""), database),
     ):
         assert ((*sender, source), (*receiver, target)) in probed
 
 
 def test_must_pass_follows_intent(matrix):
     passing = {(*ends(matrix, flow), flow.port) for flow in matrix.flows() if flow.must_pass and flow.kind == "connect"}
-    near = ((Party.ROLE, "database", "east"), (Party.MEMBER, "store", "east"), 2379)
-    far = ((Party.ROLE, "database", "east"), (Party.MEMBER, "store", "west"), 2379)
+    near = ((PeerKind.ROLE, "database", "east"), (PeerKind.MEMBER, "store", "east"), 2379)
+    far = ((PeerKind.ROLE, "database", "east"), (PeerKind.MEMBER, "store", "west"), 2379)
     assert near in passing
     assert far not in passing
 
 
 def test_dependencies_are_probed_on_workload_pods(matrix):
-    probed = [flow for flow in matrix.flows() if ends(matrix, flow)[1][:2] == (Party.ROLE, "store")]
+    probed = [flow for flow in matrix.flows() if ends(matrix, flow)[1][:2] == (PeerKind.ROLE, "store")]
     assert probed
     assert not any(flow.must_pass or 2379 in {control.port for control in flow.controls} for flow in probed)
 
 
 def test_workload_pods_get_only_connects_on_declared_ports(matrix):
-    probed = [flow for flow in matrix.flows() if matrix.sides[flow.target].participant.party is Party.MEMBER]
+    probed = [flow for flow in matrix.flows() if matrix.endpoints[flow.target].participant.kind is PeerKind.MEMBER]
     assert {flow.kind for flow in probed} == {"connect"}
     assert {flow.port for flow in probed} == {26257, 8080, 2379}
 
 
 def test_skips_local_node(matrix):
     for flow in matrix.flows():
-        sender, receiver = matrix.sides[flow.source].participant, matrix.sides[flow.target].participant
-        assert flow.mode is not Way.NODE or (sender.region, sender.node) != (receiver.region, receiver.node)
+        sender, receiver = matrix.endpoints[flow.source].participant, matrix.endpoints[flow.target].participant
+        assert flow.mode is not ProbeMode.NODE or (sender.region, sender.node) != (receiver.region, receiver.node)
 
 
 def test_fragments_are_sent_in_both_directions(matrix):
     probed = {
-        (ends(matrix, flow)[0][0], ends(matrix, flow)[1][0]) for flow in matrix.flows() if flow.mode is Way.FRAGMENTED
+        (ends(matrix, flow)[0][0], ends(matrix, flow)[1][0])
+        for flow in matrix.flows()
+        if flow.mode is ProbeMode.FRAGMENTED
     }
-    assert probed == {(Party.STRANGER, Party.ROLE), (Party.ROLE, Party.STRANGER)}
+    assert probed == {(PeerKind.NO_ROLE, PeerKind.ROLE), (PeerKind.ROLE, PeerKind.NO_ROLE)}
 
 
 def test_unrouted_services_skip_remote_dns(matrix):
-    unrouted = Scene(POLICY, services_routed=False, sides=matrix.sides)
+    unrouted = FlowMatrix(POLICY, services_routed=False, endpoints=matrix.endpoints)
     probed = [ends(unrouted, flow) for flow in unrouted.flows() if flow.kind.startswith("dns")]
     assert all(sender[2] == receiver[2] for sender, receiver in probed)
 
 
 def test_probes_adjacent_and_well_known_ports():
-    ports = ports_to_try(POLICY)
+    ports = ports_to_probe(POLICY)
     assert {8079, 8080, 8081, 26256, 26257, 26258, 22, 53, 443, 6443, 10250} <= set(ports)
     assert list(ports) == sorted(set(ports))

@@ -12,17 +12,17 @@ import pytest
 from analysis.core.fleet import Capability
 from analysis.core.plan import AllowedFlow, PolicyPlan, PolicyRole
 from analysis.core.verdict import Outcome
-from analysis.facts import NamedService, Party, Policies, PolicyObject, ProbeOutcome, Way
+from analysis.facts import PeerKind, Policies, PolicyObject, PolicyService, ProbeMode, ProbeOutcome
 from analysis.policy.judges.admission import judge_admission
-from analysis.policy.judges.denied import judge_strangers
+from analysis.policy.judges.denied import judge_undeclared_ingress
 from kube.errors import ApiError
-from probes.observers.policy.admission import APPLIED, lost, offer_again, path_of
+from probes.observers.policy.admission import LAST_APPLIED, dry_run_policies, policy_path, pruned_fields
 from probes.observers.policy.enforcement import observe_enforcement
-from probes.observers.policy.matrix import _found_in
+from probes.observers.policy.matrix import _discover_endpoints
 from probes.observers.policy.objects import observe_policies, read_policies
-from probes.observers.policy.pods import PART
+from probes.observers.policy.pods import TEST_POD_ROLE
 from probes.observers.policy.remote_endpoints import read_network_sets
-from probes.observers.policy.spoofing import NO_DISGUISES
+from probes.observers.policy.spoofing import SPOOFING_DISABLED
 from probes.runtime import deploy
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 
@@ -68,7 +68,7 @@ def api_objects():
                 {"kind": "StatefulSet", "name": "cockroachdb", "controller": True},
             ),
             pod("ended", phase="Succeeded"),
-            pod("trial", {deploy.ROLE: PART}),
+            pod("trial", {deploy.ROLE: TEST_POD_ROLE}),
         ],
         "/api/v1/namespaces": [named("us-east-1", labels={"team": "data"})],
         "/api/v1/serviceaccounts": [named("cockroachdb", namespace="us-east-1")],
@@ -102,8 +102,10 @@ def test_reads_policies_and_selected_objects(make_mesh, make_cluster, api_object
     assert [account.name for account in facts.accounts] == ["cockroachdb"]
     assert facts.settings == (("us-east-1", "defaultEndpointToHostAction", "Accept"),)
     assert facts.services == (
-        NamedService("us-east-1", "us-east-1", "db", (), (("app", "db"),), None, (("TCP", 1, "1"),)),
-        NamedService("us-east-1", "default", "kubernetes", (), None, IPv4Address("10.96.0.1"), (("TCP", 443, "6443"),)),
+        PolicyService("us-east-1", "us-east-1", "db", (), (("app", "db"),), None, (("TCP", 1, "1"),)),
+        PolicyService(
+            "us-east-1", "default", "kubernetes", (), None, IPv4Address("10.96.0.1"), (("TCP", 443, "6443"),)
+        ),
     )
     assert {admission.accepted for admission in facts.admissions} == {True}
     assert not facts.gaps
@@ -144,7 +146,7 @@ def policy(document='{"metadata": {"name": "p"}, "spec": {"selector": "all()"}}'
 def test_uses_strict_dry_run(make_mesh, make_cluster):
     cluster, requests = make_cluster("us-east-1"), []
     cluster.update = lambda path, body, **query: requests.append((path, query)) or body
-    offer_again(make_mesh(cluster), [policy(), policy(kind="Tier")])
+    dry_run_policies(make_mesh(cluster), [policy(), policy(kind="Tier")])
     assert requests == [(f"{CRD}/globalnetworkpolicies/p", {"dryRun": "All", "fieldValidation": "Strict"})]
 
 
@@ -160,10 +162,10 @@ def test_dry_runs_staged_policies(make_mesh, make_cluster, api_objects):
 
 def test_detects_field_pruned_from_last_applied(make_mesh, make_cluster):
     applied = '{\\"spec\\": {\\"selector\\": \\"all()\\", \\"typs\\": [\\"Ingress\\"]}}'
-    document = f'{{"metadata": {{"name": "p", "annotations": {{"{APPLIED}": "{applied}"}}}}, "spec": {{}}}}'
+    document = f'{{"metadata": {{"name": "p", "annotations": {{"{LAST_APPLIED}": "{applied}"}}}}, "spec": {{}}}}'
     cluster = make_cluster("us-east-1")
     cluster.update = lambda path, body, **query: {**body, "spec": {"selector": "all()"}}
-    (admission,) = offer_again(make_mesh(cluster), [policy(document)]).admissions
+    (admission,) = dry_run_policies(make_mesh(cluster), [policy(document)]).admissions
     assert (admission.accepted, admission.dropped) == (True, ("spec.typs",))
 
 
@@ -174,14 +176,14 @@ def test_distinguishes_rejection_from_rbac_error(make_mesh, make_cluster, status
 
     cluster = make_cluster("us-east-1")
     cluster.update = refuse
-    facts = offer_again(make_mesh(cluster), [policy()])
+    facts = dry_run_policies(make_mesh(cluster), [policy()])
     assert facts.admissions[0].accepted is accepted
     assert [gap.parts for gap in facts.gaps] == [("admissions",)] * gaps
 
 
 def test_pruned_fields_ignores_empty_values():
     submitted = {"ingress": [{"ports": [26257]}, {"prots": [1]}], "order": 1, "notes": ""}
-    assert list(lost(submitted, {"ingress": [{"ports": [26257]}, {}]}, "spec")) == [
+    assert list(pruned_fields(submitted, {"ingress": [{"ports": [26257]}, {}]}, "spec")) == [
         "spec.ingress[1].prots",
         "spec.order",
     ]
@@ -189,7 +191,7 @@ def test_pruned_fields_ignores_empty_values():
 
 def test_namespaced_policy_path():
     item = policy(kind="NetworkPolicy", api_version="networking.k8s.io/v1", namespace="web")
-    assert path_of(item) == f"{NETWORKING}/namespaces/web/networkpolicies/p"
+    assert policy_path(item) == f"{NETWORKING}/namespaces/web/networkpolicies/p"
 
 
 def test_network_sets_are_split_by_region(make_mesh, make_cluster):
@@ -225,9 +227,9 @@ def loopback_mesh(make_mesh, make_cluster):
     for number, cluster in enumerate(clusters, 1):
         address = IPv4Address(f"127.3.{number}.1")
         cluster.patch = lambda path, changes: None
-        cluster.exec = partial(without_answers, cluster.exec)
+        cluster.exec = partial(exec_noninteractive, cluster.exec)
         probe = ProbePod(cluster.region, f"n{number}", "meshproof", f"{run}-{number}", False, address)
-        pods.append(deploy._start_listeners(cluster, probe, life=timedelta(seconds=60)).pod)
+        pods.append(deploy._start_listeners(cluster, probe, ttl=timedelta(seconds=60)).pod)
     mesh = make_mesh(*clusters, capabilities=(Capability.POLICY,))
     plan = mesh.fleet.plan
     mesh.fleet = replace(
@@ -241,14 +243,14 @@ def loopback_mesh(make_mesh, make_cluster):
             regions=tuple(replace(region, dns_address=IPv4Address("127.1.9.9")) for region in plan.regions),
         ),
     )
-    mesh.sweep_width = "none"
+    mesh.port_scan_width = "none"
     yield mesh, ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", tuple(pods))
     names = [f"{manifest['metadata']['name']}-policy" for cluster in clusters for _, manifest in cluster.created]
     names += [name for probe in pods for name in (probe.listener_name, f"{probe.name}-policy")]
     clusters[0].local.run(*({"op": "stop", "name": name} for name in names))
 
 
-def without_answers(execute, *args, on_stdout=None, **options):
+def exec_noninteractive(execute, *args, on_stdout=None, **options):
     """Drop the interactive callback: the fake pod closes the agent's stdin immediately."""
     return execute(*args, **options)
 
@@ -256,17 +258,19 @@ def without_answers(execute, *args, on_stdout=None, **options):
 def test_probes_all_roles_and_deletes_pods(loopback_mesh):
     mesh, probe_set = loopback_mesh
     facts = observe_enforcement(mesh, probe_set)
-    kinds = {(item.party, item.role) for item in facts.participants}
-    assert {(Party.ROLE, "database"), (Party.ROLE, "client"), (Party.STRANGER, ""), (Party.DNS, "")} <= kinds
-    direct = [trial for trial in facts.trials if trial.mode is Way.DIRECT and trial.protocol in ("TCP", "UDP")]
+    kinds = {(item.kind, item.role) for item in facts.participants}
+    assert {(PeerKind.ROLE, "database"), (PeerKind.ROLE, "client"), (PeerKind.NO_ROLE, ""), (PeerKind.DNS, "")} <= kinds
+    direct = [trial for trial in facts.trials if trial.mode is ProbeMode.DIRECT and trial.protocol in ("TCP", "UDP")]
     to_listeners = [trial for trial in direct if facts.participants[trial.target].listening]
     assert {trial.outcome for trial in to_listeners} == {ProbeOutcome.OPEN}
     assert {trial.received for trial in to_listeners} == {True}
     assert {trial.control for trial in to_listeners} == {True, None}
     modes = {trial.mode for trial in facts.trials}
-    assert {Way.LABELLED_LATER, Way.AFTER_RESTART, Way.ESTABLISHED, Way.FRAGMENTED} <= modes
+    assert {ProbeMode.LABELLED_LATER, ProbeMode.AFTER_RESTART, ProbeMode.ESTABLISHED, ProbeMode.FRAGMENTED} <= modes
     changed = {(facts.participants[trial.target].region, trial.mode) for trial in facts.trials}
-    assert {(region, mode) for region in mesh.regions for mode in (Way.LABELLED_LATER, Way.AFTER_RESTART)} <= changed
+    assert {
+        (region, mode) for region in mesh.regions for mode in (ProbeMode.LABELLED_LATER, ProbeMode.AFTER_RESTART)
+    } <= changed
     assert all(item.healthy for item in facts.participants)
     cluster = mesh.cluster("us-east-1")
     label_sets = [manifest["metadata"]["labels"] for _, manifest in cluster.created]
@@ -284,7 +288,7 @@ def test_probes_all_roles_and_deletes_pods(loopback_mesh):
 def test_spoofing_needs_capture_permission(loopback_mesh):
     mesh, probe_set = loopback_mesh
     facts = observe_enforcement(mesh, probe_set)
-    assert [gap.region for gap in facts.gaps if gap.parts == (NO_DISGUISES,)] == [""]
+    assert [gap.region for gap in facts.gaps if gap.parts == (SPOOFING_DISABLED,)] == [""]
     added = [container["securityContext"]["capabilities"].get("add") for container in containers(mesh)]
     assert set(added) == {None}
 
@@ -297,11 +301,11 @@ def test_spoofs_from_each_region(loopback_mesh):
     mesh, probe_set = loopback_mesh
     mesh.fleet = replace(mesh.fleet, capabilities=mesh.fleet.capabilities | {Capability.PACKET_CAPTURE})
     facts = observe_enforcement(mesh, probe_set)
-    spoofed = [trial for trial in facts.trials if trial.mode is Way.SPOOFED]
-    assert [facts.participants[trial.source].party for trial in spoofed] == [Party.STRANGER] * 2
+    spoofed = [trial for trial in facts.trials if trial.mode is ProbeMode.SPOOFED]
+    assert [facts.participants[trial.source].kind for trial in spoofed] == [PeerKind.NO_ROLE] * 2
     # Loopback drops nothing.
     assert {(trial.outcome, trial.received, trial.control) for trial in spoofed} == {(ProbeOutcome.OPEN, True, True)}
-    assert judge_strangers(mesh.fleet.plan, Policies((), ()), facts).outcome is Outcome.VIOLATED
+    assert judge_undeclared_ingress(mesh.fleet.plan, Policies((), ()), facts).outcome is Outcome.VIOLATED
     added = [container["securityContext"]["capabilities"].get("add") for container in containers(mesh)]
     assert added.count(["NET_RAW"]) == 2
 
@@ -337,7 +341,7 @@ def test_ignores_ipv6_of_host_network_pods(make_cluster, on_host, has_ipv6):
     dual["spec"]["hostNetwork"] = on_host
     dual["status"]["podIPs"] = [{"ip": "192.168.0.70"}, {"ip": "fd00::70"}]
     cluster = make_cluster("us-east-1", {"/api/v1/pods": [dual], "/api/v1/services": []})
-    assert _found_in(cluster, None)[1] is has_ipv6
+    assert _discover_endpoints(cluster, None)[1] is has_ipv6
 
 
 def test_no_intent_creates_no_pods(loopback_mesh):

@@ -6,12 +6,12 @@ from types import SimpleNamespace
 import pytest
 
 from analysis.core.plan import AllowedFlow, PolicyPlan, PolicyRole
-from analysis.facts import Participant, Party
+from analysis.facts import Participant, PeerKind
 from kube.errors import ProbeError
 from probes.observers.policy import port_scan
-from probes.observers.policy.flows import Side
-from probes.observers.policy.matrix import Scene
-from probes.observers.policy.port_scan import SweepWidth, sweep
+from probes.observers.policy.flows import FlowEndpoint
+from probes.observers.policy.matrix import FlowMatrix
+from probes.observers.policy.port_scan import SweepWidth, sweep_ports
 from probes.runtime.agent_client import AgentRun
 from probes.runtime.probe_pods import ProbePod
 
@@ -21,7 +21,7 @@ POLICY = PolicyPlan((PolicyRole("database", "app", "db"),), (AllowedFlow("databa
 
 def database_pod(region, address):
     pod = ProbePod(region, "n1", "meshproof", "db", on_host=False, address=IPv4Address(address))
-    return Side(Participant(region, Party.ROLE, pod.name, pod.address, "database"), pod)
+    return FlowEndpoint(Participant(region, PeerKind.ROLE, pod.name, pod.address, "database"), pod)
 
 
 @pytest.fixture
@@ -39,7 +39,7 @@ def scan(monkeypatch):
         monkeypatch.setattr(port_scan, "run_agent", run_agent)
         mesh = SimpleNamespace(run_id="run", each=lambda items, _, work: [(item, work(None, item)) for item in items])
         endpoints = database_pod("east", "10.1.0.1"), database_pod("west", "10.2.0.1")
-        return sweep(mesh, Scene(POLICY, services_routed=False, sides=endpoints), SweepWidth.SAMPLE)
+        return sweep_ports(mesh, FlowMatrix(POLICY, services_routed=False, endpoints=endpoints), SweepWidth.SAMPLE)
 
     return run
 

@@ -23,14 +23,14 @@ def pairs(limit: int, *, on_host: bool) -> set[tuple[int, int]]:
     }
 
 
-def kind(*, on_host: bool) -> list[int]:
+def indexes(*, on_host: bool) -> list[int]:
     return [index for index, probe in enumerate(PROBES) if probe.on_host == on_host]
 
 
 def test_full_matrix_within_limit() -> None:
     assert choose_targets(PROBES, PODS * (PODS - 1), "run")[1] is None
     for on_host in (False, True):
-        assert pairs(PODS * (PODS - 1), on_host=on_host) == set(permutations(kind(on_host=on_host), 2))
+        assert pairs(PODS * (PODS - 1), on_host=on_host) == set(permutations(indexes(on_host=on_host), 2))
 
 
 def test_samples_pods_but_not_hosts() -> None:
@@ -38,7 +38,7 @@ def test_samples_pods_but_not_hosts() -> None:
     assert sampling is not None
     assert (sampling.pod_pairs, sampling.all_pod_pairs) == (24, PODS * (PODS - 1))
     assert len(pairs(24, on_host=False)) == 24
-    assert pairs(24, on_host=True) == set(permutations(kind(on_host=True), 2))
+    assert pairs(24, on_host=True) == set(permutations(indexes(on_host=True), 2))
 
 
 def test_node_names_are_scoped_by_region() -> None:

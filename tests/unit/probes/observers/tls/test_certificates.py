@@ -5,7 +5,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from probes.observers.tls.certificates import key_fingerprint
-from probes.observers.tls.handshakes import load_certificates, read_certificate
+from probes.observers.tls.handshakes import load_certificates, verify_certificate
 from tests.unit.probes.certificate_authority import CertificateAuthority
 
 ROOT, ISSUER = CertificateAuthority("root"), CertificateAuthority("issuer")
@@ -31,7 +31,7 @@ def test_verifies_intermediate(presented, verified):
     chain = [
         each.public_bytes(Encoding.DER) for each in (*load_certificates(ISSUER.issue("a").certificate), *presented)
     ]
-    assert read_certificate(chain[0], "localhost", [ROOT.certificate], chain).verified is verified
+    assert verify_certificate(chain[0], "localhost", [ROOT.certificate], chain).verified is verified
 
 
 def test_rejects_several_keys_in_one_file():

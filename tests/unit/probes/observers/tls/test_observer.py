@@ -9,30 +9,30 @@ from pathlib import Path
 import pytest
 
 from analysis.core.plan import DatabasePlan
-from analysis.facts import COCKROACHDB, Attempt, DatabaseDoor
+from analysis.facts import COCKROACHDB, DatabasePort, LoginKind
 from lab.database import patroni
-from probes.observers.formation.members import Member, list_members
+from probes.observers.formation.members import MemberPod, list_members
 from probes.observers.tls.authentication import (
     REPLICATOR,
-    Credentials,
-    Entry,
-    Handshake,
-    read_entry,
-    read_handshake,
-    read_words,
-    target_of,
+    HandshakeProbe,
+    LoginCredentials,
+    LoginProbe,
+    build_target,
+    classify_http_response,
+    parse_handshake,
+    parse_login,
 )
-from probes.observers.tls.certificates import describe, forged_credential, key_fingerprint
+from probes.observers.tls.certificates import describe_certificates, forged_credential, key_fingerprint
 from probes.observers.tls.handshakes import load_certificates
-from probes.observers.tls.observer import mark_authority_keys
-from probes.observers.tls.secrets import FILES_SCRIPT, read_files, read_secrets
+from probes.observers.tls.observer import mark_ca_keys
+from probes.observers.tls.secrets import FILES_SCRIPT, parse_files, read_secrets
 from tests.unit.probes.certificate_authority import CertificateAuthority
 
 PLAN = DatabasePlan(engine="postgresql")
 CA = CertificateAuthority()
 NODE, ROOT = CA.issue("node", names=("db.east", "*.db.east")), CA.issue("root")
-MEMBER = Member("east", "east", "cockroachdb-0", "cockroachdb-0.east", IPv4Address("192.168.0.5"), ("/certs",))
-CREDENTIALS = Credentials(
+MEMBER = MemberPod("east", "east", "cockroachdb-0", "cockroachdb-0.east", IPv4Address("192.168.0.5"), ("/certs",))
+CREDENTIALS = LoginCredentials(
     "root",
     ROOT,
     "",
@@ -53,17 +53,17 @@ def secrets_of(make_cluster, *secrets):
 
 
 def test_describes_certificate_and_issuer():
-    (fact,) = describe(load_certificates(NODE.certificate), [CA.certificate])
+    (fact,) = describe_certificates(load_certificates(NODE.certificate), [CA.certificate])
     assert (fact.subject, fact.issuer, fact.names) == ("node", "test-ca", ("db.east", "*.db.east"))
     assert fact.addresses == (IPv4Address("127.0.0.1"),)
-    assert (fact.authority, fact.server, fact.client) == (False, True, True)
-    assert fact.issuer_key == describe([CA.certificate])[0].key
+    assert (fact.is_ca, fact.server, fact.client) == (False, True, True)
+    assert fact.issuer_key == describe_certificates([CA.certificate])[0].key
     assert fact.key == key_fingerprint(NODE.key)
 
 
 def test_forged_certificate_copies_issuer_name():
     forged = load_certificates(CREDENTIALS.forged_user.certificate)
-    fact = describe(forged[:1], [CA.certificate])[0]
+    fact = describe_certificates(forged[:1], [CA.certificate])[0]
     assert fact.issuer == "test-ca"
     assert fact.issuer_key == ""
 
@@ -103,23 +103,23 @@ def test_reads_file_mode_owner_and_key(tmp_path):
     (tmp_path / "..data").mkdir()
     (tmp_path / "..data" / "hidden").write_text("hidden")
     result = subprocess.run(["sh", "-c", FILES_SCRIPT, "sh", str(tmp_path)], capture_output=True, text=True, check=True)
-    files, gaps = read_files(MEMBER, result.stdout)
+    files, gaps = parse_files(MEMBER, result.stdout)
     by_name = {Path(file.path).name: (file.mode, file.owner, file.private_key) for file in files}
     owner = os.getuid()
     assert by_name == {"node.key": (0o400, owner, True), "ca.key": (0o644, owner, True), "x.crt": (0o644, owner, False)}
     assert not gaps
-    marked = mark_authority_keys(files, describe([CA.certificate]), ())
-    assert [Path(file.path).name for file in marked if file.authority_key] == ["ca.key"]
+    marked = mark_ca_keys(files, describe_certificates([CA.certificate]), ())
+    assert [Path(file.path).name for file in marked if file.is_ca_key] == ["ca.key"]
 
 
 def test_missing_directory_has_no_files(tmp_path):
     argv = ["sh", "-c", FILES_SCRIPT, "sh", str(tmp_path / "nowhere")]
     result = subprocess.run(argv, capture_output=True, text=True, check=True)
-    assert read_files(MEMBER, result.stdout) == ([], [])
+    assert parse_files(MEMBER, result.stdout) == ([], [])
 
 
 def test_unreadable_key_is_a_gap():
-    _files, gaps = read_files(MEMBER, "\x1e600 0 /certs/node.key\n?")
+    _files, gaps = parse_files(MEMBER, "\x1e600 0 /certs/node.key\n?")
     assert [gap.subject for gap in gaps] == ["cockroachdb-0: /certs/node.key"]
 
 
@@ -142,34 +142,34 @@ def test_lists_members_with_non_persistent_mounts(make_cluster):
         )
     ]
     (fact,) = list_members(make_cluster("east", {"/api/v1/namespaces/east/pods": pods}), PLAN)
-    assert fact.folders == ("/cockroach/cockroach-certs", "/more")
-    assert fact.full_name == "cockroachdb-0.cockroachdb.east.svc.cluster.local"
+    assert fact.mount_paths == ("/cockroach/cockroach-certs", "/more")
+    assert fact.fqdn == "cockroachdb-0.cockroachdb.east.svc.cluster.local"
 
 
-def entry(attempt, port=DatabaseDoor.SQL, user="root"):
-    return Entry(MEMBER, port, attempt, user)
+def entry(attempt, port=DatabasePort.SQL, user="root"):
+    return LoginProbe(MEMBER, port, attempt, user)
 
 
 def test_only_control_login_uses_real_key():
-    for attempt in Attempt:
-        target = target_of(entry(attempt), PLAN, CREDENTIALS)
-        assert (target.get("key") == ROOT.key) is (attempt is Attempt.AUTHORIZED)
+    for attempt in LoginKind:
+        target = build_target(entry(attempt), PLAN, CREDENTIALS)
+        assert (target.get("key") == ROOT.key) is (attempt is LoginKind.AUTHORIZED)
 
 
 def test_password_requires_server_verification():
-    credentials = Credentials("app", None, "secret", CREDENTIALS.forged_user, CREDENTIALS.forged_node, CA.pem)
-    for attempt in Attempt:
-        target = target_of(entry(attempt), PLAN, credentials)
+    credentials = LoginCredentials("app", None, "secret", CREDENTIALS.forged_user, CREDENTIALS.forged_node, CA.pem)
+    for attempt in LoginKind:
+        target = build_target(entry(attempt), PLAN, credentials)
         if target.get("password") == "secret":
-            assert attempt is Attempt.AUTHORIZED
+            assert attempt is LoginKind.AUTHORIZED
             assert target["ca"] == CA.pem
 
 
 def test_inter_node_protocol_follows_engine():
-    stand_in = target_of(entry(Attempt.FOREIGN_NODE), PLAN, CREDENTIALS)
+    stand_in = build_target(entry(LoginKind.FOREIGN_NODE), PLAN, CREDENTIALS)
     assert stand_in["startup"] == {"user": REPLICATOR, "replication": "true"}
     assert patroni._REPLICATION == REPLICATOR
-    real = target_of(entry(Attempt.FOREIGN_NODE), DatabasePlan(engine=COCKROACHDB), CREDENTIALS)
+    real = build_target(entry(LoginKind.FOREIGN_NODE), DatabasePlan(engine=COCKROACHDB), CREDENTIALS)
     assert (real["upgrade"], real["protocols"]) == (False, ["h2"])
 
 
@@ -189,17 +189,17 @@ def http_result(text):
     ],
 )
 def test_classifies_http_response(response, accepted):
-    assert read_words(http_result(response))[0] is accepted
+    assert classify_http_response(http_result(response))[0] is accepted
 
 
 def test_refused_connection_is_undetermined():
     result = {"outcome": "refused", "detail": "Connection refused"}
-    assert read_entry("west", entry(Attempt.PLAINTEXT), result).accepted is None
-    assert read_handshake("west", Handshake(MEMBER, DatabaseDoor.SQL, "x"), result, []).verified is None
+    assert parse_login("west", entry(LoginKind.PLAINTEXT), result).accepted is None
+    assert parse_handshake("west", HandshakeProbe(MEMBER, DatabasePort.SQL, "x"), result, []).verified is None
 
 
 def test_server_without_tls_fails_verification():
     result = {"outcome": "open", "declined": "N", "chain": []}
-    handshake = read_handshake("west", Handshake(MEMBER, DatabaseDoor.SQL, "x"), result, [])
+    handshake = parse_handshake("west", HandshakeProbe(MEMBER, DatabasePort.SQL, "x"), result, [])
     assert handshake.verified is False
     assert "no TLS" in handshake.detail

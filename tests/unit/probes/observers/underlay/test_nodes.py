@@ -7,45 +7,45 @@ from types import SimpleNamespace
 
 import pytest
 
-from analysis.core.fleet import Outpost, Stand
+from analysis.core.fleet import VantageKind, VantagePoint
 from analysis.facts import (
     ClockOffset,
-    Door,
-    Endpoint,
+    CloudNetworks,
     Gap,
     Instance,
     Inventory,
     KernelSetting,
-    Networks,
     Node,
+    PortRole,
+    ProbeEndpoint,
     ProbeOutcome,
 )
 from kube.errors import DeadlineExceeded, ExecFailed
 from probes.observers.inventory import read_node, read_pod
 from probes.observers.underlay.nodes import (
-    MOST_TRACED,
-    choose_traced,
-    own_connections,
+    MAX_TRACE_TARGETS,
     public_nodes,
     read_clock,
     read_settings,
     read_trace,
-    ssh_knock,
+    runner_api_probes,
+    select_trace_targets,
+    ssh_login_as_probe,
     with_persistence,
 )
 from probes.observers.underlay.sysctl import parse_persistence
 from probes.quantity import parse_quantity
 from probes.runtime.probe_pods import ProbePod
 
-A = Endpoint("east", "east-1", "east-1", IPv4Address("10.0.1.10"), True)
-B = Endpoint("west", "west-1", "west-1", IPv4Address("10.1.1.10"), True)
+A = ProbeEndpoint("east", "east-1", "east-1", IPv4Address("10.0.1.10"), True)
+B = ProbeEndpoint("west", "west-1", "west-1", IPv4Address("10.1.1.10"), True)
 HOST = ProbePod("east", "east-1", "meshproof", "probe-1", True, A.address, 20257)
-OVER, SILENT = ProbeOutcome.PROHIBITED, ProbeOutcome.DROPPED
+TTL_EXCEEDED, TIMED_OUT = ProbeOutcome.PROHIBITED, ProbeOutcome.DROPPED
 FORWARD = KernelSetting("east", "east-1", "net.ipv4.ip_forward", "1")
 
 
 def hop(address):
-    return (OVER, address, "time to live exceeded") if address else (SILENT, None, "no answer")
+    return (TTL_EXCEEDED, address, "time to live exceeded") if address else (TIMED_OUT, None, "no answer")
 
 
 def test_trace_ends_at_first_reply_from_target():
@@ -63,12 +63,12 @@ def test_trims_trailing_timeouts():
 
 def test_sampled_traces_cover_all_nodes():
     def nodes(region, number):
-        return [Endpoint(region, f"{region}-{k}", f"{region}-{k}", A.address, True) for k in range(number)]
+        return [ProbeEndpoint(region, f"{region}-{k}", f"{region}-{k}", A.address, True) for k in range(number)]
 
     few, many = nodes("west", 3), nodes("south", 45)
     endpoints = [*nodes("east", 4), *few, *many]
-    chosen = [choose_traced(endpoints, replace(HOST, node=f"east-{k}")) for k in range(4)]
-    assert all(set(few) <= set(targets) and len(targets) <= 3 + MOST_TRACED for targets in chosen)
+    chosen = [select_trace_targets(endpoints, replace(HOST, node=f"east-{k}")) for k in range(4)]
+    assert all(set(few) <= set(targets) and len(targets) <= 3 + MAX_TRACE_TARGETS for targets in chosen)
     assert {target.node for targets in chosen for target in targets} == {end.node for end in [*few, *many]}
 
 
@@ -163,11 +163,11 @@ def test_rejects_invalid_quantity(text):
 def test_parses_allocatable_and_schedulability():
     node = {"metadata": {"name": "n"}, "status": {"allocatable": {"cpu": "1930m", "memory": "7097Mi"}}}
     parsed = read_node("east", node)
-    assert (parsed.cpu, parsed.memory, parsed.takes_pods) == (1930, 7097 << 20, True)
+    assert (parsed.cpu, parsed.memory, parsed.schedulable) == (1930, 7097 << 20, True)
     tainted = {**node, "spec": {"taints": [{"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"}]}}
-    assert not read_node("east", tainted).takes_pods
-    assert not read_node("east", {**node, "spec": {"unschedulable": True}}).takes_pods
-    assert read_node("east", {**node, "spec": {"taints": [{"effect": "PreferNoSchedule"}]}}).takes_pods
+    assert not read_node("east", tainted).schedulable
+    assert not read_node("east", {**node, "spec": {"unschedulable": True}}).schedulable
+    assert read_node("east", {**node, "spec": {"taints": [{"effect": "PreferNoSchedule"}]}}).schedulable
     assert read_node("east", {"metadata": {"name": "n"}}).cpu is None
 
 
@@ -196,17 +196,17 @@ def inventory(*gaps, external=None):
 
 def mesh(command):
     return SimpleNamespace(
-        fleet=SimpleNamespace(outposts=(Outpost(Stand.OPERATOR, "administrator", command),)),
+        fleet=SimpleNamespace(outposts=(VantagePoint(VantageKind.ADMIN, "administrator", command),)),
         regions=("east",),
         cluster=lambda _region: SimpleNamespace(server="https://api.east.example:6443"),
     )
 
 
 def test_runner_api_access_counts_as_admin_probe():
-    (probe,) = own_connections(mesh(()), inventory())
+    (probe,) = runner_api_probes(mesh(()), inventory())
     assert (probe.vantage, probe.role, probe.address, probe.port) == (
-        Stand.OPERATOR,
-        Door.API_SERVER,
+        VantageKind.ADMIN,
+        PortRole.API_SERVER,
         "api.east.example",
         6443,
     )
@@ -214,11 +214,11 @@ def test_runner_api_access_counts_as_admin_probe():
 
 
 def test_ignores_runner_if_admin_host_is_remote():
-    assert list(own_connections(mesh(("ssh", "elsewhere")), inventory())) == []
+    assert list(runner_api_probes(mesh(("ssh", "elsewhere")), inventory())) == []
 
 
 def test_ignores_unreachable_api_server():
-    assert list(own_connections(mesh(()), inventory(Gap("east", "nodes", "no answer")))) == []
+    assert list(runner_api_probes(mesh(()), inventory(Gap("east", "nodes", "no answer")))) == []
 
 
 @pytest.mark.parametrize(
@@ -229,7 +229,7 @@ def test_prefers_public_address_from_cloud(by_cloud, by_cluster, public):
     def address(text):
         return IPv4Address(text) if text else None
 
-    networks = Networks((), instances=(Instance("east", "i-0123", A.address, address(by_cloud)),))
+    networks = CloudNetworks((), instances=(Instance("east", "i-0123", A.address, address(by_cloud)),))
     instances = public_nodes(networks, inventory(external=address(by_cluster)).nodes)
     assert [str(instance.public_address) for instance in instances] == ([public] if public else [])
     assert all(instance.node == "east-1" for instance in instances)
@@ -252,5 +252,5 @@ def test_prefers_public_address_from_cloud(by_cloud, by_cluster, public):
     ],
 )
 def test_classifies_ssh_errors(error, outcome):
-    node = Outpost(Stand.NODE, "east-1", ("ssh", "east-1"), "east", A.address)
-    assert ssh_knock(node, error).outcome is outcome
+    node = VantagePoint(VantageKind.NODE, "east-1", ("ssh", "east-1"), "east", A.address)
+    assert ssh_login_as_probe(node, error).outcome is outcome

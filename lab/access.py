@@ -11,7 +11,7 @@ from functools import cached_property
 from ipaddress import IPv4Address
 from pathlib import Path
 
-from analysis.core.fleet import Outpost, Stand
+from analysis.core.fleet import VantageKind, VantagePoint
 from analysis.core.suggestions import did_you_mean
 from lab.boot.images import python_interpreter
 from lab.kube.reader import AdminReader, UnreadableError
@@ -19,7 +19,7 @@ from lab.runtime.agents_config import AgentsConfig
 from lab.runtime.host import search_path
 from lab.runtime.namespace_exec import command_at
 from lab.state import Lab
-from lab.topology import INTERNET, OPERATOR, STRANGER, LabRegion, LabTopology, topology_from_spec
+from lab.topology import ADMIN_ADDRESS, INTERNET, UNAUTHORIZED_ADDRESS, LabRegion, LabTopology, topology_from_spec
 from provision.errors import ProvisionError
 
 ROUTER = "vpc"
@@ -39,7 +39,7 @@ class LabPod:
     netns: str
 
 
-class Entry:
+class LabAccess:
     """Access to a running lab from the host.
 
     A location is "REGION/NODE" (name or alias), "REGION/POD", "REGION/NAMESPACE/POD", "REGION/vpc" or "internet".
@@ -62,7 +62,7 @@ class Entry:
         Raises:
             ProvisionError: the location is unknown, or the lab is not running.
         """
-        return self.into_container(command_at(self._netns(location), argv))
+        return self.management_command(command_at(self._netns(location), argv))
 
     def pods(self, region: str) -> tuple[LabPod, ...]:
         """Return the region's scheduled pods. Raises ProvisionError if the API server does not respond."""
@@ -76,7 +76,7 @@ class Entry:
             ) from None
         return tuple(_pod(region, item) for item in items if item["spec"].get("nodeName"))
 
-    def outposts(self) -> tuple[Outpost, ...]:
+    def vantage_points(self) -> tuple[VantagePoint, ...]:
         """Return a vantage point for every node and router, and for two internet addresses.
 
         The internet addresses share a namespace, so a client must bind its source address.
@@ -84,15 +84,17 @@ class Entry:
         path = ("env", f"PATH={environment()['PATH']}")
         outside = tuple(self.command(INTERNET, path))
         return (
-            Outpost(Stand.OPERATOR, "the administrator", outside, address=OPERATOR),
-            Outpost(Stand.INTERNET, "the internet", outside, address=STRANGER),
+            VantagePoint(VantageKind.ADMIN, "the administrator", outside, address=ADMIN_ADDRESS),
+            VantagePoint(VantageKind.INTERNET, "the internet", outside, address=UNAUTHORIZED_ADDRESS),
             *(
-                Outpost(Stand.ROUTER, region.router, tuple(self.command(f"{region.name}/{ROUTER}", path)), region.name)
+                VantagePoint(
+                    VantageKind.ROUTER, region.router, tuple(self.command(f"{region.name}/{ROUTER}", path)), region.name
+                )
                 for region in self.topology.regions
             ),
             *(
-                Outpost(
-                    Stand.NODE,
+                VantagePoint(
+                    VantageKind.NODE,
                     node.name,
                     tuple(self.command(f"{region.name}/{node.name}", path)),
                     region.name,
@@ -103,11 +105,11 @@ class Entry:
             ),
         )
 
-    def module(self, name: str, *arguments: str) -> list[str]:
+    def module_command(self, name: str, *arguments: str) -> list[str]:
         """Return the command line that runs a project module in the management namespace."""
-        return self.into_container(python_module(name, *arguments))
+        return self.management_command(python_module(name, *arguments))
 
-    def into_container(self, argv: Sequence[str]) -> list[str]:
+    def management_command(self, argv: Sequence[str]) -> list[str]:
         """Return the command line that runs `argv` in the management namespace as the lab's root."""
         user = ["--user", "--preserve-credentials"] if self._lab.state.user_namespace else []
         target = str(self._lab.container.pid)

@@ -15,12 +15,12 @@ def to_json(value: object) -> str:
     return json.dumps(value, indent=2, sort_keys=True, ensure_ascii=False) + "\n"
 
 
-def set_fields(**fields: Any) -> dict[str, Any]:
+def omit_empty(**fields: Any) -> dict[str, Any]:
     """Return the fields that Go's `omitempty` would keep, with hyphens for the underscores in their names."""
     return {name.replace("_", "-"): value for name, value in fields.items() if value}
 
 
-def table(rows: Iterable[Sequence[str]]) -> str:
+def format_table(rows: Iterable[Sequence[str]]) -> str:
     """Format rows as left-aligned columns, three spaces apart."""
     cells = [tuple(row) for row in rows]
     widths = [max(len(row[k]) for row in cells if len(row) > k) for k in range(max(map(len, cells), default=0))]
@@ -28,17 +28,17 @@ def table(rows: Iterable[Sequence[str]]) -> str:
     return "".join(f"{line}\n" for line in lines)
 
 
-def timestamp(moment: datetime) -> str:
+def format_timestamp(moment: datetime) -> str:
     """Format a time as RFC 3339 in UTC, with milliseconds."""
     return moment.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
-def ago(moment: datetime, now: datetime) -> str:
+def format_age(moment: datetime, now: datetime) -> str:
     """Format the time since an event: "never", "12s ago", "3m12s ago"."""
-    return "never" if moment == NEVER else f"{duration(now - moment)} ago"
+    return "never" if moment == NEVER else f"{format_duration(now - moment)} ago"
 
 
-def duration(span: timedelta) -> str:
+def format_duration(span: timedelta) -> str:
     """Format a duration in whole seconds: "3m12s"."""
     seconds = max(0, int(span.total_seconds()))
     hours, minutes = seconds // 3600, seconds // 60 % 60
@@ -47,6 +47,6 @@ def duration(span: timedelta) -> str:
     return f"{minutes}m{seconds % 60}s" if minutes else f"{seconds % 60}s"
 
 
-def truth(value: bool) -> str:
+def format_bool(value: bool) -> str:
     """Return "true" or "false"."""
     return "true" if value else "false"

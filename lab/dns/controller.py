@@ -15,23 +15,23 @@ from pathlib import Path
 
 from lab.dns import server
 from lab.dns.records import zone_file
-from lab.dns.translation import PIECE, CorefileError, Translation, translate
+from lab.dns.translation import COREFILE_KEY, CorefileError, RecursorConfig, translate
 from lab.kube.client import Reflector, synced
 from lab.runtime.agents_config import host_tree
 
 log = logging.getLogger(__name__)
 
 NAMESPACE = "kube-system"
-SETTLE_S = 0.05
-LOOK_EVERY_S = 0.05
-START_WITHIN_S = 5.0
+DEBOUNCE_S = 0.05
+POLL_INTERVAL_S = 0.05
+START_TIMEOUT_S = 5.0
 """A server whose control socket does not respond by then is considered dead."""
 
-_ORDER_RELOAD, _ORDER_RESTART = "reload-zones", "quit"
+_RELOAD_COMMAND, _RESTART_COMMAND = "reload-zones", "quit"
 _CUSTOM = "coredns-custom"
 
 
-class ClusterDns:
+class RecursorController:
     """Configures PowerDNS Recursor on the nodes of one cluster.
 
     `config_maps` watches kube-system, and `address` is the DNS ClusterIP.
@@ -56,16 +56,16 @@ class ClusterDns:
         async with asyncio.TaskGroup() as tasks:
             async for _ in _changes(self._services, self._slices, self._config_maps):
                 for command, folder in self._update():
-                    tasks.create_task(_give(command, folder))
+                    tasks.create_task(_send_command(command, folder))
 
     def _update(self) -> Iterator[tuple[str, Path]]:
         """Update all files and yield (rec_control command, server directory) for each affected server."""
-        files = _pieces(self._config_maps)
+        files = _config_files(self._config_maps)
         zones: dict[tuple[str, int], str] = {}
         for node in self._nodes:
             restart = bool(files) and node.configure(files, self._address)
             reload = False
-            for zone, ttl in (node.running or Translation()).local.items():
+            for zone, ttl in (node.running or RecursorConfig()).local.items():
                 if (zone, ttl) not in zones:
                     zones[zone, ttl] = zone_file(zone, ttl, self._address, self._services, self._slices)
                 reload |= _write(node.folder / server.ZONES / zone, zones[zone, ttl])
@@ -74,11 +74,11 @@ class ClusterDns:
                 for name, text in server.files(node.running).items():
                     _write(node.folder / name, text)
             if restart or reload:
-                command = _ORDER_RESTART if restart else _ORDER_RELOAD
-                yield from ((command, folder) for folder in server.servers(node.folder))
+                command = _RESTART_COMMAND if restart else _RELOAD_COMMAND
+                yield from ((command, folder) for folder in server.server_directories(node.folder))
 
 
-class CorefileDelivery:
+class CorefileSync:
     """Copies the Corefile and its imports from the kube-system ConfigMaps to the nodes, for a real CoreDNS."""
 
     def __init__(self, config_maps: Reflector, nodes: Iterable[str]) -> None:
@@ -89,7 +89,7 @@ class CorefileDelivery:
         """Run until cancelled. The caller runs the reflector."""
         async for _ in _changes(self._config_maps):
             # Write imported files before the Corefile.
-            for name, text in reversed(_pieces(self._config_maps)):
+            for name, text in reversed(_config_files(self._config_maps)):
                 config_map, _, key = name.partition("/")
                 for folder in self._folders:
                     _write(folder / server.CUSTOM / key if config_map == _CUSTOM else folder / key, text)
@@ -100,16 +100,16 @@ class _NodeDns:
 
     def __init__(self, tree: Path) -> None:
         self.folder = tree / server.FOLDER
-        self.running: Translation | None = None
+        self.running: RecursorConfig | None = None
         self._resolver = tree / "etc/resolv.conf"
-        self._seen: tuple[tuple[str, str], ...] = ()
+        self._last_files: tuple[tuple[str, str], ...] = ()
 
     def configure(self, files: tuple[tuple[str, str], ...], address: IPv4Address) -> bool:
         """Apply a configuration, or log why it is invalid. Return whether the servers must restart."""
-        if files == self._seen:
+        if files == self._last_files:
             return False
-        first, self._seen = not self._seen, files
-        error_file = self.folder / server.REFUSAL
+        first, self._last_files = not self._last_files, files
+        error_file = self.folder / server.CONFIG_ERROR
         resolver = self._resolver.read_text() if self._resolver.exists() else ""
         try:
             translation = translate(files, resolver, (address,))
@@ -118,7 +118,7 @@ class _NodeDns:
             if error.at_run_time:
                 return not first
             if not first:
-                self._say(
+                self._append_log(
                     "[INFO] Reloading",
                     f"[ERROR] Restart failed: {error}",
                     f"[ERROR] plugin/reload: Corefile changed but reload failed: {error}",
@@ -127,10 +127,10 @@ class _NodeDns:
         error_file.unlink(missing_ok=True)
         previous, self.running = self.running, translation
         if not first:
-            self._say("[INFO] Reloading", "[INFO] Reloading complete")
+            self._append_log("[INFO] Reloading", "[INFO] Reloading complete")
         return previous is not None and previous != translation
 
-    def _say(self, *lines: str) -> None:
+    def _append_log(self, *lines: str) -> None:
         """Append lines to the log of every DNS pod on the node."""
         with (self.folder / server.LOG).open("a") as file:
             file.writelines(f"{line}\n" for line in lines)
@@ -145,31 +145,33 @@ async def _changes(*reflectors: Reflector) -> AsyncIterator[None]:
     changed.set()
     while True:
         await changed.wait()
-        await asyncio.sleep(SETTLE_S)
+        await asyncio.sleep(DEBOUNCE_S)
         changed.clear()
         yield
 
 
-def _pieces(config_maps: Reflector) -> tuple[tuple[str, str], ...]:
+def _config_files(config_maps: Reflector) -> tuple[tuple[str, str], ...]:
     """Return (name, text) of the Corefile and its importable files, or () if the Corefile is missing."""
     corefile = (config_maps.get("coredns", NAMESPACE) or {}).get("data") or {}
     custom = (config_maps.get(_CUSTOM, NAMESPACE) or {}).get("data") or {}
     if server.COREFILE not in corefile:
         return ()
-    return (PIECE, corefile[server.COREFILE]), *((f"{_CUSTOM}/{key}", text) for key, text in sorted(custom.items()))
+    return (COREFILE_KEY, corefile[server.COREFILE]), *(
+        (f"{_CUSTOM}/{key}", text) for key, text in sorted(custom.items())
+    )
 
 
-async def _give(command: str, folder: Path) -> None:
+async def _send_command(command: str, folder: Path) -> None:
     """Send a rec_control command, retrying while the server starts."""
     loop = asyncio.get_running_loop()
-    deadline = loop.time() + START_WITHIN_S
+    deadline = loop.time() + START_TIMEOUT_S
     output = b""
     while folder.exists() and loop.time() < deadline:
         try:
-            if command == _ORDER_RESTART:
-                (folder / server.AGAIN).touch()
+            if command == _RESTART_COMMAND:
+                (folder / server.RESTART_MARKER).touch()
             process = await asyncio.create_subprocess_exec(
-                *server.control(command), cwd=folder, stdin=DEVNULL, stdout=PIPE, stderr=PIPE
+                *server.control_command(command), cwd=folder, stdin=DEVNULL, stdout=PIPE, stderr=PIPE
             )
         except FileNotFoundError:  # the server exited and removed its directory
             return
@@ -177,7 +179,7 @@ async def _give(command: str, folder: Path) -> None:
         if process.returncode == 0:
             return
         output = stderr or output
-        await asyncio.sleep(LOOK_EVERY_S)
+        await asyncio.sleep(POLL_INTERVAL_S)
     if folder.exists():
         log.warning("DNS server %s: rec_control %s failed: %s", folder.name, command, output.decode().strip())
         shutil.rmtree(folder, ignore_errors=True)

@@ -9,14 +9,14 @@ import subprocess
 import pytest
 
 from lab.kube.kubelet.process import end_all_with, mounts_of
-from lab.runtime.host import LabUnavailableError, isolation
+from lab.runtime.host import LabUnavailableError, unshare_options
 
 _DETACHED = "setsid sh -c 'echo $$; exec sleep 600' & wait"
 
 
 def test_kills_detached_processes():
     try:
-        options = [option for option in isolation() if option in ("--user", "--map-root-user")]
+        options = [option for option in unshare_options() if option in ("--user", "--map-root-user")]
     except LabUnavailableError as reason:
         pytest.skip(str(reason))
     init = subprocess.Popen(["unshare", *options, "--mount", "sh", "-c", _DETACHED], stdout=subprocess.PIPE, text=True)

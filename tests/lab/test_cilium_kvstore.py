@@ -18,21 +18,33 @@ from types import SimpleNamespace
 import pytest
 
 from lab.cilium import keys, pki
-from lab.cilium.clustermesh_apiserver import ETCD_COMMAND, ClusterStore, initialise
-from lab.cilium.connection import BadCertificateError, PermissionDeniedError, Target, Tls, UnreachableError
+from lab.cilium.clustermesh_apiserver import ETCD_COMMAND, KvstoreSyncer, initialise
+from lab.cilium.connection import (
+    BadCertificateError,
+    EtcdTarget,
+    EtcdUnreachableError,
+    PermissionDeniedError,
+    TlsCredentials,
+)
 from lab.cilium.dbg.commandline import parse
-from lab.cilium.dbg.kvstore import kvstore
+from lab.cilium.dbg.kvstore import run_kvstore
 from lab.cilium.dbg.troubleshoot import troubleshoot
 from lab.cilium.etcd import EtcdClient, KeyValue
-from lab.cilium.names import ADMIN_SECRET, REMOTE_USER, mesh_name
-from lab.cilium.remote import Access, ClusterIds, RemoteCluster
+from lab.cilium.names import ADMIN_SECRET, REMOTE_USER, kvstore_host
+from lab.cilium.remote import ClusterIds, KvstoreAccess, RemoteCluster
 from lab.cilium.settings import EtcdSettings
 from lab.cilium.state import NodeSource
 from lab.faults.control import wait_for
-from lab.faults.model import Finished
-from lab.faults.steps.cilium.components import COPY_PORT, BackendsKept, RoleMayWrite, StoreCopied, ask_store
+from lab.faults.model import CommandOutput
+from lab.faults.steps.cilium.components import (
+    MIRROR_PORT,
+    GrantKvstoreWrite,
+    MirrorKvstore,
+    RetainStaleBackends,
+    run_etcdctl,
+)
 from lab.runtime.host import LabUnavailableError, etcd_program
-from tests.unit.lab.cilium.agent_world import EAST, WEST, node
+from tests.unit.lab.cilium.sample_state import EAST, WEST, node
 
 LOOPBACK = IPv4Address("127.0.0.1")
 TIMEOUT_S = 20
@@ -52,7 +64,7 @@ class EtcdServer:
         server = self.mesh.clusters[WEST].server
         replaced = {
             "/var/run/etcd": str(self.folder),
-            "/var/lib/etcd-secrets/ca.crt": str(self.mesh.authority.certificate),
+            "/var/lib/etcd-secrets/ca.crt": str(self.mesh.ca.certificate),
             "/var/lib/etcd-secrets/tls.crt": str(server.certificate),
             "/var/lib/etcd-secrets/tls.key": str(server.key),
             "0.0.0.0:2379": f"127.0.0.1:{self.port}",
@@ -68,12 +80,12 @@ class EtcdServer:
             self._process.kill()
             self._process.wait()
 
-    def tls(self, pair: pki.KeyPair | None, mesh: pki.MeshPki | None = None) -> Tls:
-        ca = (mesh or self.mesh).authority.certificate.read_bytes()
-        return Tls(ca, pair.certificate.read_bytes(), pair.key.read_bytes()) if pair else Tls(ca)
+    def tls(self, pair: pki.KeyPair | None, mesh: pki.MeshPki | None = None) -> TlsCredentials:
+        ca = (mesh or self.mesh).ca.certificate.read_bytes()
+        return TlsCredentials(ca, pair.certificate.read_bytes(), pair.key.read_bytes()) if pair else TlsCredentials(ca)
 
-    def target(self, host: str = mesh_name(WEST)) -> Target:
-        return Target(None, host, (LOOPBACK,), self.port)
+    def target(self, host: str = kvstore_host(WEST)) -> EtcdTarget:
+        return EtcdTarget(None, host, (LOOPBACK,), self.port)
 
     async def connect(self, pair: pki.KeyPair | None) -> EtcdClient:
         return await EtcdClient.connect(self.target(), self.tls(pair))
@@ -82,7 +94,7 @@ class EtcdServer:
         """Wait for etcd, create its users and return an admin client."""
         async with asyncio.timeout(TIMEOUT_S):
             while True:
-                with contextlib.suppress(UnreachableError):
+                with contextlib.suppress(EtcdUnreachableError):
                     client = await self.connect(self.mesh.clusters[WEST].admin)
                     break
                 await asyncio.sleep(0.02)
@@ -146,7 +158,7 @@ def test_rejects_client_without_trusted_certificate(etcd, untrusted_pki):
         unauthorized = untrusted_pki.clusters[EAST].remote
         for tls in (
             etcd.tls(None),
-            Tls(etcd.tls(None).ca, unauthorized.certificate.read_bytes(), unauthorized.key.read_bytes()),
+            TlsCredentials(etcd.tls(None).ca, unauthorized.certificate.read_bytes(), unauthorized.key.read_bytes()),
         ):
             with pytest.raises(BadCertificateError):
                 async with await EtcdClient.connect(etcd.target(), tls) as client:
@@ -176,13 +188,13 @@ class StaticReflector(list):
         return next((item for item in self if item["metadata"]["name"] == name), None)
 
 
-class LoopbackPublisher(ClusterStore):
+class LoopbackPublisher(KvstoreSyncer):
     """Publishes a fake cluster's objects to the loopback etcd."""
 
     def __init__(self, etcd: EtcdServer, nodes: int) -> None:
         self._etcd_server = etcd
         admin = etcd.mesh.clusters[WEST].admin
-        files = {"ca.crt": etcd.mesh.authority.certificate, "tls.crt": admin.certificate, "tls.key": admin.key}
+        files = {"ca.crt": etcd.mesh.ca.certificate, "tls.crt": admin.certificate, "tls.key": admin.key}
         secret = {name: base64.b64encode(path.read_bytes()).decode() for name, path in files.items()}
         pod = {"name": "etcd", "uid": "1", "namespace": "kube-system", "creationTimestamp": ""}
         kinds = ("namespaces", "endpoints", "identities", "services", "slices")
@@ -198,7 +210,7 @@ class LoopbackPublisher(ClusterStore):
         )
         super().__init__("westus", watch)
 
-    def _target(self, _pod) -> Target:
+    def _target(self, _pod) -> EtcdTarget:
         return self._etcd_server.target()
 
 
@@ -246,7 +258,7 @@ async def until(condition) -> None:
 @contextlib.asynccontextmanager
 async def remote_cluster(etcd: EtcdServer, own_id: int = 1):
     """Run an eastus agent's connection to westus."""
-    access = Access(etcd.target(), etcd.tls(remote(etcd)))
+    access = KvstoreAccess(etcd.target(), etcd.tls(remote(etcd)))
     cluster = RemoteCluster("node", WEST, lambda: access, ClusterIds(EAST, own_id).accept, lambda: None)
     task = asyncio.create_task(cluster.run())
     try:
@@ -256,7 +268,7 @@ async def remote_cluster(etcd: EtcdServer, own_id: int = 1):
         await asyncio.wait([task])
 
 
-SYNC_MARKERS = [(keys.synced_key(WEST, kind), b"now") for kind in keys.LISTS]
+SYNC_MARKERS = [(keys.synced_key(WEST, kind), b"now") for kind in keys.STATE_PREFIXES]
 CONFIG = (keys.config_key(WEST), keys.config_value(keys.StoredConfig(2, True)))
 
 
@@ -278,7 +290,7 @@ def test_remote_is_ready_after_config_and_synced_after_markers(etcd):
             await until(lambda: west.state.synced.complete)
             assert west.state.nodes == 1
             await admin.write([node_entry(2)], deletes=[node_entry(1)[0]])
-            await until(lambda: [entry.name for entry in west.knowledge.nodes.values()] == ["crdb-westus-node2"])
+            await until(lambda: [entry.name for entry in west.cache.nodes.values()] == ["crdb-westus-node2"])
 
     asyncio.run(scenario())
 
@@ -307,7 +319,7 @@ def test_broken_connection_leaves_no_pending_cancellation(etcd):
     async def follow():
         client = await etcd.bootstrap()
         etcd.stop()
-        with pytest.raises(UnreachableError):
+        with pytest.raises(EtcdUnreachableError):
             async for _ in client.watch(["cilium/"], 1):
                 pass
         # A pending cancellation would turn the task's next timeout into a CancelledError.
@@ -332,21 +344,23 @@ class LoopbackControl:
     """A lab control that runs commands on this host."""
 
     def __init__(self, etcd: EtcdServer) -> None:
-        self.pki = etcd.mesh.authority.certificate.parents[1]
+        self.pki = etcd.mesh.ca.certificate.parents[1]
 
-    def run(self, _location, argv, *, text=None, check=True) -> Finished:
+    def run(self, _location, argv, *, text=None, check=True) -> CommandOutput:
         result = subprocess.run(argv, input=text or "", capture_output=True, text=True, check=check)
-        return Finished(result.returncode, result.stdout, result.stderr)
+        return CommandOutput(result.returncode, result.stdout, result.stderr)
 
 
 def region_of(etcd: EtcdServer) -> SimpleNamespace:
     """Return a fake LabRegion for the loopback etcd."""
     first = SimpleNamespace(region="westus", alias="node1", address=LOOPBACK)
-    return SimpleNamespace(name="westus", nodes=[first], store_port=etcd.port, plan=SimpleNamespace(cluster_name=WEST))
+    return SimpleNamespace(
+        name="westus", nodes=[first], kvstore_port=etcd.port, plan=SimpleNamespace(cluster_name=WEST)
+    )
 
 
 def test_write_permission_fault_applies_and_heals(etcd):
-    fault, control = RoleMayWrite(region_of(etcd), REMOTE_USER, "cilium/"), LoopbackControl(etcd)
+    fault, control = GrantKvstoreWrite(region_of(etcd), REMOTE_USER, "cilium/"), LoopbackControl(etcd)
 
     async def bootstrap() -> None:
         (await etcd.bootstrap()).close()
@@ -356,38 +370,38 @@ def test_write_permission_fault_applies_and_heals(etcd):
             await client.put("cilium/x", b"1")
 
     asyncio.run(bootstrap())
-    assert not fault.is_so(control)
+    assert not fault.is_active(control)
     fault.apply(control)
-    assert fault.is_so(control)
+    assert fault.is_active(control)
     asyncio.run(write())
     fault.heal(control, None)
-    assert not fault.is_so(control)
+    assert not fault.is_active(control)
     with pytest.raises(PermissionDeniedError):
         asyncio.run(write())
 
 
 def test_stale_backends_fault_applies_and_heals(etcd):
-    fault, control = BackendsKept(region_of(etcd)), LoopbackControl(etcd)
+    fault, control = RetainStaleBackends(region_of(etcd)), LoopbackControl(etcd)
 
     async def bootstrap() -> None:
         (await etcd.bootstrap()).close()
 
     asyncio.run(bootstrap())
-    assert not fault.come_back(control)
-    assert not fault.come_back(control), "the fault is not applied yet"
+    assert not fault.is_active(control)
+    assert not fault.is_active(control), "the fault is not applied yet"
     saved = fault.apply(control)
     try:
-        wait_for(lambda: fault.come_back(control), timedelta(seconds=TIMEOUT_S), "a backend that comes back")
+        wait_for(lambda: fault.is_active(control), timedelta(seconds=TIMEOUT_S), "a backend that comes back")
     finally:
         fault.heal(control, saved)
-    assert not ask_store(control, region_of(etcd), "get", "--prefix", keys.SERVICES)
+    assert not run_etcdctl(control, region_of(etcd), "get", "--prefix", keys.SERVICES)
 
 
 def test_kvstore_copy_fault_omits_one_key(etcd):
     region, control = region_of(etcd), LoopbackControl(etcd)
-    fault = StoreCopied(region.nodes[0], region, node_entry(1)[0])
+    fault = MirrorKvstore(region.nodes[0], region, node_entry(1)[0])
     copied = copy(etcd)
-    copied.port = COPY_PORT
+    copied.port = MIRROR_PORT
 
     async def scenario() -> None:
         async with await etcd.bootstrap() as admin:
@@ -396,9 +410,9 @@ def test_kvstore_copy_fault_omits_one_key(etcd):
             try:
                 async with remote_cluster(copied) as west:
                     await until(lambda: west.state.synced.complete)
-                    assert list(west.knowledge.nodes) == [node_entry(2)[0]]
+                    assert list(west.cache.nodes) == [node_entry(2)[0]]
                     await admin.write([node_entry(3)])
-                    await until(lambda: list(west.knowledge.nodes) == [node_entry(2)[0], node_entry(3)[0]])
+                    await until(lambda: list(west.cache.nodes) == [node_entry(2)[0], node_entry(3)[0]])
             finally:
                 fault.heal(control, saved)
 
@@ -415,7 +429,7 @@ class LoopbackAgent:
         self.settings_folder = folder
 
     def resolve(self, host: str) -> tuple[IPv4Address, ...]:
-        return (LOOPBACK,) if host == mesh_name(WEST) else ()
+        return (LOOPBACK,) if host == kvstore_host(WEST) else ()
 
 
 @pytest.fixture
@@ -423,11 +437,11 @@ def pod(etcd, tmp_path):
     """The root directory of an agent pod with the etcd configuration for westus."""
     folder = tmp_path / "root/var/lib/cilium/clustermesh"
     folder.mkdir(parents=True)
-    shutil.copy(etcd.mesh.authority.certificate, folder / "ca.crt")
+    shutil.copy(etcd.mesh.ca.certificate, folder / "ca.crt")
     shutil.copy(remote(etcd).certificate, folder / "client.crt")
     shutil.copy(remote(etcd).key, folder / "client.key")
     inside = PurePosixPath("/var/lib/cilium/clustermesh")
-    endpoint = f"https://{mesh_name(WEST)}:{etcd.port}"
+    endpoint = f"https://{kvstore_host(WEST)}:{etcd.port}"
     settings = EtcdSettings((endpoint,), inside / "ca.crt", inside / "client.crt", inside / "client.key")
     (folder / WEST).write_text(settings.to_yaml())
     return tmp_path / "root"
@@ -436,7 +450,7 @@ def pod(etcd, tmp_path):
 def dbg(line: str, pod: Path):
     options = f"--kvstore etcd --kvstore-opt etcd.config=/var/lib/cilium/clustermesh/{WEST}"
     agent = LoopbackAgent(pod / "var/lib/cilium/clustermesh")
-    return asyncio.run(kvstore(parse(f"{line} {options}".split()), pod, agent))
+    return asyncio.run(run_kvstore(parse(f"{line} {options}".split()), pod, agent))
 
 
 def test_cilium_dbg_kvstore_reads_and_reports_denials(etcd, pod):

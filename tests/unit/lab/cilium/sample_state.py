@@ -27,8 +27,8 @@ from lab.cilium.state import (
 
 VERSIONS = ("1.14.9", "1.15.4", "1.16.5", "1.17.2", "1.18.0", "1.19.1")
 NOW = datetime(2026, 11, 22, 9, 45, 0, tzinfo=UTC)
-LOST = datetime(2026, 11, 22, 9, 41, 37, tzinfo=UTC)
-GOOD_STATUS = (
+LAST_FAILURE = datetime(2026, 11, 22, 9, 41, 37, tzinfo=UTC)
+HEALTHY_STATUS = (
     "etcd: 1/1 connected, leases=0, lock leases=0, has-quorum=true: endpoint status checks are disabled, ID: 7"
 )
 
@@ -59,7 +59,7 @@ def remote_ready() -> RemoteState:
         name=WEST,
         connected=True,
         ready=True,
-        status=GOOD_STATUS,
+        status=HEALTHY_STATUS,
         config=RemoteConfig(required=True, retrieved=True, cluster_id=2, sync_canaries=True),
         synced=RemoteSync(nodes=True, endpoints=True, identities=True, services=True),
         nodes=3,
@@ -69,14 +69,14 @@ def remote_ready() -> RemoteState:
     )
 
 
-def remote_away() -> RemoteState:
+def remote_unreachable() -> RemoteState:
     return RemoteState(
         name=NORTH,
         connected=False,
         ready=False,
         status="Waiting for initial connection to be established",
         failures=4,
-        last_failure=LOST,
+        last_failure=LAST_FAILURE,
         last_error="dial tcp 10.3.1.4:32381: connect: connection refused",
     )
 
@@ -163,7 +163,7 @@ def agent_state(version: str = "1.16.5") -> AgentState:
                 shared=True,
             ),
         ),
-        remotes=(remote_away(), remote_ready()),
+        remotes=(remote_unreachable(), remote_ready()),
         health=health(),
         controllers=(
             ControllerState("sync-datapath"),

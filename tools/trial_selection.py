@@ -2,7 +2,7 @@
 
 The affected requirements are written to the run's directory, so that the proof does not count them as checked.
 
-    pytest -p tools.calm --disruptive-of NET-ROUTE-021 --without NET-POL suites/
+    pytest -p tools.trial_selection --disruptive-of NET-ROUTE-021 --without NET-POL suites/
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from fixtures.requirements import is_disruptive, requirement_of
 from fixtures.run import current_run
 from storage.files import write_json
 
-LEFT_OUT = "deselected.json"
+DESELECTED_FILE = "deselected.json"
 """Lists the requirements with at least one deselected check."""
 
 
@@ -46,10 +46,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         items[:] = [item for item in items if item not in deselected]
     run = current_run(config)
     if run is not None:
-        write_json(run.folder / LEFT_OUT, sorted({requirement_of(item) or item.nodeid for item in deselected}))
+        write_json(run.folder / DESELECTED_FILE, sorted({requirement_of(item) or item.nodeid for item in deselected}))
 
 
-def left_out(folder: Path) -> set[str]:
+def read_deselected(folder: Path) -> set[str]:
     """Return the ids of the requirements with deselected checks in a run's directory."""
-    path = folder / LEFT_OUT
+    path = folder / DESELECTED_FILE
     return set(json.loads(path.read_text(encoding="utf-8"))) if path.exists() else set()

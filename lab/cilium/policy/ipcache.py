@@ -11,10 +11,10 @@ from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network
 
 from lab.cilium import keys
-from lab.cilium.policy.selectors import CLUSTER_KEY, RESERVED, Selector, has_value
+from lab.cilium.policy.selectors import CLUSTER_KEY, RESERVED, EndpointSelector, has_value
 from lab.cilium.remote import RemoteCluster
 from lab.cilium.state import HEALTH, HOST, REMOTE_NODE, RESERVED_LABELS, Labels, NodeEntry, NodeSource
-from lab.cilium.watch import ClusterWatch
+from lab.cilium.watch import CiliumWatch
 from lab.kube.client import KubeObject
 
 _KUBE_API_SERVER = f"{RESERVED}:kube-apiserver"
@@ -25,7 +25,7 @@ NamedPorts = Mapping[tuple[str, str], int]
 
 
 @dataclass(frozen=True)
-class Known:
+class PolicyIpcache:
     """All addresses that have a security identity.
 
     Attributes:
@@ -36,16 +36,16 @@ class Known:
     labels: Mapping[IPv4Address, Labels]
     ports: Mapping[IPv4Address, NamedPorts] = field(default_factory=dict)
 
-    def selected(self, selector: Selector) -> frozenset[IPv4Network]:
+    def selected(self, selector: EndpointSelector) -> frozenset[IPv4Network]:
         """Return the addresses whose identity matches a selector."""
-        return self._where(selector.matches)
+        return self._filter(selector.matches)
 
     def entity(self, name: str, cluster: str) -> frozenset[IPv4Network]:
         """Return the addresses of an entity other than `all` and `world`, which cannot be enumerated."""
         if name == "cluster":
             in_cluster = has_value(CLUSTER_KEY, cluster)
-            return self._where(lambda labels: in_cluster.holds(labels) or any(map(_is_reserved, labels)))
-        return self._where(lambda labels: f"{RESERVED}:{name}" in labels)
+            return self._filter(lambda labels: in_cluster.matches(labels) or any(map(_is_reserved, labels)))
+        return self._filter(lambda labels: f"{RESERVED}:{name}" in labels)
 
     @cached_property
     def addresses(self) -> frozenset[IPv4Network]:
@@ -55,9 +55,9 @@ class Known:
     @cached_property
     def nodes(self) -> frozenset[IPv4Network]:
         """The addresses of local and remote nodes."""
-        return self._where(lambda labels: not _NODE_LABELS.isdisjoint(labels))
+        return self._filter(lambda labels: not _NODE_LABELS.isdisjoint(labels))
 
-    def _where(self, matches: Callable[[Labels], bool]) -> frozenset[IPv4Network]:
+    def _filter(self, matches: Callable[[Labels], bool]) -> frozenset[IPv4Network]:
         # Replicas share an identity, so evaluate each label set only once.
         matching = {labels for labels in set(self.labels.values()) if matches(labels)}
         return frozenset(IPv4Network(int(address)) for address, labels in self.labels.items() if labels in matching)
@@ -67,7 +67,9 @@ def _is_reserved(label: str) -> bool:
     return label.startswith(f"{RESERVED}:")
 
 
-def known_addresses(watch: ClusterWatch, nodes: Iterable[NodeEntry], remotes: Collection[RemoteCluster]) -> Known:
+def build_policy_ipcache(
+    watch: CiliumWatch, nodes: Iterable[NodeEntry], remotes: Collection[RemoteCluster]
+) -> PolicyIpcache:
     """Build the ipcache from the local cluster's resources, all known nodes and the remote cluster caches."""
     labels: dict[IPv4Address, Labels] = {}
     api_servers = _api_servers(watch)
@@ -77,15 +79,15 @@ def known_addresses(watch: ClusterWatch, nodes: Iterable[NodeEntry], remotes: Co
             labels[address] = (*role, _KUBE_API_SERVER) if address in api_servers else role
         if node.health is not None:
             labels[node.health] = RESERVED_LABELS[HEALTH]
-    local_identities = {int(obj["metadata"]["name"]): keys.labels_of_identity(obj) for obj in watch.identities}
+    local_identities = {int(obj["metadata"]["name"]): keys.parse_cilium_identity(obj) for obj in watch.identities}
     for obj in watch.endpoints:
-        if endpoint := keys.endpoint_of_object(obj):
+        if endpoint := keys.parse_cilium_endpoint(obj):
             labels[endpoint.address] = local_identities.get(endpoint.identity, ())
     for remote in remotes:
-        remote_identities = dict(remote.knowledge.identities.values())
-        for endpoint in remote.knowledge.endpoints.values():
+        remote_identities = dict(remote.cache.identities.values())
+        for endpoint in remote.cache.endpoints.values():
             labels[endpoint.address] = remote_identities.get(endpoint.identity, ())
-    return Known(labels, _named_ports(watch.pods))
+    return PolicyIpcache(labels, _named_ports(watch.pods))
 
 
 def named_ports(pod: KubeObject) -> dict[tuple[str, str], int]:
@@ -107,7 +109,7 @@ def _named_ports(pods: Iterable[KubeObject]) -> dict[IPv4Address, NamedPorts]:
     return by_address
 
 
-def _api_servers(watch: ClusterWatch) -> frozenset[IPv4Address]:
+def _api_servers(watch: CiliumWatch) -> frozenset[IPv4Address]:
     """Return the endpoint addresses of the `kubernetes` Service."""
     return frozenset(
         IPv4Address(address)

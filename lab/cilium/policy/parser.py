@@ -7,21 +7,21 @@ from ipaddress import IPv4Network
 from typing import Any
 
 from lab.cilium.policy.model import (
-    Dialect,
+    AgentRule,
+    CidrPeer,
     Direction,
-    Entity,
-    Networks,
-    Peer,
-    PolicyError,
-    PolicyRule,
+    EntityPeer,
+    InvalidPolicyError,
+    PolicySemantics,
     PolicySpec,
-    Port,
+    PortProtocol,
+    RulePeer,
 )
 from lab.cilium.policy.selectors import (
     CLUSTER_KEY,
     NAMESPACE_KEY,
     NAMESPACE_LABELS,
-    Selector,
+    EndpointSelector,
     SelectorError,
     exists,
     has_value,
@@ -47,8 +47,8 @@ ENTITIES = frozenset(
 )
 """The valid values of `fromEntities` and `toEntities`."""
 
-WITH_PORTS = ("tcp", "udp", "sctp")
-_MOST_PORTS = 40
+PORT_PROTOCOLS = ("tcp", "udp", "sctp")
+_MAX_PORTS = 40
 _SECTIONS = (
     ("ingress", Direction.INGRESS, False),
     ("ingressDeny", Direction.INGRESS, True),
@@ -69,13 +69,13 @@ _PEER_FIELDS = {
     ),
 }
 _UNSUPPORTED_PEERS = frozenset({"fromNodes", "toNodes", "fromGroups", "toGroups", "toServices", "toFQDNs"})
-_UNSUPPORTED_BESIDE = frozenset({"fromRequires", "toRequires", "authentication"})
+_UNSUPPORTED_IN_RULES = frozenset({"fromRequires", "toRequires", "authentication"})
 _UNSUPPORTED_IN_PORTS = frozenset({"rules", "serverNames", "listener", "terminatingTLS", "originatingTLS"})
 _ICMP_TYPES = {"EchoReply": 0, "DestinationUnreachable": 3, "Redirect": 5, "EchoRequest": 8, "EchoReq": 8, "Echo": 8}
 _END_PORT_SINCE = _DEFAULT_DENY_SINCE = (1, 16)
 
 
-def read_policy(obj: Mapping[str, Any], semantics: Dialect) -> tuple[PolicySpec, ...]:
+def read_policy(obj: Mapping[str, Any], semantics: PolicySemantics) -> tuple[PolicySpec, ...]:
     """Parse the `spec` and `specs` of a policy, which is cluster-wide if it has no namespace.
 
     Raises:
@@ -86,28 +86,28 @@ def read_policy(obj: Mapping[str, Any], semantics: Dialect) -> tuple[PolicySpec,
     name = "/".join(filter(None, ("cnp" if namespace else "ccnp", namespace, meta["name"])))
     specs = [*([obj["spec"]] if obj.get("spec") else []), *(obj.get("specs") or ())]
     if not specs:
-        raise PolicyError(f"{name} has neither spec nor specs")
+        raise InvalidPolicyError(f"{name} has neither spec nor specs")
     try:
-        return tuple(_Reader(name, namespace, semantics).read(spec) for spec in specs)
+        return tuple(_SpecParser(name, namespace, semantics).read(spec) for spec in specs)
     except (SelectorError, TypeError, AttributeError, KeyError, ValueError) as error:
-        raise PolicyError(f"{name} is invalid: {error}") from error
+        raise InvalidPolicyError(f"{name} is invalid: {error}") from error
 
 
-class _Reader:
-    def __init__(self, name: str, namespace: str, semantics: Dialect) -> None:
+class _SpecParser:
+    def __init__(self, name: str, namespace: str, semantics: PolicySemantics) -> None:
         self._name = name
         self._namespace = namespace
-        self._dialect = semantics
-        self._notes: list[str] = []
+        self._semantics = semantics
+        self._warnings: list[str] = []
 
     def read(self, spec: Mapping[str, Any]) -> PolicySpec:
-        self._notes = []
+        self._warnings = []
         if "nodeSelector" in spec:
-            self._notes.append(f"{self._name}: host policies (nodeSelector) are not enforced by the lab")
+            self._warnings.append(f"{self._name}: host policies (nodeSelector) are not enforced by the lab")
         if "nodeSelector" not in spec and "endpointSelector" not in spec:
-            raise PolicyError("endpointSelector is missing")
+            raise InvalidPolicyError("endpointSelector is missing")
         rules, isolates = [], set()
-        default_deny = spec.get("enableDefaultDeny") or {} if self._dialect.version >= _DEFAULT_DENY_SINCE else {}
+        default_deny = spec.get("enableDefaultDeny") or {} if self._semantics.version >= _DEFAULT_DENY_SINCE else {}
         for section, direction, deny in _SECTIONS:
             entries = spec.get(section) or ()
             if entries and default_deny.get(direction.value) is not False:
@@ -118,83 +118,85 @@ class _Reader:
         if "nodeSelector" in spec:
             rules, isolates = [], set()
         subject = self._subject(spec.get("endpointSelector") or {})
-        return PolicySpec(self._name, subject, tuple(rules), frozenset(isolates), tuple(self._notes))
+        return PolicySpec(self._name, subject, tuple(rules), frozenset(isolates), tuple(self._warnings))
 
-    def _subject(self, selector: Mapping[str, Any]) -> Selector:
+    def _subject(self, selector: Mapping[str, Any]) -> EndpointSelector:
         """Parse the endpointSelector. A namespaced policy always applies to its own namespace."""
         parsed = read_selector(selector)
         return (
-            parsed.without(NAMESPACE_KEY).also(has_value(NAMESPACE_KEY, self._namespace)) if self._namespace else parsed
+            parsed.without_key(NAMESPACE_KEY).with_requirements(has_value(NAMESPACE_KEY, self._namespace))
+            if self._namespace
+            else parsed
         )
 
-    def _rule(self, entry: Mapping[str, Any], direction: Direction, deny: bool, name: str) -> PolicyRule | None:
+    def _rule(self, entry: Mapping[str, Any], direction: Direction, deny: bool, name: str) -> AgentRule | None:
         """Parse a rule. Return None for `{}`, which enables default deny and allows nothing."""
         peers = self._peers(entry, direction, name)
         ports, icmp_types = self._ports(entry, name), self._icmp_types(entry)
-        self._note_fields(name, entry, _UNSUPPORTED_BESIDE)
+        self._warn_unsupported(name, entry, _UNSUPPORTED_IN_RULES)
         if ports is not None and icmp_types is not None:
-            raise PolicyError(f"{name} has both toPorts and icmps")
+            raise InvalidPolicyError(f"{name} has both toPorts and icmps")
         if peers is None and ports is None and icmp_types is None:
             return None
-        return PolicyRule(direction, deny, peers, ports, icmp_types, name)
+        return AgentRule(direction, deny, peers, ports, icmp_types, name)
 
-    def _peers(self, entry: Mapping[str, Any], direction: Direction, name: str) -> tuple[Peer, ...] | None:
+    def _peers(self, entry: Mapping[str, Any], direction: Direction, name: str) -> tuple[RulePeer, ...] | None:
         """Parse a rule's peers. An empty list matches no peer; an absent one matches all and yields None."""
         fields = [field for field in _PEER_FIELDS[direction] if entry.get(field) is not None]
         if sum(bool(entry[field]) for field in fields) > 1:
-            raise PolicyError(f"{name} has peers of several kinds: {', '.join(fields)}")
+            raise InvalidPolicyError(f"{name} has peers of several kinds: {', '.join(fields)}")
         if not fields:
             return None
-        peers: list[Peer] = []
+        peers: list[RulePeer] = []
         for field in fields:
             kind = field.removeprefix("from").removeprefix("to")
             for peer in entry[field]:
                 if field in _UNSUPPORTED_PEERS:
-                    self._notes.append(f"{name}: {field} is not supported by the lab and matches no peer")
+                    self._warnings.append(f"{name}: {field} is not supported by the lab and matches no peer")
                 elif kind == "Endpoints":
                     peers.append(self._peer_selector(peer))
                 elif kind == "Entities":
                     peers.append(_entity(peer, name))
                 else:
-                    peers += self._networks(peer, name)
+                    peers += self._cidr_peers(peer, name)
         return tuple(peers)
 
-    def _peer_selector(self, selector: Mapping[str, Any]) -> Selector:
+    def _peer_selector(self, selector: Mapping[str, Any]) -> EndpointSelector:
         """Parse a peer selector and add the implicit namespace and cluster requirements."""
         parsed = read_selector(selector)
         if parsed.is_reserved:
             return parsed
-        has_namespace = parsed.names(NAMESPACE_KEY) or parsed.names_any(NAMESPACE_LABELS)
+        has_namespace = parsed.has_key(NAMESPACE_KEY) or parsed.has_key_prefix(NAMESPACE_LABELS)
         if not has_namespace:
-            parsed = parsed.also(
+            parsed = parsed.with_requirements(
                 has_value(NAMESPACE_KEY, self._namespace) if self._namespace else exists(NAMESPACE_KEY)
             )
-        return in_cluster(parsed, self._dialect)
+        return with_default_cluster(parsed, self._semantics)
 
-    def _networks(self, peer: Any, name: str) -> Iterator[Networks]:
+    def _cidr_peers(self, peer: Any, name: str) -> Iterator[CidrPeer]:
         if isinstance(peer, str):
             peer = {"cidr": peer if "/" in peer else f"{peer}/32"}
         if "cidr" not in peer:
-            self._notes.append(f"{name}: CIDR groups are not supported by the lab and match no peer")
+            self._warnings.append(f"{name}: CIDR groups are not supported by the lab and match no peer")
             return
         if ":" in peer["cidr"]:
             return  # the lab has no IPv6
         cidr = IPv4Network(peer["cidr"], strict=False)
         excluded = tuple(IPv4Network(part, strict=False) for part in peer.get("except") or ())
         if not all(part.subnet_of(cidr) for part in excluded):
-            raise PolicyError(f"{name} has an except CIDR outside {cidr}")
-        yield Networks(cidr, excluded)
+            raise InvalidPolicyError(f"{name} has an except CIDR outside {cidr}")
+        yield CidrPeer(cidr, excluded)
 
-    def _ports(self, entry: Mapping[str, Any], name: str) -> tuple[Port, ...] | None:
+    def _ports(self, entry: Mapping[str, Any], name: str) -> tuple[PortProtocol, ...] | None:
         if not entry.get("toPorts"):
             return None
-        ports: list[Port] = []
+        ports: list[PortProtocol] = []
         for group in entry["toPorts"]:
-            self._note_fields(name, group, _UNSUPPORTED_IN_PORTS)
-            if len(group.get("ports") or ()) > _MOST_PORTS:
-                raise PolicyError(f"{name} has more than {_MOST_PORTS} ports")
+            self._warn_unsupported(name, group, _UNSUPPORTED_IN_PORTS)
+            if len(group.get("ports") or ()) > _MAX_PORTS:
+                raise InvalidPolicyError(f"{name} has more than {_MAX_PORTS} ports")
             for port in group.get("ports") or ():
-                ports += _port(port, self._dialect, name)
+                ports += _port(port, self._semantics, name)
         return tuple(ports)
 
     def _icmp_types(self, entry: Mapping[str, Any]) -> tuple[int, ...] | None:
@@ -204,35 +206,35 @@ class _Reader:
         types = [field["type"] for field in fields if field.get("family", "IPv4") == "IPv4"]
         return tuple(_ICMP_TYPES[icmp_type] if icmp_type in _ICMP_TYPES else int(icmp_type) for icmp_type in types)
 
-    def _note_fields(self, name: str, entry: Mapping[str, Any], unsupported: frozenset[str]) -> None:
+    def _warn_unsupported(self, name: str, entry: Mapping[str, Any], unsupported: frozenset[str]) -> None:
         for field in sorted(unsupported & {field for field, value in entry.items() if value}):
-            self._notes.append(f"{name}: {field} is ignored by the lab; the rest of the rule is enforced")
+            self._warnings.append(f"{name}: {field} is ignored by the lab; the rest of the rule is enforced")
 
 
-def in_cluster(selector: Selector, semantics: Dialect) -> Selector:
+def with_default_cluster(selector: EndpointSelector, semantics: PolicySemantics) -> EndpointSelector:
     """Restrict a peer selector that names no cluster to the local one, if that is the agent's default."""
-    if not semantics.local_cluster or selector.names(CLUSTER_KEY):
+    if not semantics.local_cluster or selector.has_key(CLUSTER_KEY):
         return selector
-    return selector.also(has_value(CLUSTER_KEY, semantics.cluster))
+    return selector.with_requirements(has_value(CLUSTER_KEY, semantics.cluster))
 
 
-def _entity(name: Any, rule: str) -> Entity:
+def _entity(name: Any, rule: str) -> EntityPeer:
     if name not in ENTITIES:
-        raise PolicyError(f"{rule}: unknown entity {name!r}")
-    return Entity(name)
+        raise InvalidPolicyError(f"{rule}: unknown entity {name!r}")
+    return EntityPeer(name)
 
 
-def _port(port: Mapping[str, Any], semantics: Dialect, name: str) -> Iterator[Port]:
+def _port(port: Mapping[str, Any], semantics: PolicySemantics, name: str) -> Iterator[PortProtocol]:
     protocol = str(port.get("protocol") or "ANY").lower()
-    if protocol not in (*WITH_PORTS, "any"):
-        raise PolicyError(f"{name}: invalid port protocol {port['protocol']!r}")
+    if protocol not in (*PORT_PROTOCOLS, "any"):
+        raise InvalidPolicyError(f"{name}: invalid port protocol {port['protocol']!r}")
     text = str(port.get("port", 0))
-    for proto in WITH_PORTS if protocol == "any" else (protocol,):
+    for proto in PORT_PROTOCOLS if protocol == "any" else (protocol,):
         if not text.isdigit():
-            yield Port(proto, name=text)
+            yield PortProtocol(proto, name=text)
             continue
         first = int(text)
         last = int(port.get("endPort") or 0) if semantics.version >= _END_PORT_SINCE else 0
         if not 0 <= first <= 65535 or (last and not first <= last <= 65535):
-            raise PolicyError(f"{name}: invalid port range {first}-{last or first}")
-        yield Port(proto, first, last or first)
+            raise InvalidPolicyError(f"{name}: invalid port range {first}-{last or first}")
+        yield PortProtocol(proto, first, last or first)

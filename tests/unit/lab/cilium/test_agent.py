@@ -15,21 +15,21 @@ from types import SimpleNamespace
 import pytest
 
 from lab.cilium import api, cluster_view, keys
-from lab.cilium.clustermesh_apiserver import contents
+from lab.cilium.clustermesh_apiserver import exported_state
 from lab.cilium.dbg import program
-from lab.cilium.endpoints import ClusterIdentity, IdentityAllocator, LocalEndpoints
+from lab.cilium.endpoints import ClusterInfo, IdentityAllocator, LocalEndpoints
 from lab.cilium.mounts import FolderWatch, SettingsMounts
 from lab.cilium.names import CLUSTERMESH_SECRET, REMOTE_SECRET
 from lab.cilium.watch import CILIUM_ENDPOINTS, CILIUM_IDENTITIES, NAMESPACE
 from lab.kube.client import AlreadyExists
-from tests.unit.lab.cilium.agent_world import EAST
+from tests.unit.lab.cilium.sample_state import EAST
 
-EAST_CLUSTER = ClusterIdentity(EAST, 1)
+EAST_CLUSTER = ClusterInfo(EAST, 1)
 NODE, ADDRESS = "crdb-eastus-node1", IPv4Address("10.1.1.4")
-WITHIN_S = 10
+TIMEOUT_S = 10
 
 
-class Kind:
+class FakeReflector:
     """A reflector that the test populates."""
 
     def __init__(self) -> None:
@@ -54,12 +54,12 @@ class Kind:
         return iter(tuple(self.objects.values()))
 
 
-class Cluster:
+class FakeCluster:
     """Serves as both the watch caches and the API client of a cluster."""
 
     def __init__(self) -> None:
         for name in ("nodes", "endpoints", "identities", "pods", "namespaces", "services", "slices", "secrets"):
-            setattr(self, name, Kind())
+            setattr(self, name, FakeReflector())
         self.client = self
         self.writes: list[tuple[str, str]] = []
         self._kinds = {CILIUM_ENDPOINTS: self.endpoints, CILIUM_IDENTITIES: self.identities}
@@ -88,12 +88,12 @@ def pod(name: str, address: str = "10.10.0.17", node: str = NODE, **spec) -> dic
     }
 
 
-def endpoints(cluster: Cluster) -> LocalEndpoints:
+def endpoints(cluster: FakeCluster) -> LocalEndpoints:
     return LocalEndpoints(NODE, ADDRESS, EAST_CLUSTER, cluster, IdentityAllocator(cluster))
 
 
 def test_creates_endpoints_only_for_local_pod_network_pods():
-    cluster = Cluster()
+    cluster = FakeCluster()
     for obj in (
         pod("demo"),
         pod("other-node", "10.10.1.17", node="crdb-eastus-node2"),
@@ -103,14 +103,14 @@ def test_creates_endpoints_only_for_local_pod_network_pods():
     local = endpoints(cluster)
     asyncio.run(local.sync())
     (entry,) = local.entries
-    (stored,) = map(keys.endpoint_of_object, cluster.endpoints)
+    (stored,) = map(keys.parse_cilium_endpoint, cluster.endpoints)
     assert stored == keys.StoredEndpoint(IPv4Address("10.10.0.17"), ADDRESS, entry.identity, "default", "demo")
     assert entry.identity >> 16 == 1
     assert entry.device.startswith("lxc")
 
 
 def test_shares_identity_and_avoids_redundant_writes():
-    cluster = Cluster()
+    cluster = FakeCluster()
     cluster.pods.put(pod("a", "10.10.0.17"))
     cluster.pods.put(pod("b", "10.10.0.18"))
     local = endpoints(cluster)
@@ -122,20 +122,20 @@ def test_shares_identity_and_avoids_redundant_writes():
 
 
 def test_endpoint_tracks_pod_replacement_and_deletion():
-    cluster = Cluster()
+    cluster = FakeCluster()
     cluster.pods.put(pod("db-0"))
     local = endpoints(cluster)
     asyncio.run(local.sync())
     cluster.pods.put(pod("db-0", "10.10.0.99"))
     asyncio.run(local.sync())
-    assert [keys.endpoint_of_object(obj).address for obj in cluster.endpoints] == [IPv4Address("10.10.0.99")]
+    assert [keys.parse_cilium_endpoint(obj).address for obj in cluster.endpoints] == [IPv4Address("10.10.0.99")]
     cluster.pods.objects.clear()
     asyncio.run(local.sync())
     assert (list(cluster.endpoints), local.entries) == ([], ())
 
 
 def test_recreates_deleted_endpoint():
-    cluster = Cluster()
+    cluster = FakeCluster()
     cluster.pods.put(pod("demo"))
     local = endpoints(cluster)
     asyncio.run(local.sync())
@@ -146,7 +146,7 @@ def test_recreates_deleted_endpoint():
 
 
 def test_restarted_agent_reuses_objects():
-    cluster = Cluster()
+    cluster = FakeCluster()
     cluster.pods.put(pod("demo"))
     before, after = endpoints(cluster), endpoints(cluster)
     asyncio.run(before.sync())
@@ -169,14 +169,14 @@ def service(name: str, **annotations: str) -> dict:
 
 
 def test_exports_local_state_and_global_services():
-    cluster = Cluster()
+    cluster = FakeCluster()
     cluster.nodes.put(cilium_node(NODE))
     cluster.pods.put(pod("demo"))
     asyncio.run(endpoints(cluster).sync())
     cluster.services.put(service("own"))
     cluster.services.put(service("shared", **{"service.cilium.io/global": "true"}))
     identity = next(iter(cluster.identities))["metadata"]["name"]
-    assert sorted(contents(EAST, keys.StoredConfig(1, True), cluster)) == [
+    assert sorted(exported_state(EAST, keys.StoredConfig(1, True), cluster)) == [
         f"cilium/state/identities/v1/id/{identity}",
         "cilium/state/ip/v1/default/10.10.0.17",
         f"cilium/state/nodes/v1/{EAST}/{NODE}",
@@ -185,7 +185,7 @@ def test_exports_local_state_and_global_services():
 
 
 def test_global_service_includes_shared_remote_backends():
-    cluster = Cluster()
+    cluster = FakeCluster()
     cluster.services.put(service("shared", **{"service.cilium.io/global": "true"}))
     backend = keys.Backend(IPv4Address("10.11.0.17"), 8080, "west")
     services = {
@@ -193,7 +193,7 @@ def test_global_service_includes_shared_remote_backends():
         for name, shared in (("shared", True), ("kept", False))
     }
     west = SimpleNamespace(knowledge=SimpleNamespace(services=services))
-    (entry,) = cluster_view.services(cluster, EAST, [west])
+    (entry,) = cluster_view.list_services(cluster, EAST, [west])
     assert entry.backends == (backend,)
 
 
@@ -202,19 +202,19 @@ def secret(name: str, **data: bytes) -> dict:
     return {"metadata": {"name": name, "namespace": NAMESPACE}, "data": encoded}
 
 
-async def until(condition) -> None:
-    async with asyncio.timeout(WITHIN_S):
+async def wait_until(condition) -> None:
+    async with asyncio.timeout(TIMEOUT_S):
         while not condition():
             await asyncio.sleep(0.01)
 
 
 def test_mounts_rewrite_only_changed_secret_keys(tmp_path):
     async def scenario():
-        cluster, folders = Cluster(), [tmp_path / "a", tmp_path / "b"]
+        cluster, folders = FakeCluster(), [tmp_path / "a", tmp_path / "b"]
         cluster.secrets.put(secret(CLUSTERMESH_SECRET, west=b"endpoints:\n- https://west:1\n"))
         cluster.secrets.put(secret(REMOTE_SECRET, ca_crt=b"ca", tls_crt=b"crt", tls_key=b"key"))
         task = asyncio.create_task(SettingsMounts(cluster, folders).run())
-        await until(lambda: all((folder / "west").exists() for folder in folders))
+        await wait_until(lambda: all((folder / "west").exists() for folder in folders))
         files = {path.name: path.read_bytes() for path in folders[0].iterdir()}
         assert files["common-etcd-client.key"] == b"key"
         assert {stat.S_IMODE(path.stat().st_mode) for path in folders[0].iterdir()} == {0o600}
@@ -222,10 +222,10 @@ def test_mounts_rewrite_only_changed_secret_keys(tmp_path):
         (folders[0] / "west").unlink()
         cluster.secrets.put(secret("another"))
         cluster.secrets.put(secret(REMOTE_SECRET, ca_crt=b"ca", tls_crt=b"crt", tls_key=b"new"))
-        await until(lambda: (folders[1] / "common-etcd-client.key").read_bytes() == b"new")
+        await wait_until(lambda: (folders[1] / "common-etcd-client.key").read_bytes() == b"new")
         assert not (folders[0] / "west").exists()
         cluster.secrets.put(secret(CLUSTERMESH_SECRET))
-        await until(lambda: not (folders[1] / "west").exists())
+        await wait_until(lambda: not (folders[1] / "west").exists())
         task.cancel()
 
     asyncio.run(scenario())
@@ -245,7 +245,7 @@ def test_folder_watch_reports_change(tmp_path, change):
                 (tmp_path / "old").rename(tmp_path / "new")
             else:
                 (tmp_path / "old").unlink()
-            async with asyncio.timeout(WITHIN_S):
+            async with asyncio.timeout(TIMEOUT_S):
                 await changed.wait()
 
     asyncio.run(scenario())
@@ -256,13 +256,13 @@ def test_client_relays_output_and_exit_code(tmp_path):
     copy.write_text(Path(program.__file__).read_text().replace(program.SOCKET, str(tmp_path / "cilium.sock")))
     requests = []
 
-    async def handler(request: api.Question) -> api.Reply:
+    async def handler(request: api.CliRequest) -> api.CliReply:
         requests.append(request.argv)
-        return api.Reply("out\n", "err\n", 3)
+        return api.CliReply("out\n", "err\n", 3)
 
     async def scenario():
         server = asyncio.create_task(api.serve(tmp_path / "cilium.sock", handler))
-        await until((tmp_path / "cilium.sock").exists)
+        await wait_until((tmp_path / "cilium.sock").exists)
         run = await asyncio.to_thread(
             subprocess.run, [sys.executable, copy, "status", "-o", "json"], capture_output=True, text=True
         )
@@ -279,12 +279,12 @@ def test_client_relays_output_and_exit_code(tmp_path):
 
 
 def test_server_survives_handler_error(tmp_path):
-    async def handler(request: api.Question) -> api.Reply:
+    async def handler(request: api.CliRequest) -> api.CliReply:
         raise RuntimeError(request.argv)
 
     async def scenario():
         server = asyncio.create_task(api.serve(tmp_path / "cilium.sock", handler))
-        await until((tmp_path / "cilium.sock").exists)
+        await wait_until((tmp_path / "cilium.sock").exists)
         for _ in range(2):
             reader, writer = await asyncio.open_unix_connection(tmp_path / "cilium.sock")
             writer.write(b'{"argv": ["cilium-dbg"]}\n')

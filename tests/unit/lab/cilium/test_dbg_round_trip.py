@@ -19,10 +19,10 @@ from lab.cilium.dbg import health, lists, status
 from lab.cilium.dbg.command import render_list, render_version
 from lab.cilium.dbg.commandline import parse
 from lab.cilium.dbg.status import StatusOptions
-from tests.unit.lab.cilium.agent_world import EAST, NORTH, NOW, VERSIONS, WEST, agent_state
+from tests.unit.lab.cilium.sample_state import EAST, NORTH, NOW, VERSIONS, WEST, agent_state
 
-SHAPES = ("json", "text")
-EVERYTHING = StatusOptions(all_addresses=True, all_clusters=True, all_controllers=True, all_health=True)
+FORMATS = ("json", "text")
+VERBOSE = StatusOptions(all_addresses=True, all_clusters=True, all_controllers=True, all_health=True)
 
 
 @pytest.fixture(params=VERSIONS)
@@ -30,21 +30,21 @@ def state(request):
     return agent_state(request.param)
 
 
-@pytest.fixture(params=SHAPES)
+@pytest.fixture(params=FORMATS)
 def output_format(request):
     return request.param
 
 
-def printed(state, output_format, resource):
+def list_output(state, output_format, resource):
     return getattr(lists, f"{resource}_{output_format}")(state)
 
 
-def told_status(state, output_format):
-    return status.status_json(state) if output_format == "json" else status.status_text(state, EVERYTHING, NOW)
+def status_output(state, output_format):
+    return status.status_json(state) if output_format == "json" else status.status_text(state, VERBOSE, NOW)
 
 
 def test_remote_clusters(state, output_format):
-    down, ready = parse_status(told_status(state, output_format)).remotes
+    down, ready = parse_status(status_output(state, output_format)).remotes
     assert (down.name, down.connected, down.ready, down.synced) == (NORTH, False, False, False)
     assert (down.failures, down.cluster_id, down.nodes) == (4, None, 0)
     assert down.status == "Waiting for initial connection to be established"
@@ -56,12 +56,12 @@ def test_remote_clusters(state, output_format):
 def test_partially_synced_cluster(state, output_format):
     down, ready = state.remotes
     syncing = replace(ready, synced=replace(ready.synced, identities=False))
-    parsed = parse_status(told_status(replace(state, remotes=(down, syncing)), output_format)).remotes[1]
+    parsed = parse_status(status_output(replace(state, remotes=(down, syncing)), output_format)).remotes[1]
     assert (parsed.ready, parsed.synced) == (True, False)
 
 
 def test_agent_status(state, output_format):
-    parsed = parse_status(told_status(state, output_format))
+    parsed = parse_status(status_output(state, output_format))
     assert (parsed.state, parsed.version, parsed.cluster_id) == ("Ok", state.version, 1)
     assert parsed.masquerades is True
     has_routing = state.minor >= (1, 16)
@@ -69,21 +69,21 @@ def test_agent_status(state, output_format):
 
 
 def test_api_server_failure(state, output_format):
-    parsed = parse_status(told_status(replace(state, kubernetes_error="no route to host"), output_format))
+    parsed = parse_status(status_output(replace(state, kubernetes_error="no route to host"), output_format))
     assert parsed.state == "Failure"
     assert "no route to host" in parsed.message
 
 
 def test_native_routing_without_masquerading(state, output_format):
     settings = state.settings | {"enable-ipv4-masquerade": "false", "routing-mode": "native"}
-    parsed = parse_status(told_status(replace(state, settings=settings), output_format))
+    parsed = parse_status(status_output(replace(state, settings=settings), output_format))
     assert parsed.masquerades is False
     assert (parsed.routing, parsed.encapsulation) == (("native", None) if state.minor >= (1, 16) else (None, None))
 
 
 def test_identity_bits_with_511_clusters(state, output_format):
     settings = state.settings | {"max-connected-clusters": "511"}
-    parsed = parse_status(told_status(replace(state, settings=settings, cluster_id=300), output_format))
+    parsed = parse_status(status_output(replace(state, settings=settings, cluster_id=300), output_format))
     assert (parsed.cluster_id, parsed.identity_bits) == (300, 15)
 
 
@@ -93,7 +93,7 @@ def test_failing_controllers(state):
 
 
 def test_nodes(state, output_format):
-    parsed = parse_nodes(printed(state, output_format, "nodes"))
+    parsed = parse_nodes(list_output(state, output_format, "nodes"))
     assert {(entry.cluster, entry.name, entry.address, entry.pod_cidrs) for entry in parsed} == {
         (entry.cluster, entry.name, entry.address, (entry.pod_cidr,)) for entry in state.nodes
     }
@@ -101,9 +101,9 @@ def test_nodes(state, output_format):
 
 def test_node_without_pod_cidr(state, output_format):
     nodes = tuple(replace(entry, pod_cidr=None) for entry in state.nodes)
-    assert {entry.pod_cidrs for entry in parse_nodes(printed(replace(state, nodes=nodes), output_format, "nodes"))} == {
-        ()
-    }
+    assert {
+        entry.pod_cidrs for entry in parse_nodes(list_output(replace(state, nodes=nodes), output_format, "nodes"))
+    } == {()}
 
 
 def test_tunnel_map(state, output_format):
@@ -115,18 +115,18 @@ def test_tunnel_map(state, output_format):
 
 
 def test_empty_tunnel_map(state, output_format):
-    assert parse_tunnels(printed(replace(state, tunnels=()), output_format, "tunnels")) == {}
+    assert parse_tunnels(list_output(replace(state, tunnels=()), output_format, "tunnels")) == {}
 
 
 def test_ipcache(state, output_format):
-    parsed = parse_ipcache(printed(state, output_format, "ipcache"))
+    parsed = parse_ipcache(list_output(state, output_format, "ipcache"))
     assert {(entry.prefix, entry.identity, entry.tunnel) for entry in parsed} == {
         (entry.prefix, entry.identity, entry.tunnel) for entry in state.ipcache
     }
 
 
 def test_identities(state, output_format):
-    parsed = parse_identities(printed(state, output_format, "identities"))
+    parsed = parse_identities(list_output(state, output_format, "identities"))
     assert [(entry.number, entry.cluster) for entry in parsed] == [(1, None), (110119, EAST)]
 
 

@@ -48,7 +48,7 @@ def test_lab_stops_with_run(small_run, tmp_path, signum, exit_code):
 
     small_run.communicate()
     assert small_run.returncode == exit_code
-    assert _in_the_end(tmp_path / "reports") == []
+    assert _remaining_processes(tmp_path / "reports") == []
     if signum != signal.SIGKILL:
         assert (tmp_path / "reports" / "latest" / "compliance.json").is_file()
 
@@ -59,7 +59,7 @@ def test_lab_stops_with_run(small_run, tmp_path, signum, exit_code):
     stop=stop_after_delay(5),
     retry_error_callback=lambda state: state.outcome.result(),
 )
-def _in_the_end(reports):
+def _remaining_processes(reports):
     return _processes_of(reports)
 
 

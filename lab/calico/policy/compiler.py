@@ -6,15 +6,27 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 
-from lab.calico.policy.objects import NetworkSet, Policy, PolicyRule, Port, Side, Tier, Verb
-from lab.policy.rules import Action, Chain, Match, PolicedPod, Rule
+from lab.calico.policy.objects import (
+    EntityRule,
+    FelixNetworkSet,
+    FelixPolicy,
+    FelixRule,
+    FelixTier,
+    PortSpec,
+    RuleAction,
+)
+from lab.policy.rules import FilterAction, FilterChain, FilterRule, PacketMatch, PodRules
 
-_ACTIONS = {Verb.ALLOW: Action.ACCEPT, Verb.DENY: Action.DROP, Verb.PASS: Action.PASS}
-_MOST_PORT = (1 << 16) - 1
+_ACTIONS = {
+    RuleAction.ALLOW: FilterAction.ACCEPT,
+    RuleAction.DENY: FilterAction.DROP,
+    RuleAction.PASS: FilterAction.PASS,
+}
+_MAX_PORT = (1 << 16) - 1
 
 
 @dataclass(frozen=True)
-class Known:
+class Selectable:
     """An endpoint or network set that a rule's selector can match.
 
     Attributes:
@@ -28,82 +40,84 @@ class Known:
 
 
 @dataclass(frozen=True)
-class LocalPod:
+class WorkloadEndpoint:
     """A pod of the local cluster. `device` is its host-side veth."""
 
     node: str
     device: str
     address: IPv4Address
-    known: Known
+    selectable: Selectable
 
 
-class Translation:
+class PolicyCompiler:
     """Compiles the policies of one cluster against its tiers, local and remote endpoints, and network sets."""
 
-    def __init__(self, tiers: Mapping[str, Tier], policies: Iterable[Policy], known: Sequence[Known]) -> None:
-        self._known = known
-        self._chosen: dict[int, frozenset[IPv4Network]] = {}
-        by_tier: dict[str, list[Policy]] = {}
+    def __init__(
+        self, tiers: Mapping[str, FelixTier], policies: Iterable[FelixPolicy], selectables: Sequence[Selectable]
+    ) -> None:
+        self._selectables = selectables
+        self._selector_cache: dict[int, frozenset[IPv4Network]] = {}
+        by_tier: dict[str, list[FelixPolicy]] = {}
         for policy in policies:
             by_tier.setdefault(policy.tier, []).append(policy)
         # An undefined tier sorts last and drops unmatched traffic.
-        used_tiers = [tiers.get(name) or Tier(name, float("inf")) for name in by_tier]
+        used_tiers = [tiers.get(name) or FelixTier(name, float("inf")) for name in by_tier]
         self._tiers = [
-            (tier, sorted(by_tier[tier.name], key=lambda policy: (policy.place, policy.path)))
+            (tier, sorted(by_tier[tier.name], key=lambda policy: (policy.sort_key, policy.path)))
             for tier in sorted(used_tiers, key=lambda tier: (tier.name not in tiers, tier.order, tier.name))
         ]
 
-    def pod(self, pod: LocalPod) -> PolicedPod:
+    def compile_pod(self, pod: WorkloadEndpoint) -> PodRules:
         """Return the ingress and egress chains of a pod."""
         selecting = [
-            (tier, [policy for policy in policies if policy.selects(pod.known.labels)])
+            (tier, [policy for policy in policies if policy.selects(pod.selectable.labels)])
             for tier, policies in self._tiers
         ]
         ingress = [(tier, [(policy.path, policy.ingress) for policy in policies]) for tier, policies in selecting]
         egress = [(tier, [(policy.path, policy.egress) for policy in policies]) for tier, policies in selecting]
-        return PolicedPod(pod.device, pod.address, self._chain(pod, ingress), self._chain(pod, egress, outwards=True))
+        return PodRules(pod.device, pod.address, self._chain(pod, ingress), self._chain(pod, egress, egress=True))
 
     def _chain(
         self,
-        pod: LocalPod,
-        tiers: list[tuple[Tier, list[tuple[str, tuple[PolicyRule, ...] | None]]]],
+        pod: WorkloadEndpoint,
+        tiers: list[tuple[FelixTier, list[tuple[str, tuple[FelixRule, ...] | None]]]],
         *,
-        outwards: bool = False,
-    ) -> Chain | None:
-        chain: Chain | None = None
+        egress: bool = False,
+    ) -> FilterChain | None:
+        chain: FilterChain | None = None
         for tier, policies in reversed(tiers):
             applicable = [(path, rules) for path, rules in policies if rules is not None]
             if not applicable:
                 continue
-            direction = "egress" if outwards else "ingress"
+            direction = "egress" if egress else "ingress"
             rules = tuple(
-                Rule(_ACTIONS[rule.verb], match, f"{path}/{direction}/{index}")
+                FilterRule(_ACTIONS[rule.action], match, f"{path}/{direction}/{index}")
                 for path, policy_rules in applicable
                 for index, rule in enumerate(policy_rules)
-                if rule.verb is not Verb.LOG
-                for match in self._matches(rule, pod, outwards=outwards)
+                if rule.action is not RuleAction.LOG
+                for match in self._matches(rule, pod, egress=egress)
             )
-            chain = Chain(rules, Action.DROP if tier.drops else Action.PASS, chain)
+            chain = FilterChain(rules, FilterAction.DROP if tier.drops else FilterAction.PASS, chain)
         return chain
 
-    def _matches(self, rule: PolicyRule, pod: LocalPod, *, outwards: bool) -> Iterator[Match]:
+    def _matches(self, rule: FelixRule, pod: WorkloadEndpoint, *, egress: bool) -> Iterator[PacketMatch]:
         """Yield the packet matches of a rule, or none if its local entity does not match the pod."""
-        local, remote = (rule.source, rule.target) if outwards else (rule.target, rule.source)
-        if not _is_about(local, pod):
+        local, remote = (rule.source, rule.target) if egress else (rule.target, rule.source)
+        if not _matches_pod(local, pod):
             return
         peers = self._peers(remote)
-        excluded = remote.not_nets | (self._all_of(remote.not_known) if remote.not_known else frozenset())
-        source_ports = _numbers(rule.source.ports) if rule.source.ports is not None else None
+        excluded = remote.not_nets | (self._select_nets(remote.not_selector) if remote.not_selector else frozenset())
+        source_ports = _numeric_ports(rule.source.ports) if rule.source.ports is not None else None
         if rule.source.not_ports:
-            allowed = _complement(_numbers(rule.source.not_ports))
-            source_ports = allowed if source_ports is None else _common(source_ports, allowed)
-        not_ports = _numbers(rule.target.not_ports)
+            allowed = _complement(_numeric_ports(rule.source.not_ports))
+            source_ports = allowed if source_ports is None else _intersect_ports(source_ports, allowed)
+        not_ports = _numeric_ports(rule.target.not_ports)
         kind, code = rule.icmp
 
         def match(
             ports: tuple[tuple[int, int], ...] | None, peers: frozenset[IPv4Network] | None, protocol: str | None
-        ) -> Match:
-            return Match(
+        ) -> PacketMatch:
+            return PacketMatch(
                 peers=peers,
                 not_peers=excluded,
                 protocol=protocol,
@@ -118,33 +132,39 @@ class Translation:
         if rule.target.ports is None:
             yield match(None, peers, rule.protocol)
             return
-        if numbers := _numbers(rule.target.ports):
+        if numbers := _numeric_ports(rule.target.ports):
             yield match(numbers, peers, rule.protocol)
         names = {port for port in rule.target.ports if isinstance(port, str)}
-        if names and outwards:
-            for (protocol, number), nets in self._named(names, remote).items():
+        if names and egress:
+            for (protocol, number), nets in self._resolve_named_ports(names, remote).items():
                 if rule.protocol in (None, protocol):
-                    yield match(((number, number),), _both(nets, peers), protocol)
+                    yield match(((number, number),), _intersect_nets(nets, peers), protocol)
         elif names:
-            for name, protocol, number in pod.known.ports:
+            for name, protocol, number in pod.selectable.ports:
                 if name in names and rule.protocol in (None, protocol):
                     yield match(((number, number),), peers, protocol)
 
-    def _peers(self, entity: Side) -> frozenset[IPv4Network] | None:
-        return entity.nets if entity.known is None else _both(self._all_of(entity.known), entity.nets)
+    def _peers(self, entity: EntityRule) -> frozenset[IPv4Network] | None:
+        return (
+            entity.nets if entity.selector is None else _intersect_nets(self._select_nets(entity.selector), entity.nets)
+        )
 
-    def _all_of(self, term: object) -> frozenset[IPv4Network]:
+    def _select_nets(self, term: object) -> frozenset[IPv4Network]:
         """Return the CIDRs that a predicate selects, cached per predicate."""
-        if id(term) not in self._chosen:
+        if id(term) not in self._selector_cache:
             assert callable(term)
-            self._chosen[id(term)] = frozenset(net for item in self._known if term(item.labels) for net in item.nets)
-        return self._chosen[id(term)]
+            self._selector_cache[id(term)] = frozenset(
+                net for item in self._selectables if term(item.labels) for net in item.nets
+            )
+        return self._selector_cache[id(term)]
 
-    def _named(self, names: set[str], entity: Side) -> dict[tuple[str, int], frozenset[IPv4Network]]:
+    def _resolve_named_ports(
+        self, names: set[str], entity: EntityRule
+    ) -> dict[tuple[str, int], frozenset[IPv4Network]]:
         """Resolve named ports to the addresses that expose them, by (protocol, port)."""
         by_port: dict[tuple[str, int], frozenset[IPv4Network]] = {}
-        for endpoint in self._known:
-            if entity.known is None or entity.known(endpoint.labels):
+        for endpoint in self._selectables:
+            if entity.selector is None or entity.selector(endpoint.labels):
                 for name, protocol, number in endpoint.ports:
                     if name in names:
                         key = (protocol, number)
@@ -152,22 +172,24 @@ class Translation:
         return by_port
 
 
-def known_set(network_set: NetworkSet, namespace_labels: Mapping[str, str]) -> Known:
+def selectable_set(network_set: FelixNetworkSet, namespace_labels: Mapping[str, str]) -> Selectable:
     """Return a network set as selectors see it, with the labels inherited from its namespace."""
-    return Known(network_set.nets, {**namespace_labels, **network_set.labels})
+    return Selectable(network_set.nets, {**namespace_labels, **network_set.labels})
 
 
-def _is_about(entity: Side, pod: LocalPod) -> bool:
-    labels = pod.known.labels
+def _matches_pod(entity: EntityRule, pod: WorkloadEndpoint) -> bool:
+    labels = pod.selectable.labels
     return (
-        (entity.known is None or entity.known(labels))
-        and not (entity.not_known is not None and entity.not_known(labels))
+        (entity.selector is None or entity.selector(labels))
+        and not (entity.not_selector is not None and entity.not_selector(labels))
         and (entity.nets is None or any(pod.address in net for net in entity.nets))
         and not any(pod.address in net for net in entity.not_nets)
     )
 
 
-def _both(a: frozenset[IPv4Network] | None, b: frozenset[IPv4Network] | None) -> frozenset[IPv4Network] | None:
+def _intersect_nets(
+    a: frozenset[IPv4Network] | None, b: frozenset[IPv4Network] | None
+) -> frozenset[IPv4Network] | None:
     """Intersect two CIDR sets, where None means all addresses."""
     if a is None or b is None:
         return b if a is None else a
@@ -176,7 +198,7 @@ def _both(a: frozenset[IPv4Network] | None, b: frozenset[IPv4Network] | None) ->
     )
 
 
-def _numbers(ports: Iterable[Port] | None) -> tuple[tuple[int, int], ...]:
+def _numeric_ports(ports: Iterable[PortSpec] | None) -> tuple[tuple[int, int], ...]:
     return tuple(port for port in ports or () if not isinstance(port, str))
 
 
@@ -186,8 +208,10 @@ def _complement(ranges: tuple[tuple[int, int], ...]) -> tuple[tuple[int, int], .
         if begin < first:
             gaps.append((begin, first - 1))
         begin = max(begin, last + 1)
-    return (*gaps, (begin, _MOST_PORT)) if begin <= _MOST_PORT else tuple(gaps)
+    return (*gaps, (begin, _MAX_PORT)) if begin <= _MAX_PORT else tuple(gaps)
 
 
-def _common(left: tuple[tuple[int, int], ...], right: tuple[tuple[int, int], ...]) -> tuple[tuple[int, int], ...]:
+def _intersect_ports(
+    left: tuple[tuple[int, int], ...], right: tuple[tuple[int, int], ...]
+) -> tuple[tuple[int, int], ...]:
     return tuple((max(a, c), min(b, d)) for a, b in left for c, d in right if max(a, c) <= min(b, d))

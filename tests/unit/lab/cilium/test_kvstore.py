@@ -9,14 +9,14 @@ from pathlib import PurePosixPath
 import pytest
 
 from lab.cilium import keys
-from lab.cilium.connection import RefusedError
-from lab.cilium.endpoints import ClusterIdentity, identity_labels
-from lab.cilium.etcd import KeyValue, Range, StoreChange, prefix_end
+from lab.cilium.connection import EtcdRequestError
+from lab.cilium.endpoints import ClusterInfo, identity_labels
+from lab.cilium.etcd import KeyEvent, KeyValue, RangeResult, prefix_end
 from lab.cilium.health import checksum
-from lab.cilium.remote import ClusterIds, Knowledge
+from lab.cilium.remote import ClusterIds, RemoteCache
 from lab.cilium.settings import EtcdSettings, SettingsError, read_settings
 from lab.cilium.state import Backend, NodeSource
-from tests.unit.lab.cilium.agent_world import WEST, node
+from tests.unit.lab.cilium.sample_state import WEST, node
 
 
 def test_prefix_end_increments_last_byte():
@@ -53,18 +53,18 @@ def row(key: str, value: bytes) -> KeyValue:
 
 def test_full_list_replaces_cache():
     first, second = node(WEST, 2, 1, NodeSource.CLUSTERMESH), node(WEST, 2, 2, NodeSource.CLUSTERMESH)
-    cache = Knowledge()
-    cache.replace(Range((row(keys.node_key(first), keys.node_value(first)),), 1, 1))
-    cache.replace(Range((row(keys.node_key(second), keys.node_value(second)),), 2, 1))
+    cache = RemoteCache()
+    cache.replace(RangeResult((row(keys.node_key(first), keys.node_value(first)),), 1, 1))
+    cache.replace(RangeResult((row(keys.node_key(second), keys.node_value(second)),), 2, 1))
     assert list(cache.nodes.values()) == [second]
-    cache.take([StoreChange(keys.node_key(second), None)])
+    cache.apply_events([KeyEvent(keys.node_key(second), None)])
     assert not cache.nodes
 
 
 def test_cache_skips_malformed_value():
     valid = node(WEST, 2, 1, NodeSource.CLUSTERMESH)
-    cache = Knowledge()
-    cache.take([StoreChange(f"{keys.NODES}/x/y", b"{}"), StoreChange(keys.node_key(valid), keys.node_value(valid))])
+    cache = RemoteCache()
+    cache.apply_events([KeyEvent(f"{keys.NODES}/x/y", b"{}"), KeyEvent(keys.node_key(valid), keys.node_value(valid))])
     assert list(cache.nodes.values()) == [valid]
 
 
@@ -72,9 +72,9 @@ def test_rejects_duplicate_cluster_id():
     ids = ClusterIds("east", 1)
     ids.accept("west", keys.StoredConfig(2, True))
     ids.accept("west", keys.StoredConfig(2, True))
-    with pytest.raises(RefusedError, match="cluster id 1 with the local cluster east"):
+    with pytest.raises(EtcdRequestError, match="cluster id 1 with the local cluster east"):
         ids.accept("north", keys.StoredConfig(1, True))
-    with pytest.raises(RefusedError, match="cluster id 2 with west"):
+    with pytest.raises(EtcdRequestError, match="cluster id 2 with west"):
         ids.accept("north", keys.StoredConfig(2, True))
     ids.release("west")
     ids.accept("north", keys.StoredConfig(2, True))
@@ -102,7 +102,7 @@ def test_replicas_share_an_identity():
 
 @pytest.mark.parametrize(("settings", "bits"), [({}, 16), ({"max-connected-clusters": "511"}, 15)])
 def test_identities_embed_cluster_id(settings, bits):
-    cluster = ClusterIdentity.of_settings({"cluster-name": "west", "cluster-id": "2", **settings})
+    cluster = ClusterInfo.from_settings({"cluster-name": "west", "cluster-id": "2", **settings})
     numbers = {cluster.identity(("k8s:app=x",), attempt) for attempt in range(1000)}
     assert len(numbers) == 1000
     assert {number >> bits for number in numbers} == {2}

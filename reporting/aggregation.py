@@ -9,15 +9,15 @@ from itertools import groupby
 
 from analysis.core.catalogue import Catalogue, Requirement
 from analysis.core.fleet import Capability, Fleet
-from analysis.core.verdict import Outcome, worst
-from analysis.diagnosis.root_cause import RootCause, Violation, follows_from, locate, root_cause
-from reporting.results import Conclusion
+from analysis.core.verdict import Outcome, worst_outcome
+from analysis.diagnosis.root_cause import RootCause, Violation, find_causes, find_root_cause, locate_violation
+from reporting.results import CheckResult
 from storage.evidence import EvidenceRecord
 from storage.selection import SelectedCheck
 
 
 @dataclass(frozen=True)
-class Row:
+class RequirementResult:
     """The result of one requirement: the worst outcome among its applicable checks.
 
     Attributes:
@@ -29,12 +29,12 @@ class Row:
     requirement: Requirement
     verdict: Outcome
     reason: str
-    checks: tuple[Conclusion, ...] = ()
+    checks: tuple[CheckResult, ...] = ()
     follows_from: tuple[str, ...] = ()
     opt_in: bool = False
 
     @property
-    def deciding_check(self) -> Conclusion | None:
+    def deciding_check(self) -> CheckResult | None:
         """The check that decided the verdict."""
         return next((check for check in self.checks if check.verdict is self.verdict), None)
 
@@ -60,10 +60,10 @@ class Row:
 
 
 @dataclass(frozen=True)
-class Ledger:
+class RunResults:
     """The results of all requirements, in catalogue order."""
 
-    rows: tuple[Row, ...]
+    rows: tuple[RequirementResult, ...]
     root_cause: RootCause | None = None
 
     @property
@@ -72,11 +72,11 @@ class Ledger:
         counted = Counter(row.verdict for row in self.rows)
         return {outcome.value: counted[outcome] for outcome in Outcome}
 
-    def having(self, verdict: Outcome) -> tuple[Row, ...]:
+    def with_outcome(self, verdict: Outcome) -> tuple[RequirementResult, ...]:
         """Return the results with this outcome."""
         return tuple(row for row in self.rows if row.verdict is verdict)
 
-    def row(self, requirement: str) -> Row:
+    def row(self, requirement: str) -> RequirementResult:
         """Return the result of a requirement. Raises KeyError if the id is unknown."""
         for row in self.rows:
             if row.requirement.id == requirement:
@@ -84,10 +84,10 @@ class Ledger:
         raise KeyError(requirement)
 
 
-def settle(
+def aggregate_results(
     catalogue: Catalogue,
     selected: Sequence[SelectedCheck],
-    phase_results: Sequence[Conclusion],
+    phase_results: Sequence[CheckResult],
     *,
     lost: Mapping[str, str],
     fleet: Fleet | None,
@@ -95,7 +95,7 @@ def settle(
     problem: str | None = None,
     deselected: Sequence[SelectedCheck] = (),
     nodes: Collection[str] = (),
-) -> Ledger:
+) -> RunResults:
     """Combine the selected checks and their results into one result per requirement.
 
     Args:
@@ -109,14 +109,14 @@ def settle(
         deselected: the checks that the command line excluded.
         nodes: the names of the nodes that are not route reflectors.
     """
-    phases_by_check: dict[str, list[Conclusion]] = {}
+    phases_by_check: dict[str, list[CheckResult]] = {}
     for phase in phase_results:
         phases_by_check.setdefault(phase.nodeid, []).append(phase)
-    results: dict[str, list[Conclusion]] = {}
+    results: dict[str, list[CheckResult]] = {}
     for check in selected:
         if check.requirement is not None:
             phases = phases_by_check.get(check.nodeid, [])
-            result = _result(check.nodeid, check.requirement, phases, lost.get(check.nodeid), problem)
+            result = _merge_phases(check.nodeid, check.requirement, phases, lost.get(check.nodeid), problem)
             results.setdefault(check.requirement, []).append(result)
     supplementary = {check.nodeid for check in selected if check.supplementary}
     partial = {
@@ -129,67 +129,71 @@ def settle(
     rows = [
         _row(each, tuple(results[each.id]), supplementary, partial=each.id in partial)
         if each.id in results
-        else _unchecked(each, fleet, narrowed=narrowed)
+        else _unselected_row(each, fleet, narrowed=narrowed)
         for each in catalogue.requirements
     ]
     regions = [region.name for region in fleet.plan.regions] if fleet else []
     violated = [_as_violation(row, regions, nodes) for row in rows if row.verdict is Outcome.VIOLATED]
-    return Ledger(tuple(_explained(row, violated, regions, nodes) for row in rows), root_cause(violated))
+    return RunResults(tuple(_with_causes(row, violated, regions, nodes) for row in rows), find_root_cause(violated))
 
 
-def by_area(rows: Sequence[Row]) -> list[tuple[str, list[Row]]]:
+def by_area(rows: Sequence[RequirementResult]) -> list[tuple[str, list[RequirementResult]]]:
     """Group consecutive results under area headings such as "NET-ADDR Addressing plan"."""
     grouped = groupby(rows, key=lambda row: f"{row.requirement.area} {row.requirement.area_name}")
     return [(area, list(group)) for area, group in grouped]
 
 
-def _result(
-    nodeid: str, requirement: str, phases: Sequence[Conclusion], lost: str | None, problem: str | None
-) -> Conclusion:
+def _merge_phases(
+    nodeid: str, requirement: str, phases: Sequence[CheckResult], lost: str | None, problem: str | None
+) -> CheckResult:
     if lost is not None:
-        return Conclusion(nodeid, requirement, "call", Outcome.INCONCLUSIVE, lost, 0.0)
+        return CheckResult(nodeid, requirement, "call", Outcome.INCONCLUSIVE, lost, 0.0)
     if not phases:
         reason = problem or "the run ended before this check"
-        return Conclusion(nodeid, requirement, "setup", Outcome.INCONCLUSIVE, reason, 0.0)
+        return CheckResult(nodeid, requirement, "setup", Outcome.INCONCLUSIVE, reason, 0.0)
     deciding_check = max(phases, key=lambda phase: phase.verdict.rank)
     return replace(deciding_check, seconds=round(sum(phase.seconds for phase in phases), 3))
 
 
 def _row(
-    requirement: Requirement, checks: tuple[Conclusion, ...], supplementary: Container[str], *, partial: bool
-) -> Row:
+    requirement: Requirement, checks: tuple[CheckResult, ...], supplementary: Container[str], *, partial: bool
+) -> RequirementResult:
     """Combine a requirement's checks. `partial` means that an applicable check was deselected."""
     deciding = [check for check in checks if not (check.opt_in and check.nodeid in supplementary)] or list(checks)
-    verdict = worst(check.verdict for check in deciding)
+    verdict = worst_outcome(check.verdict for check in deciding)
     if verdict in (Outcome.MET, Outcome.WAIVED, Outcome.NOT_APPLICABLE) and partial:
-        return Row(requirement, Outcome.NOT_COVERED, "only some of its checks were selected", checks)
+        return RequirementResult(requirement, Outcome.NOT_COVERED, "only some of its checks were selected", checks)
     deciding = sorted((check for check in deciding if check.verdict is verdict), key=lambda check: check.opt_in)
     reasons = tuple(dict.fromkeys(check.reason for check in deciding))
     # A requirement is met by all of its checks together; for any other verdict the first reason is enough.
     reason = "; ".join(reasons) if verdict is Outcome.MET else reasons[0]
-    return Row(requirement, verdict, reason, checks, opt_in=deciding[0].opt_in)
+    return RequirementResult(requirement, verdict, reason, checks, opt_in=deciding[0].opt_in)
 
 
-def _unchecked(requirement: Requirement, fleet: Fleet | None, *, narrowed: bool) -> Row:
+def _unselected_row(requirement: Requirement, fleet: Fleet | None, *, narrowed: bool) -> RequirementResult:
     if reason := _inapplicable(requirement, fleet):
-        return Row(requirement, Outcome.NOT_APPLICABLE, reason)
-    return Row(requirement, Outcome.NOT_COVERED, "not selected in this run" if narrowed else "no check covers it")
+        return RequirementResult(requirement, Outcome.NOT_APPLICABLE, reason)
+    return RequirementResult(
+        requirement, Outcome.NOT_COVERED, "not selected in this run" if narrowed else "no check covers it"
+    )
 
 
 def _inapplicable(requirement: Requirement, fleet: Fleet | None, needs: Iterable[Capability] = ()) -> str:
-    verdict = requirement.unavailable(fleet, needs) if fleet else None
+    verdict = requirement.skip_verdict(fleet, needs) if fleet else None
     return verdict.observed if verdict and verdict.outcome is Outcome.NOT_APPLICABLE else ""
 
 
-def _as_violation(row: Row, regions: Sequence[str], nodes: Collection[str]) -> Violation:
+def _as_violation(row: RequirementResult, regions: Sequence[str], nodes: Collection[str]) -> Violation:
     deciding_check = row.deciding_check
     if deciding_check is None:
         return Violation(row.requirement)
-    return locate(row.requirement, deciding_check.layer, deciding_check.subjects, regions, nodes)
+    return locate_violation(row.requirement, deciding_check.layer, deciding_check.subjects, regions, nodes)
 
 
-def _explained(row: Row, violated: Sequence[Violation], regions: Sequence[str], nodes: Collection[str]) -> Row:
+def _with_causes(
+    row: RequirementResult, violated: Sequence[Violation], regions: Sequence[str], nodes: Collection[str]
+) -> RequirementResult:
     if row.verdict not in (Outcome.VIOLATED, Outcome.INCONCLUSIVE):
         return row
-    causes = follows_from(_as_violation(row, regions, nodes), violated)
+    causes = find_causes(_as_violation(row, regions, nodes), violated)
     return replace(row, follows_from=causes)

@@ -2,14 +2,14 @@
 
 from tenacity import Retrying, retry_if_result, stop_after_delay, wait_fixed
 
-DEADLINE_S = 20
+TIMEOUT_S = 20
 
 
-def eventually(poll, wanted=bool):
+def eventually(poll, predicate=bool):
     """Return the first result of `poll` that satisfies the predicate, or the last one on timeout."""
     attempts = Retrying(
-        retry=retry_if_result(lambda value: not wanted(value)),
-        stop=stop_after_delay(DEADLINE_S),
+        retry=retry_if_result(lambda value: not predicate(value)),
+        stop=stop_after_delay(TIMEOUT_S),
         wait=wait_fixed(0.1),
         retry_error_callback=lambda state: state.outcome.result(),
     )

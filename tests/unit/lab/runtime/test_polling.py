@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from lab.runtime.waiting import until_in_shell, wait_until
+from lab.runtime.polling import shell_wait_until, wait_until
 
 
 def test_timeout_names_awaited_object() -> None:
@@ -15,7 +15,7 @@ def test_timeout_names_awaited_object() -> None:
         return False
 
     with pytest.raises(TimeoutError, match=r"timed out after 0\.05 s waiting for the nodes' networks"):
-        asyncio.run(wait_until(never, "the nodes' networks", within=timedelta(milliseconds=50)))
+        asyncio.run(wait_until(never, "the nodes' networks", timeout=timedelta(milliseconds=50)))
 
 
 def test_polls_until_true() -> None:
@@ -29,13 +29,13 @@ def test_polls_until_true() -> None:
 
 
 def test_shell_wait_succeeds(tmp_path: Path) -> None:
-    script = f"(sleep 0.1; echo ready > written) & {until_in_shell('test -s written')}; cat written"
+    script = f"(sleep 0.1; echo ready > written) & {shell_wait_until('test -s written')}; cat written"
     result = subprocess.run(["sh", "-c", script], cwd=tmp_path, capture_output=True, text=True, check=True)
     assert result.stdout == "ready\n"
 
 
 def test_shell_wait_times_out(tmp_path: Path) -> None:
     """The script overrides `sleep`, so that the polls take no time."""
-    script = f"sleep() {{ :; }}; {until_in_shell('test -s written')}; echo continued"
+    script = f"sleep() {{ :; }}; {shell_wait_until('test -s written')}; echo continued"
     result = subprocess.run(["sh", "-c", script], cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (result.returncode, result.stdout) == (1, "")

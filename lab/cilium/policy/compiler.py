@@ -1,0 +1,184 @@
+"""Compile Cilium policies into per-pod rule chains, resolving selectors to IP addresses.
+
+Deny rules take precedence over allow rules. Policies are otherwise unordered.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum
+from ipaddress import IPv4Address, IPv4Network
+
+from lab.cilium.policy.ipcache import NamedPorts, PolicyIpcache
+from lab.cilium.policy.model import AgentRule, CidrPeer, Direction, EntityPeer, PolicySpec, PortProtocol
+from lab.cilium.policy.selectors import EndpointSelector
+from lab.cilium.state import RESERVED_LABELS, WORLD, Labels
+from lab.policy.rules import FilterAction, FilterChain, FilterRule, PacketMatch, PodRules
+
+_WORLD = frozenset({"world", "world-ipv4"})
+
+
+class EnforcementMode(str, Enum):
+    """The agent's `enable-policy` setting."""
+
+    DEFAULT = "default"
+    """Default deny applies to a direction once a policy has rules for it."""
+
+    ALWAYS = "always"
+    """Default deny applies to all endpoints."""
+
+    NEVER = "never"
+    """Policies are not enforced."""
+
+
+@dataclass(frozen=True)
+class EnforcementSettings:
+    """The cilium-config settings that affect enforcement.
+
+    Attributes:
+        cluster: the name of the local cluster.
+        nodes_by_address: CIDR rules also match nodes (`policy-cidr-match-mode: nodes`).
+    """
+
+    cluster: str
+    mode: EnforcementMode = EnforcementMode.DEFAULT
+    nodes_by_address: bool = False
+
+    @classmethod
+    def from_settings(cls, cluster: str, settings: Mapping[str, str]) -> EnforcementSettings:
+        """Read cilium-config; audit mode disables enforcement. Raises ValueError for an invalid `enable-policy`."""
+        mode = EnforcementMode(settings.get("enable-policy", "default"))
+        audit_mode = settings.get("policy-audit-mode") == "true"
+        by_address = "nodes" in settings.get("policy-cidr-match-mode", "").split(",")
+        return cls(cluster, EnforcementMode.NEVER if audit_mode else mode, by_address)
+
+
+@dataclass(frozen=True)
+class PolicyEndpoint:
+    """A local pod with its identity labels and host-side veth (`device`)."""
+
+    address: IPv4Address
+    labels: Labels
+    device: str
+    ports: NamedPorts = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class _ResolvedPeers:
+    """The resolved peers of a rule: `included` (None for all addresses) minus `excluded`."""
+
+    included: frozenset[IPv4Network] | None
+    excluded: frozenset[IPv4Network] = frozenset()
+
+
+def translate(
+    pods: Iterable[PolicyEndpoint],
+    policies: Sequence[PolicySpec],
+    ipcache: PolicyIpcache,
+    settings: EnforcementSettings,
+) -> tuple[PodRules, ...]:
+    """Return the rule chains of the pods on which policy is enforced."""
+    if settings.mode is EnforcementMode.NEVER:
+        return ()
+    builder = _ChainBuilder(ipcache, settings)
+    compiled = []
+    for pod in pods:
+        selecting = [policy for policy in policies if policy.subject.matches(pod.labels)]
+        ingress, egress = (builder.chain(pod, selecting, direction) for direction in Direction)
+        if ingress is not None or egress is not None:
+            compiled.append(PodRules(pod.device, pod.address, ingress, egress))
+    return tuple(compiled)
+
+
+class _ChainBuilder:
+    """Builds rule chains, and caches resolved peers because pods with the same identity share rules."""
+
+    def __init__(self, ipcache: PolicyIpcache, settings: EnforcementSettings) -> None:
+        self._ipcache = ipcache
+        self._settings = settings
+        self._addresses: dict[AgentRule, tuple[_ResolvedPeers, ...]] = {}
+
+    def chain(self, pod: PolicyEndpoint, policies: Sequence[PolicySpec], direction: Direction) -> FilterChain | None:
+        rules = [rule for policy in policies for rule in policy.rules if rule.direction is direction]
+        default_deny = self._settings.mode is EnforcementMode.ALWAYS or any(
+            direction in policy.isolates for policy in policies
+        )
+        if not default_deny and not rules:
+            return None
+        groups = [self._compile_rule(rule, pod) for rule in sorted(rules, key=lambda rule: not rule.deny)]
+        return FilterChain(
+            tuple(item for group in groups for item in group),
+            FilterAction.DROP if default_deny else FilterAction.ACCEPT,
+        )
+
+    def _compile_rule(self, rule: AgentRule, pod: PolicyEndpoint) -> Iterator[FilterRule]:
+        action = FilterAction.DROP if rule.deny else FilterAction.ACCEPT
+        for addresses in self._peers(rule):
+            for match in self._matches(rule, pod, addresses):
+                yield FilterRule(action, match, rule.name)
+
+    def _matches(self, rule: AgentRule, pod: PolicyEndpoint, peers: _ResolvedPeers) -> Iterator[PacketMatch]:
+        if rule.icmp_types is not None:
+            for number in rule.icmp_types:
+                yield PacketMatch(peers.included, peers.excluded, protocol="icmp", icmp_type=number)
+        elif rule.ports is None:
+            yield PacketMatch(peers.included, peers.excluded)
+        else:
+            for port in (port for port in rule.ports if port.name):
+                yield from self._named_port_matches(port, rule, pod, peers)
+            for protocol, ranges in _by_protocol(port for port in rule.ports if not port.name).items():
+                yield PacketMatch(peers.included, peers.excluded, protocol=protocol, ports=ranges)
+
+    def _named_port_matches(
+        self, port: PortProtocol, rule: AgentRule, pod: PolicyEndpoint, peers: _ResolvedPeers
+    ) -> Iterator[PacketMatch]:
+        """Resolve a named port at the destination pod. Pods without that port do not match."""
+        key = (port.name, port.protocol)
+        if rule.direction is Direction.INGRESS:
+            if (number := pod.ports.get(key)) is not None:
+                yield PacketMatch(peers.included, peers.excluded, protocol=port.protocol, ports=((number, number),))
+            return
+        by_number: dict[int, set[IPv4Network]] = {}
+        for address, ports in self._ipcache.ports.items():
+            network = IPv4Network(address)
+            if key in ports and (peers.included is None or network in peers.included) and network not in peers.excluded:
+                by_number.setdefault(ports[key], set()).add(network)
+        for number, networks in sorted(by_number.items()):
+            yield PacketMatch(frozenset(networks), protocol=port.protocol, ports=((number, number),))
+
+    def _peers(self, rule: AgentRule) -> tuple[_ResolvedPeers, ...]:
+        if rule not in self._addresses:
+            self._addresses[rule] = tuple(self._resolve_peers(rule))
+        return self._addresses[rule]
+
+    def _resolve_peers(self, rule: AgentRule) -> Iterator[_ResolvedPeers]:
+        if rule.peers is None or EntityPeer("all") in rule.peers:
+            yield _ResolvedPeers(None)
+            return
+        identified: set[IPv4Network] = set()
+        for peer in rule.peers:
+            match peer:
+                case EndpointSelector():
+                    identified |= self._ipcache.selected(peer)
+                    if peer.matches(RESERVED_LABELS[WORLD]):
+                        yield _ResolvedPeers(None, self._ipcache.addresses)
+                case EntityPeer(name) if name in _WORLD:
+                    yield _ResolvedPeers(None, self._ipcache.addresses)
+                case EntityPeer(name):
+                    identified |= self._ipcache.entity(name, self._settings.cluster)
+                case CidrPeer(network, excluded):
+                    nodes = self._ipcache.nodes if self._settings.nodes_by_address else frozenset()
+                    identities = {address for address in self._ipcache.addresses - nodes if address.subnet_of(network)}
+                    yield _ResolvedPeers(frozenset({network}), frozenset({*excluded, *identities}))
+        if identified:
+            yield _ResolvedPeers(frozenset(identified))
+
+
+def _by_protocol(ports: Iterable[PortProtocol]) -> dict[str, tuple[tuple[int, int], ...] | None]:
+    """Group port ranges by protocol. None means all ports."""
+    grouped: dict[str, tuple[tuple[int, int], ...] | None] = {}
+    for port in ports:
+        ranges = grouped.get(port.protocol, ())
+        grouped[port.protocol] = None if ranges is None or port.first == 0 else (*ranges, (port.first, port.last))
+    return grouped
