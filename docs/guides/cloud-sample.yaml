@@ -1,4 +1,4 @@
-# What a cloud says of its networks: two regions of AWS with two nodes each. docs/guides/cloud-facts.md explains it.
+# Cloud facts for two AWS regions with two nodes each. See docs/guides/cloud-facts.md.
 
 networks:
   - {region: us-east-1, cidr: 10.0.0.0/16, subnets: [10.0.1.0/24]}
@@ -20,7 +20,7 @@ route_tables:
       - {destination: 10.0.0.0/16, target: peering, via: pcx-0a1}
       - {destination: 0.0.0.0/0, target: internet, via: igw-0e2}
 
-peerings:  # each as both of its networks see it
+peerings:  # one item for each end
   - {region: us-east-1, name: pcx-0a1, peer_region: us-east-2, peer_network: 10.1.0.0/16, active: true, state: active}
   - {region: us-east-2, name: pcx-0a1, peer_region: us-east-1, peer_network: 10.0.0.0/16, active: true, state: active}
 
