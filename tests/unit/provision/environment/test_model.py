@@ -309,7 +309,7 @@ def _keys(schema: dict[str, Any]) -> list[tuple[str, str]]:
 def test_every_key_is_documented(section: str, key: str) -> None:
     """docs/reference/environment.md has a heading for each section, and below it a table row for each of its keys."""
     headings = {
-        "": "The file",
+        "": "Top-level keys",
         "AttachSettings": "provider",
         "LabSettings": "provider",
         **dict.fromkeys(("AwsSettings", "AzureSettings", "SshSettings"), "provider"),
