@@ -8,6 +8,8 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from analysis.core.plan import CLUSTER_DOMAIN
+
 FIRST_NODE = 10
 """Offset of the first node in its subnet. AWS and Azure reserve offsets 0 to 3."""
 
@@ -75,6 +77,7 @@ class ClusterSpec:
     version: str = "1.34.3"
     node_prefix: int = 24
     dns_address: IPv4Address | None = None
+    cluster_domain: str = CLUSTER_DOMAIN
     native_routing: bool = False
     no_snat: tuple[IPv4Network, ...] = ()
     pod_mtu: int = 1500

@@ -206,6 +206,7 @@ class Pipeline:
                 self.settings.kubernetes_version,
                 node_prefix=region.block_size,
                 dns_address=region.dns_address,
+                cluster_domain=region.cluster_domain,
                 native_routing=self.plan.cni is Cni.NATIVE,
                 no_snat=no_snat,
                 pod_mtu=self.plan.underlay.path_mtu,

@@ -16,7 +16,6 @@ from cryptography.x509.oid import NameOID
 from analysis.core.plan import DatabasePlan
 from provision.files import write_secret
 
-_CLUSTER_DOMAIN = "svc.cluster.local"
 LIFETIME = timedelta(days=365)
 CLOCK_SKEW = timedelta(hours=1)
 LOOPBACK = IPv4Address("127.0.0.1")
@@ -106,14 +105,15 @@ def node_certificate_sans(plan: DatabasePlan, region: str) -> tuple[str, ...]:
         "localhost",
         plan.public_service,
         f"{plan.public_service}.{namespace}",
-        f"{plan.public_service}.{namespace}.{_CLUSTER_DOMAIN}",
-        *pod_wildcards(plan.service, namespace),
+        f"{plan.public_service}.{plan.zone(region)}",
+        *pod_wildcards(plan.service, namespace, plan.domain(region)),
+        *([plan.pod_fqdn(region, "*")] if plan.clusterset_ids else []),
     )
 
 
-def pod_wildcards(service: str, namespace: str) -> tuple[str, ...]:
+def pod_wildcards(service: str, namespace: str, domain: str) -> tuple[str, ...]:
     """Return the wildcard SANs for the pods of a headless Service."""
-    return tuple(f"*.{service}{rest}" for rest in ("", f".{namespace}", f".{namespace}.{_CLUSTER_DOMAIN}"))
+    return tuple(f"*.{service}{rest}" for rest in ("", f".{namespace}", f".{namespace}.svc.{domain}"))
 
 
 def _private_pem(key: ec.EllipticCurvePrivateKey) -> bytes:

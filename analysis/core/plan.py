@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import date, timedelta
 from enum import Enum
 from ipaddress import IPv4Address, IPv4Network
 
 REFLECTOR_LABEL = "route-reflector"
 """The node label that is "true" on route reflectors, unless the plan names another."""
+
+CLUSTER_DOMAIN = "cluster.local"
+CLUSTERSET_DOMAIN = "clusterset.local"
+"""The domain of the Multi-Cluster Services API (KEP-1645)."""
 
 DATABASE = "database"
 """The policy role of database pods."""
@@ -86,6 +90,9 @@ class RegionPlan:
         cluster_name: the Cluster Mesh name (Cilium only).
         route_reflector_selector: the label selector ("key=value") of the route reflector nodes.
         route_reflector_nodes: their names, as an alternative to the selector.
+        cluster_domain: the DNS domain of the cluster's Services: the kubelet's, or an alias that its DNS also serves.
+        clusterset_id: the cluster's part of pod names under `clusterset.local`, if the database uses those.
+        node_local_dns: the address of NodeLocal DNSCache, if pods query it instead of `dns_address`.
     """
 
     name: str
@@ -101,6 +108,19 @@ class RegionPlan:
     cluster_name: str | None = None
     route_reflector_selector: str | None = None
     route_reflector_nodes: tuple[str, ...] = ()
+    cluster_domain: str = CLUSTER_DOMAIN
+    clusterset_id: str | None = None
+    node_local_dns: IPv4Address | None = None
+
+    @property
+    def resolver(self) -> IPv4Address:
+        """The nameserver of the cluster's pods."""
+        return self.node_local_dns or self.dns_address
+
+    @property
+    def api_service_name(self) -> str:
+        """The FQDN of the Service `kubernetes`, which exists in every cluster."""
+        return f"kubernetes.default.svc.{self.cluster_domain}"
 
     @property
     def allocates_per_pod(self) -> bool:
@@ -134,6 +154,8 @@ class DatabasePlan:
         client_secret: the Secret with the root client certificate.
         certificate_folder: the mount path of the certificates.
         must_survive: SQL databases that must survive the loss of a region.
+        domains: (region, cluster domain) pairs, except for `cluster.local`. `Plan` copies them from its regions.
+        clusterset_ids: (region, `RegionPlan.clusterset_id`) pairs, likewise.
     """
 
     engine: str = "cockroachdb"
@@ -150,6 +172,8 @@ class DatabasePlan:
     client_secret: str = "cockroachdb.client.root"  # noqa: S105 - likewise
     certificate_folder: str = "/cockroach/cockroach-certs"
     must_survive: tuple[str, ...] = ()
+    domains: tuple[tuple[str, str], ...] = ()
+    clusterset_ids: tuple[tuple[str, str], ...] = ()
 
     @property
     def sql_port(self) -> int:
@@ -165,9 +189,60 @@ class DatabasePlan:
         """Return the database namespace in a region; the default is the region name."""
         return dict(self.namespaces).get(region, region)
 
+    def in_regions(self, regions: tuple[RegionPlan, ...]) -> DatabasePlan:
+        """Return a copy whose DNS names follow the regions' settings."""
+        return replace(
+            self,
+            domains=tuple((r.name, r.cluster_domain) for r in regions if r.cluster_domain != CLUSTER_DOMAIN),
+            clusterset_ids=tuple((r.name, r.clusterset_id) for r in regions if r.clusterset_id),
+        )
+
+    def domain(self, region: str) -> str:
+        """Return a region's cluster domain."""
+        return dict(self.domains).get(region, CLUSTER_DOMAIN)
+
+    def zone(self, region: str) -> str:
+        """Return the DNS zone of the database's Services in a region, NAMESPACE.svc.DOMAIN."""
+        return f"{self.namespace(region)}.svc.{self.domain(region)}"
+
+    def pod_domain(self, region: str) -> str:
+        """Return what follows the pod's name in `pod_fqdn`."""
+        if cluster := dict(self.clusterset_ids).get(region):
+            return f"{cluster}.{self.service}.{self.namespace(region)}.svc.{CLUSTERSET_DOMAIN}"
+        return f"{self.service}.{self.zone(region)}"
+
     def pod_fqdn(self, region: str, pod: str) -> str:
         """Return the FQDN that a database pod advertises to all regions."""
-        return f"{pod}.{self.service}.{self.namespace(region)}.svc.cluster.local"
+        return f"{pod}.{self.pod_domain(region)}"
+
+    def pod_aliases(self, region: str, pod: str, client_region: str) -> tuple[str, ...]:
+        """Return the names of a pod for database pods in `client_region`: the FQDN, then those via the search list."""
+        names = [self.pod_fqdn(region, pod)]
+        short = f"{pod}.{self.service}.{self.namespace(region)}"
+        if region == client_region or (self.domain(region) == self.domain(client_region) and not self.clusterset_ids):
+            names += [f"{short}.svc.{self.domain(region)}", f"{short}.svc", short]
+        if region == client_region:
+            names.append(f"{pod}.{self.service}")
+        return tuple(dict.fromkeys(names))
+
+    def join_name(self, region: str, pod: str) -> str:
+        """Return a name of the pod that is valid in every region: POD.SERVICE.NAMESPACE, or else the FQDN."""
+        if self.domains or self.clusterset_ids:
+            return self.pod_fqdn(region, pod)
+        return f"{pod}.{self.service}.{self.namespace(region)}"
+
+
+@dataclass(frozen=True)
+class DnsPlan:
+    """The objects of cluster DNS that the RBAC roles cover. Observers find them by reference, not by these names.
+
+    Attributes:
+        deployment: the Deployment that is scaled to zero for a DNS outage.
+    """
+
+    namespace: str = "kube-system"
+    config_maps: tuple[str, ...] = ("coredns", "coredns-custom", "kube-dns", "node-local-dns")
+    deployment: str = "coredns"
 
 
 @dataclass(frozen=True)
@@ -313,6 +388,7 @@ class Plan:
     egress: EgressTarget | None = None
     underlay: UnderlayPlan = UnderlayPlan()
     external_name: str | None = None
+    dns: DnsPlan = DnsPlan()
     bulk_bytes: int = 100_000_000
     cross_subnet: bool = False
     federation: bool = False
@@ -320,6 +396,16 @@ class Plan:
     embedded_etcd: bool | None = None
     scope: GateScope = GateScope()
     waivers: tuple[Waiver, ...] = ()
+
+    def __post_init__(self) -> None:
+        """Derive the database's DNS names from the regions, so that the two cannot disagree."""
+        if self.database:
+            object.__setattr__(self, "database", self.database.in_regions(self.regions))
+
+    @property
+    def uses_clusterset(self) -> bool:
+        """Whether remote names come from the Multi-Cluster Services API instead of forwarded zones."""
+        return any(region.clusterset_id for region in self.regions)
 
     @property
     def has_embedded_etcd(self) -> bool:

@@ -42,8 +42,8 @@ def namespace_of(plan: Plan, region: str) -> str:
 
 
 def zone_of(plan: Plan, region: str) -> str:
-    """Return the region's DNS zone, NAMESPACE.svc.cluster.local."""
-    return f"{namespace_of(plan, region)}.{SERVICE_DOMAIN}"
+    """Return the region's DNS zone, NAMESPACE.svc.DOMAIN."""
+    return f"{namespace_of(plan, region)}.svc.{plan.region(region).cluster_domain}"
 
 
 def judge_forwarded_zones(plan: Plan, dns: Dns) -> Verdict:

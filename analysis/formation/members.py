@@ -31,7 +31,7 @@ class PlannedMember:
 
 def database_of(plan: Plan) -> DatabasePlan:
     """Return the database plan, or the defaults of CockroachDB's published manifests if there is none."""
-    return plan.database or DatabasePlan()
+    return plan.database or DatabasePlan().in_regions(plan.regions)
 
 
 def planned_members(plan: Plan) -> tuple[PlannedMember, ...]:

@@ -190,7 +190,7 @@ def corefile(topology: LabTopology, region: LabRegion) -> str:
     """Return the region's Corefile, with a stub zone for each other region."""
     forwards = "".join(
         f"""\
-{other.name}.svc.cluster.local:53 {{
+{database_of(topology.plan).zone(other.name)}:53 {{
     log
     errors
     ready
@@ -208,7 +208,7 @@ def corefile(topology: LabTopology, region: LabRegion) -> str:
         lameduck 5s
     }}
     ready
-    kubernetes cluster.local in-addr.arpa ip6.arpa {{
+    kubernetes {region.plan.cluster_domain} in-addr.arpa ip6.arpa {{
         pods insecure
         fallthrough in-addr.arpa ip6.arpa
         ttl {_DNS_TTL_S}
@@ -217,8 +217,8 @@ def corefile(topology: LabTopology, region: LabRegion) -> str:
         max_concurrent 1000
     }}
     cache 30 {{
-        disable success cluster.local
-        disable denial cluster.local
+        disable success {region.plan.cluster_domain}
+        disable denial {region.plan.cluster_domain}
     }}
     loop
     reload 2s 1s

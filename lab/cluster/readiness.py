@@ -139,7 +139,7 @@ def _check_replicas(cluster: AdminReader, workload: dict[str, Any], desired: int
 
 def check_dns(region: LabRegion) -> None:
     """Raise NotReadyError unless a node can resolve a name through the DNS ClusterIP."""
-    name = "kubernetes.default.svc.cluster.local"
+    name = region.plan.api_service_name
     address = region.plan.dns_address
     with netns.open_socket(region.nodes[-1].netns, socket.AF_INET, socket.SOCK_DGRAM) as client:
         client.settimeout(_RESPONSE_TIMEOUT_S)

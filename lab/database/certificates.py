@@ -85,7 +85,7 @@ def _dcs_secrets(directory: Path, topology: LabTopology, plan: DatabasePlan) -> 
     secrets = {}
     for region in topology.regions:
         namespace = plan.namespace(region.name)
-        names = ("localhost", DCS_NAME, *pod_wildcards(DCS_NAME, namespace))
+        names = ("localhost", DCS_NAME, *pod_wildcards(DCS_NAME, namespace, plan.domain(region.name)))
         node = ca.issue(
             DCS_NAME,
             usages=_PEER_USAGES,

@@ -29,7 +29,7 @@ def files() -> dict[str, Path]:
 def command(plan: DatabasePlan, region: str, zone: str, regions: Sequence[str], data: str) -> list[str]:
     """Return the `cockroach start` command that joins all nodes in `regions`; `data` is the store's path."""
     join_list = ",".join(
-        f"{plan.service}-{number}.{plan.service}.{plan.namespace(other)}.svc.cluster.local:{plan.sql_port}"
+        f"{plan.service}-{number}.{plan.service}.{plan.zone(other)}:{plan.sql_port}"
         for other in regions
         for number in range(plan.replicas)
     )
@@ -45,7 +45,7 @@ def command(plan: DatabasePlan, region: str, zone: str, regions: Sequence[str], 
 def init_pod(plan: DatabasePlan, region: str) -> KubeObject:
     """Return a pod that retries `cockroach init` against the region's first node, then idles as a root client."""
     namespace = plan.namespace(region)
-    host = f"{plan.service}-0.{plan.service}.{namespace}.svc.cluster.local:{plan.sql_port}"
+    host = f"{plan.service}-0.{plan.service}.{plan.zone(region)}:{plan.sql_port}"
     script = f"""\
 until output=$({_PROGRAM} init --certs-dir={_CLIENT_CERTIFICATES} --host={host} 2>&1); do
     case $output in *"{_INITIALISED}"*) break ;; esac

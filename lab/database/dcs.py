@@ -21,7 +21,7 @@ _HEARTBEAT_MS, _ELECTION_MS = 150, 1500
 
 def member_host(plan: DatabasePlan, region: str) -> str:
     """Return the FQDN of the region's etcd member."""
-    return f"{DCS_NAME}-0.{DCS_NAME}.{plan.namespace(region)}.svc.cluster.local"
+    return f"{DCS_NAME}-0.{DCS_NAME}.{plan.zone(region)}"
 
 
 def objects(

@@ -146,7 +146,7 @@ def _engine_objects(
     member = configuration(
         plan,
         region.name,
-        host=f"{plan.service}-0.{plan.service}.{namespace}.svc.cluster.local",
+        host=f"{plan.service}-0.{plan.service}.{plan.zone(region.name)}",
         dcs_endpoint=f"{dcs.member_host(plan, region.name)}:{dcs.CLIENT_PORT}",
         folders=standin.member_paths(DATA_FOLDER, images.bin_dir),
     )

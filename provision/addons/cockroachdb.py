@@ -41,7 +41,9 @@ def install(cluster: AddonCluster) -> None:
             manifest("v1", "Namespace", namespace),
             # No token: the chart lets this account read the namespace's Secrets, and root's key is in one.
             manifest("v1", "ServiceAccount", database.service_account, namespace, automountServiceAccountToken=False),
-            secret(database.node_secret, namespace, _files(certs, "node", node_certificate(namespace))),
+            secret(
+                database.node_secret, namespace, _files(certs, "node", node_certificate(database, cluster.region.name))
+            ),
             secret(database.client_secret, namespace, _files(certs, "client.root", ROOT_CERTIFICATE)),
         ]
     )
@@ -72,7 +74,7 @@ def helm_values(plan: Plan, region: RegionPlan) -> Manifest:
     """Return the values for the chart."""
     database = database_of(plan)
     join = [
-        f"{database.service}-{ordinal}.{database.service}.{database.namespace(each.name)}:{database.sql_port}"
+        database.join_name(each.name, f"{database.service}-{ordinal}") + f":{database.sql_port}"
         for each in plan.regions
         for ordinal in range(database.replicas)
     ]
@@ -84,6 +86,7 @@ def helm_values(plan: Plan, region: RegionPlan) -> Manifest:
     sql = {"port": database.sql_port}
     return {
         "fullnameOverride": database.service,
+        "clusterDomain": region.cluster_domain,
         "conf": {"join": join, "locality": f"region={region.name}"},
         "labels": labels,  # not statefulset.labels, which become part of the immutable selector
         "statefulset": {

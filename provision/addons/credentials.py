@@ -20,9 +20,9 @@ DATABASE_CA = Path("cockroachdb", "ca.pem")
 ROOT_CERTIFICATE = DATABASE_CA.with_name("root.pem")
 
 
-def node_certificate(namespace: str) -> Path:
-    """Return the path of a namespace's node certificate; like the constants, it is relative to `certs`."""
-    return DATABASE_CA.parent / namespace / "node.pem"
+def node_certificate(database: DatabasePlan, region: str) -> Path:
+    """Return the path of a region's node certificate; like the constants, it is relative to `certs`."""
+    return DATABASE_CA.parent / database.zone(region).removesuffix(".svc.cluster.local") / "node.pem"
 
 
 def key_of(certificate: Path) -> Path:
@@ -34,7 +34,7 @@ def ensure_credentials(plan: Plan, certs: Path) -> None:
     """Generate what the plan needs and `certs` lacks.
 
     Raises:
-        ProvisionError: the existing certificates were issued for other namespaces.
+        ProvisionError: the existing certificates were issued for other namespaces or cluster domains.
     """
     if plan.cni is Cni.CALICO_BGP:
         _create_once(
@@ -44,12 +44,12 @@ def ensure_credentials(plan: Plan, certs: Path) -> None:
         _create_once(certs / CILIUM_CA, lambda to: CertificateAuthority("Cilium CA", to).write_key())
     if database := plan.database:
         _create_once(certs / DATABASE_CA, lambda to: _issue_database_certificates(database, to))
-        for region, namespace in database.namespaces:
-            if not (path := certs / node_certificate(namespace)).exists():
+        for region, _ in database.namespaces:
+            if not (path := certs / node_certificate(database, region)).exists():
                 raise ProvisionError(
                     f"there is no node certificate for {region}",
                     where=str(path),
-                    cause="the region or its namespace changed after the first installation",
+                    cause="the region, its namespace or its cluster domain changed after the first installation",
                     remedy=f"issue one with the CA in {certs / DATABASE_CA}",
                 )
 
@@ -69,7 +69,8 @@ def _issue_database_certificates(database: DatabasePlan, folder: Path) -> None:
     ca = CertificateAuthority("Cockroach CA", folder)
     ca.write_key()
     ca.issue("root", usages=[client])
-    for region, namespace in database.namespaces:
-        (folder / namespace).mkdir(mode=0o700, exist_ok=True)
+    for region, _ in database.namespaces:
+        directory = folder / node_certificate(database, region).parent.name
+        directory.mkdir(mode=0o700, exist_ok=True)
         names = node_certificate_sans(database, region)
-        ca.issue("node", usages=[server, client], names=names, addresses=[LOOPBACK], folder=folder / namespace)
+        ca.issue("node", usages=[server, client], names=names, addresses=[LOOPBACK], folder=directory)

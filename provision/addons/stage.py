@@ -179,8 +179,11 @@ def _unsupported(environment: Environment) -> Iterator[tuple[Addon, str, str]]:
         yield "cni", "cni.encapsulation", " or ".join(each.value for each in tunnels)
     if plan.cni is Cni.CILIUM_CLUSTERMESH and plan.services_routed:
         yield "cni", "cni.services_routed", "false"
-    if len({database.namespace(region.name) for region in plan.regions}) < len(plan.regions):
-        yield "dns", "database.namespaces", "a different namespace in each region"
+    if plan.uses_clusterset:
+        yield "dns", "regions[].clusterset_id", "unset"
+        yield "cockroachdb", "regions[].clusterset_id", "unset"
+    elif len({database.zone(region.name) for region in plan.regions}) < len(plan.regions):
+        yield "dns", "database.namespaces", "a different namespace in each region, or a different cluster_domain"
     if database.public_service != f"{database.service}-public":
         yield "cockroachdb", "database.public_service", f"{database.service}-public"
     if database.certificate_folder != DatabasePlan.certificate_folder:

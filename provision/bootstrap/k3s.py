@@ -55,6 +55,7 @@ def _server_settings(cluster: ClusterSpec) -> dict[str, Any]:
         "cluster-cidr": str(cluster.pod_cidr),
         "service-cidr": str(cluster.service_cidr),
         "cluster-dns": str(cluster.cluster_dns),
+        "cluster-domain": cluster.cluster_domain,
         "kube-controller-manager-arg": [f"node-cidr-mask-size={cluster.node_prefix}"],
         "tls-san": cluster.api_server_sans,
     }

@@ -74,7 +74,11 @@ def init_configuration(cluster: ClusterSpec, cgroup_driver: str, overrides: str 
             "clusterName": cluster.name,
             "kubernetesVersion": f"v{cluster.version}",
             "encryptionAlgorithm": "ECDSA-P256",
-            "networking": {"podSubnet": str(cluster.pod_cidr), "serviceSubnet": str(cluster.service_cidr)},
+            "networking": {
+                "podSubnet": str(cluster.pod_cidr),
+                "serviceSubnet": str(cluster.service_cidr),
+                "dnsDomain": cluster.cluster_domain,
+            },
             "apiServer": {"certSANs": cluster.api_server_sans},
             "controllerManager": {"extraArgs": [{"name": "node-cidr-mask-size", "value": str(cluster.node_prefix)}]},
         },

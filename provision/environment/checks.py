@@ -10,7 +10,7 @@ from pathlib import Path
 from stat import S_IRWXG, S_IRWXO, S_ISREG
 from urllib.parse import urlsplit
 
-from analysis.core.plan import Cni, Encapsulation
+from analysis.core.plan import CLUSTERSET_DOMAIN, Cni, Encapsulation
 from analysis.core.suggestions import closest_match
 from kube.config import Kubeconfig, read_kubeconfig
 from kube.errors import KubeconfigError
@@ -52,6 +52,7 @@ def check_plan(environment: Environment) -> Iterator[Problem]:
         yield from _check_mesh_identity(environment, region, at)
         yield from _check_reflectors(environment, region, at)
     yield from _check_duplicates(environment)
+    yield from _check_clusterset(environment)
     yield from _check_overlaps(environment)
     yield from _check_region_references(environment)
     yield from _check_external_hosts(environment)
@@ -269,6 +270,9 @@ def _check_region_cidrs(region: Region, at: Location) -> Iterator[Problem]:
     if region.dns_address is None:
         if services.num_addresses <= DNS_HOST + 1:
             yield Problem((*at, "service_cidr"), "has no tenth address", "a larger CIDR, or dns_address", str(services))
+    elif region.dns_address.is_link_local:
+        expected = "the ClusterIP of the DNS Service; the address of NodeLocal DNSCache belongs in node_local_dns"
+        yield Problem((*at, "dns_address"), "is link-local", expected, str(region.dns_address))
     elif region.dns_address not in services:
         yield Problem(
             (*at, "dns_address"),
@@ -276,6 +280,19 @@ def _check_region_cidrs(region: Region, at: Location) -> Iterator[Problem]:
             f"an address in that CIDR, like {services[min(DNS_HOST, services.num_addresses - 1)]}",
             str(region.dns_address),
         )
+
+
+def _check_clusterset(environment: Environment) -> Iterator[Problem]:
+    ids = [region.clusterset_id for region in environment.regions]
+    for index, region in enumerate(environment.regions):
+        if region.cluster_domain == CLUSTERSET_DOMAIN:
+            expected = "the cluster's own domain, and clusterset_id"
+            yield Problem(
+                ("regions", index, "cluster_domain"), "is shared by all clusters", expected, CLUSTERSET_DOMAIN
+            )
+        if any(ids) and ids[index] in (None, *ids[:index]):
+            problem = "is not unique" if ids[index] else "is missing"
+            yield Problem(("regions", index, "clusterset_id"), problem, "a different ID in every region, or none")
 
 
 def _check_blocks(environment: Environment, region: Region, at: Location) -> Iterator[Problem]:

@@ -16,6 +16,7 @@ from analysis.core.plan import (
     REFLECTOR_LABEL,
     Budgets,
     Cni,
+    DnsPlan,
     EgressTarget,
     Encapsulation,
     GateScope,
@@ -78,7 +79,7 @@ class Environment(Section):
     underlay: Underlay = Field(default=Underlay(), description="the VPC network between the nodes")
     outside: Outside | None = Field(default=None, description="an unauthorized external host to probe from")
     ssh: Ssh | None = Field(default=None, description="SSH access to the nodes")
-    dns: DnsSettings = Field(default=DnsSettings(), description="external DNS resolution")
+    dns: DnsSettings = Field(default=DnsSettings(), description="cluster DNS")
     database: Database | None = Field(default=None, description="the multi-region database")
     policy: PolicyIntent | None = Field(default=None, description="the intent of the network policy")
     budgets: BudgetSettings = Field(default=BudgetSettings(), description="latency, throughput and recovery limits")
@@ -153,6 +154,7 @@ class Environment(Section):
                 open_ports=self.underlay.open_ports,
             ),
             external_name=self.dns.external_name,
+            dns=DnsPlan(self.dns.namespace, self.dns.config_maps, self.dns.deployment),
             bulk_bytes=self.bulk_bytes,
             federation=bool(self.cni.federation),
             typha=self.cni.typha is not False,
@@ -172,6 +174,9 @@ class Environment(Section):
             pod_cidr=region.pod_cidr,
             service_cidr=region.service_cidr,
             dns_address=region.dns_address or region.service_cidr[DNS_HOST],
+            node_local_dns=region.node_local_dns,
+            cluster_domain=region.cluster_domain,
+            clusterset_id=region.clusterset_id,
             node_count=region.node_count,
             block_size=self.block_size_of(region),
             as_number=region.as_number,
@@ -205,6 +210,9 @@ class Environment(Section):
                     pod_cidr=region.pod_cidr,
                     service_cidr=region.service_cidr,
                     dns_address=region.dns_address,
+                    node_local_dns=region.node_local_dns,
+                    cluster_domain=region.cluster_domain,
+                    clusterset_id=region.clusterset_id,
                     node_count=region.node_count,
                     block_size=region.block_size,
                     as_number=region.as_number,
@@ -226,7 +234,7 @@ class Environment(Section):
                     "open_ports": plan.underlay.open_ports,
                 }
             ),
-            dns=DnsSettings(external_name=plan.external_name),
+            dns=DnsSettings(external_name=plan.external_name, **asdict(plan.dns)),
             bulk_bytes=plan.bulk_bytes,
             embedded_etcd=plan.embedded_etcd,
             scope=ScopeSettings(**asdict(plan.scope)),

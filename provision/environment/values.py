@@ -28,6 +28,7 @@ _DURATION_PART = re.compile(r"(\d+(?:\.\d+)?)(ms|s|m|h|d)")
 _DNS_LABEL = re.compile(r"^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$")
 _CLUSTER_NAME = re.compile(r"^[a-z0-9]([-a-z0-9]{0,30}[a-z0-9])?$")
 _DNS_NAME = re.compile(r"^[a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?$")
+_DNS_DOMAIN = re.compile(r"^{0}(\.{0})*$".format(_DNS_LABEL.pattern.strip("^$")))
 _LABEL_SELECTOR = re.compile(r"^([A-Za-z0-9][-A-Za-z0-9_./]*)=([-A-Za-z0-9_.]*)$")
 _LABEL_KEY = re.compile(r"^([A-Za-z0-9][-A-Za-z0-9_./]*)?$")
 _PORT_RANGE = re.compile(r"^(\d{1,5})-(\d{1,5})$")
@@ -363,6 +364,9 @@ ClusterName = Annotated[
     ),
 ]
 DnsName = Annotated[str, _matching(_DNS_NAME, "a DNS name", "lowercase letters, digits, hyphens and dots, like node-1")]
+DnsDomain = Annotated[
+    str, _matching(_DNS_DOMAIN, "a DNS domain", "lowercase labels without a final dot, like east.mesh")
+]
 LabelKey = Annotated[str, _matching(_LABEL_KEY, "a label key", "the key alone, like geography; empty for none")]
 HostName = Annotated[str, _matching(re.compile(f"^{_HOST}$"), "a host", "a DNS name or an IPv4 address")]
 AwsAccount = Annotated[str, _matching(re.compile(r"^\d{12}$"), "an AWS account ID", "12 digits")]

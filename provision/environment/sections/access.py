@@ -7,6 +7,7 @@ from typing import Annotated
 from pydantic import Field, StrictBool
 
 from analysis.core.fleet import DEFAULT_FULL_MESH_LIMIT
+from analysis.core.plan import DnsPlan
 from provision.environment.sections.section import Section
 from provision.environment.values import (
     Address,
@@ -50,10 +51,17 @@ class Ssh(Section):
 
 
 class DnsSettings(Section):
-    """External names that the cluster DNS must resolve."""
+    """An external name to resolve, and the objects of cluster DNS that the RBAC roles cover."""
 
     external_name: ExternalName | None = Field(
         default=None, description="a name outside all clusters that must resolve", examples=["www.example.net"]
+    )
+    namespace: DnsLabel = Field(default=DnsPlan.namespace, description="the namespace of the DNS servers")
+    config_maps: tuple[DnsName, ...] = Field(
+        default=DnsPlan.config_maps, description="the ConfigMaps of DNS servers and caches that the verifier may read"
+    )
+    deployment: DnsName = Field(
+        default=DnsPlan.deployment, description="the Deployment to scale to zero for a DNS outage"
     )
 
 

@@ -6,13 +6,14 @@ from typing import Annotated, Literal
 
 from pydantic import AliasChoices, Field, StrictBool
 
-from analysis.core.plan import REFLECTOR_LABEL, Cni, Encapsulation, UnderlayPlan
+from analysis.core.plan import CLUSTER_DOMAIN, REFLECTOR_LABEL, Cni, Encapsulation, UnderlayPlan
 from provision.environment.sections.section import Section
 from provision.environment.values import (
     Address,
     Cidr,
     ClusterId,
     ClusterName,
+    DnsDomain,
     DnsLabel,
     DnsName,
     FilePath,
@@ -53,6 +54,21 @@ class Region(Section):
         default=None,
         description="the ClusterIP of kube-dns; by default the tenth address of service_cidr",
         examples=["172.20.0.10"],
+    )
+    node_local_dns: Address | None = Field(
+        default=None,
+        description="the address of NodeLocal DNSCache, if pods query it instead of dns_address",
+        examples=["169.254.20.10"],
+    )
+    cluster_domain: DnsDomain = Field(
+        default=CLUSTER_DOMAIN,
+        description="the DNS domain under which all regions resolve the cluster's Services",
+        examples=["us-east-1.mesh"],
+    )
+    clusterset_id: DnsDomain | None = Field(
+        default=None,
+        description="with the Multi-Cluster Services API, the ID in POD.ID.SERVICE.NAMESPACE.svc.clusterset.local",
+        examples=["us-east-1"],
     )
     node_count: Annotated[int, IntRange(1, 5000)] = Field(
         description="the expected number of nodes, control plane included", examples=[4]
