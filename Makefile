@@ -85,9 +85,10 @@ lab-up: ## Start the lab NAME and leave it running
 lab-down: ## Stop and delete the lab NAME
 	@$(PYTHON_BIN) -m meshproof lab down '$(NAME)'
 
-schema: ## Regenerate docs/reference/environment.schema.json from the environment file's models
+schema: ## Regenerate the JSON schemas of the environment file and compliance.json in docs/reference
 	@tools/setup.sh
 	@$(PYTHON_BIN) -m provision.environment.schema
+	@$(PYTHON_BIN) -m reporting.model
 
 lock: ## Generate requirements*.txt from pyproject.toml; pins stay unless ARGS="--upgrade-package NAME"
 	@test -x .venv/bin/uv || tools/setup.sh --dev

@@ -7,6 +7,7 @@ import click
 
 from analysis.core.version import VERSION
 from provision.errors import ProvisionError
+from reporting.errors import ReportError
 
 COMMANDS = {
     "Verify": {
@@ -73,5 +74,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except ProvisionError as error:
         click.echo(error, err=True)
         return error.exit_code
+    except ReportError as error:
+        click.echo(error, err=True)
+        return ProvisionError.exit_code
     except click.Abort:
         return 130

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from itertools import groupby
 
 from analysis.core.catalogue import Catalogue, Requirement
 from analysis.core.fleet import Capability, Fleet
 from analysis.core.verdict import Outcome, worst_outcome
 from analysis.diagnosis.root_cause import RootCause, Violation, find_causes, find_root_cause, locate_violation
+from reporting.model import count_verdicts
 from reporting.results import CheckResult
 from storage.evidence import EvidenceRecord
 from storage.selection import SelectedCheck
@@ -37,6 +36,13 @@ class RequirementResult:
     def deciding_check(self) -> CheckResult | None:
         """The check that decided the verdict."""
         return next((check for check in self.checks if check.verdict is self.verdict), None)
+
+    @property
+    def expected(self) -> str:
+        """The required state that corresponds to `reason`; the title if no judge stated one."""
+        stated = [check.expected for check in self.checks if check.verdict is self.verdict]
+        relevant = stated if self.verdict is Outcome.MET else stated[:1]
+        return "; ".join(filter(None, dict.fromkeys(relevant))) or self.requirement.title
 
     @property
     def rank(self) -> int:
@@ -69,8 +75,7 @@ class RunResults:
     @property
     def counts(self) -> dict[str, int]:
         """The number of requirements per outcome, including zeros."""
-        counted = Counter(row.verdict for row in self.rows)
-        return {outcome.value: counted[outcome] for outcome in Outcome}
+        return count_verdicts(row.verdict for row in self.rows)
 
     def with_outcome(self, verdict: Outcome) -> tuple[RequirementResult, ...]:
         """Return the results with this outcome."""
@@ -135,12 +140,6 @@ def aggregate_results(
     regions = [region.name for region in fleet.plan.regions] if fleet else []
     violated = [_as_violation(row, regions, nodes) for row in rows if row.verdict is Outcome.VIOLATED]
     return RunResults(tuple(_with_causes(row, violated, regions, nodes) for row in rows), find_root_cause(violated))
-
-
-def by_area(rows: Sequence[RequirementResult]) -> list[tuple[str, list[RequirementResult]]]:
-    """Group consecutive results under area headings such as "NET-ADDR Addressing plan"."""
-    grouped = groupby(rows, key=lambda row: f"{row.requirement.area} {row.requirement.area_name}")
-    return [(area, list(group)) for area, group in grouped]
 
 
 def _merge_phases(

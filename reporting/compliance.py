@@ -1,29 +1,32 @@
-"""The compliance report: one row per requirement, as compliance.json, compliance.md and the Allure overview."""
+"""Build the content of compliance.json from the results of a run."""
 
 from __future__ import annotations
 
-import json
+import getpass
+import os
+import platform
 import subprocess
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from analysis.core.fleet import Capability, Fleet
+from analysis.core.fleet import Capability, ClusterIdentity, Fleet
 from analysis.core.verdict import Outcome
 from analysis.core.version import VERSION
 from analysis.diagnosis.contradictions import Contradiction
+from analysis.facts import Components, Database
+from kube.redaction import redact
 from reporting.aggregation import RequirementResult
-from reporting.allure_results import describe_run
 from reporting.diagnosis import contradictions_of, root_cause_data
 from reporting.gate import Gate
-from reporting.markdown import render_markdown
+from reporting.loader import read_optional
+from reporting.model import AreaTotals, CheckEntry, Compliance, EnvironmentInfo, RequirementEntry, count_verdicts
 from reporting.outages import outages_data
 from storage.evidence import EvidenceRecord, describe_file
 from storage.facts import facts_file
-from storage.files import write_json, write_text
 from storage.manifest import Manifest, Provenance
 from storage.run_folder import Run, count_retries
 
@@ -37,6 +40,7 @@ class Report:
         fleet: None if environment setup failed.
         problem: the environment setup or teardown error.
         replay: the origin of the facts; None for a live run.
+        command: the command line.
     """
 
     run: Run
@@ -46,6 +50,7 @@ class Report:
     exit_code: int
     problem: str | None = None
     replay: Provenance | None = None
+    command: str = ""
 
     @property
     def headline(self) -> str:
@@ -59,20 +64,16 @@ class Report:
         return contradictions_of(self.run, self.fleet) if self.gate.results.with_outcome(Outcome.VIOLATED) else ()
 
 
-def write_reports(report: Report, allure_results: Path | None = None) -> None:
-    """Write compliance.json and compliance.md to the run folder, and the overview to Allure's folder if given."""
-    data = _data(report)
-    write_json(report.run.folder / "compliance.json", data)
-    write_text(report.run.folder / "compliance.md", render_markdown(data, report.gate, report.fleet, report.problem))
-    if allure_results is not None:
-        describe_run(allure_results, report.fleet, data)
+def build_compliance(report: Report) -> Compliance:
+    """Return the content of compliance.json, with credentials redacted."""
+    return Compliance.model_validate_json(redact(Compliance.model_validate(_data(report)).model_dump_json()))
 
 
 def _data(report: Report) -> dict[str, Any]:
-    """The content of compliance.json (docs/reference/reports.md)."""
     run, gate, fleet = report.run, report.gate, report.fleet
     plan = (describe_file(run, run.fleet),) if fleet else ()
     return {
+        "schema_version": 1,
         "summary": report.headline,
         "run": {
             "id": run.id,
@@ -83,11 +84,15 @@ def _data(report: Report) -> dict[str, Any]:
             "exit": report.exit_code,
             "instrument_retries": count_retries(run),
             "replay_of": _original_run(report.replay.manifest) if report.replay else None,
+            "command": report.command,
+            "user": f"{_user()}@{platform.node()}",
+            "problem": report.problem,
         },
         "gate": {
             "result": gate.result(report.exit_code),
             "level": gate.level,
-            "scope": asdict(gate.scope),
+            "scope": gate.scope,
+            "requested": gate.requested,
             "verified": gate.verified,
             "applicable": gate.applicable,
             "blocking": [row.requirement.id for row in gate.blocking],
@@ -95,9 +100,10 @@ def _data(report: Report) -> dict[str, Any]:
         "waivers": gate.waiver_data,
         "environment": _environment(report.environment, fleet, run.facts),
         "counts": gate.results.counts,
+        "areas": _areas(gate.results.rows),
         "requirements": [_row(row, gate, plan) for row in gate.results.rows],
         "root_cause": root_cause_data(gate.results),
-        "contradictions": [asdict(contradiction) for contradiction in report.contradictions],
+        "contradictions": report.contradictions,
         "outages": outages_data(fleet.plan, run) if fleet else [],
     }
 
@@ -108,50 +114,66 @@ def _original_run(manifest: Manifest | None) -> dict[str, str | None]:
     return {"run": manifest.run, "start": manifest.start.isoformat(timespec="seconds")}
 
 
-def _environment(name: str, fleet: Fleet | None, facts: Path) -> dict[str, str | None]:
+def _environment(name: str, fleet: Fleet | None, facts: Path) -> EnvironmentInfo:
     if fleet is None:
-        return {"name": name, **dict.fromkeys(("provider", "profile", "database", "database_version", "kubernetes"))}
+        return EnvironmentInfo(name=name)
     plan = fleet.plan
-    has_database = plan.database is not None and Capability.DATABASE in fleet.capabilities
-    return {
-        "name": plan.name,
-        "provider": fleet.provider,
-        "profile": plan.profile,
-        "database": plan.database.engine if plan.database and has_database else None,
-        "database_version": _database_version(facts) if has_database else None,
-        "kubernetes": fleet.kubernetes or dict(fleet.stand_ins).get("kubernetes"),
-    }
+    database = read_optional(facts_file(facts, "database"), Database)
+    components = (read_optional(facts_file(facts, "components"), Components) or Components(())).components
+    versions = sorted({(each.region, each.version) for each in components if each.version})
+    return EnvironmentInfo(
+        name=plan.name,
+        provider=fleet.provider,
+        profile=plan.profile,
+        database=plan.database.engine if plan.database and Capability.DATABASE in fleet.capabilities else None,
+        database_version=database.version or None if database else None,
+        kubernetes=fleet.kubernetes or dict(fleet.stand_ins).get("kubernetes"),
+        cni=plan.cni.value,
+        cni_versions={region: tuple(each for where, each in versions if where == region) for region, _ in versions},
+        clusters=fleet.identities or tuple(ClusterIdentity(region.name) for region in plan.regions),
+        stand_ins=dict(fleet.stand_ins),
+    )
 
 
-def _database_version(facts: Path) -> str | None:
-    path = facts_file(facts, "database")
-    return json.loads(path.read_bytes())["version"] or None if path.exists() else None
+def _areas(rows: Sequence[RequirementResult]) -> list[AreaTotals]:
+    names = {row.requirement.area: row.requirement.area_name for row in rows}
+    return [
+        AreaTotals(
+            id=area, name=name, counts=count_verdicts(row.verdict for row in rows if row.requirement.area == area)
+        )
+        for area, name in names.items()
+    ]
 
 
-def _row(row: RequirementResult, gate: Gate, plan: Sequence[EvidenceRecord]) -> dict[str, Any]:
-    return {
-        "id": row.requirement.id,
-        "title": row.requirement.title,
-        "area": row.requirement.area,
-        "severity": row.requirement.severity.value,
-        "level": row.requirement.level.value,
-        "in_scope": gate.in_scope(row),
-        "verdict": row.verdict.value,
-        "reason": row.reason,
-        "objects": list(row.objects),
-        "follows_from": list(row.follows_from),
-        "tests": [
-            {
-                "nodeid": check.nodeid,
-                "verdict": check.verdict.value,
-                "reason": check.reason,
-                "phase": check.phase,
-                "seconds": check.seconds,
-            }
-            for check in row.checks
-        ],
-        "evidence": [asdict(record) for record in (*row.evidence, *plan)],
-    }
+def _row(row: RequirementResult, gate: Gate, plan: Sequence[EvidenceRecord]) -> RequirementEntry:
+    requirement, deciding = row.requirement, row.deciding_check
+    return RequirementEntry(
+        id=requirement.id,
+        title=requirement.title,
+        area=requirement.area,
+        severity=requirement.severity,
+        level=requirement.level,
+        in_scope=gate.in_scope(row),
+        verdict=row.verdict,
+        expected=row.expected,
+        reason=row.reason,
+        method=requirement.method,
+        cause=deciding.cause if deciding else "",
+        remedy=deciding.remedy if deciding else "",
+        repeat=deciding.repeat if deciding else "",
+        remarks=row.remarks,
+        objects=row.objects,
+        follows_from=row.follows_from,
+        tests=tuple(CheckEntry.model_validate(check, from_attributes=True) for check in row.checks),
+        evidence=(*row.evidence, *plan),
+    )
+
+
+def _user() -> str:
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError):  # a container's UID need not be in /etc/passwd
+        return str(os.getuid())
 
 
 def _commit(root: Path) -> str | None:

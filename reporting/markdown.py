@@ -4,19 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any
 
-from analysis.core.fleet import Fleet
-from reporting.aggregation import by_area
-from reporting.gate import Gate
+from reporting.header import header_fields
+from reporting.loader import FinishedRun
 from storage.evidence import EvidenceRecord
 
 EVIDENCE_FOLDER = "evidence"
 """The directory with one subdirectory of evidence per check."""
 
 
-def render_markdown(data: dict[str, Any], gate: Gate, fleet: Fleet | None, problem: str | None) -> str:
-    """Render the page. `data` is the content of compliance.json; the other arguments are as in `Report`."""
+def render_markdown(run: FinishedRun) -> str:
+    """Return the content of compliance.md."""
     from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
     environment = Environment(
@@ -28,7 +26,9 @@ def render_markdown(data: dict[str, Any], gate: Gate, fleet: Fleet | None, probl
     )
     environment.filters |= {"cell": _cell, "links": _links}
     return environment.get_template("compliance.md.j2").render(
-        **data, untested=gate.untested_in_scope, results=gate.results, fleet=fleet, areas=by_area, problem=problem
+        **dict(run.compliance),
+        header=header_fields(run.compliance),
+        causes_first=sorted(run.compliance.requirements, key=lambda row: len(row.follows_from)),
     )
 
 

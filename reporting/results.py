@@ -6,8 +6,10 @@ from dataclasses import dataclass
 
 from analysis.core.layer import Layer
 from analysis.core.plan import Waiver
-from analysis.core.verdict import Outcome
+from analysis.core.verdict import Finding, Outcome
 from storage.evidence import EvidenceRecord
+
+MAX_FINDINGS = 20
 
 
 @dataclass(frozen=True)
@@ -22,6 +24,9 @@ class CheckResult:
         layer: the layer assigned by the judge; None means that of the requirement.
         opt_in: not tested only because an optional feature is off.
         waivers: the waivers that matched a violation.
+        findings: the first `MAX_FINDINGS` violations and gaps.
+        repeat: the command that verifies the requirement again.
+        traceback: set if the phase ended with an unexpected exception.
     """
 
     nodeid: str
@@ -39,3 +44,7 @@ class CheckResult:
     layer: Layer | None = None
     opt_in: bool = False
     waivers: tuple[Waiver, ...] = ()
+    examined: int = 0
+    findings: tuple[Finding, ...] = ()
+    repeat: str = ""
+    traceback: str = ""

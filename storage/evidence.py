@@ -68,7 +68,7 @@ class Evidence:
 
     def _attach(self, target: Path) -> None:
         record = describe_file(self._run, target)
-        self.records.append(record)
+        self.records = [*(earlier for earlier in self.records if earlier.path != record.path), record]
         self._publish(target, record.media_type)
 
 

@@ -6,6 +6,7 @@ import gzip
 import json
 import secrets
 import zlib
+from collections.abc import Mapping
 from pathlib import Path
 
 from kube.redaction import redact
@@ -21,9 +22,21 @@ def write_text(path: Path, text: str, *, verbatim: bool = False) -> None:
     content = (text if verbatim else redact(text)).encode()
     if path.suffix == ".gz":
         content = gzip.compress(content, compresslevel=6, mtime=0)  # no timestamp: equal text has an equal checksum
-    scratch = path.with_name(f".{path.name}.{secrets.token_hex(4)}")
-    scratch.write_bytes(content)
-    scratch.replace(path)
+    write_files({path: content})
+
+
+def write_files(files: Mapping[Path, bytes]) -> None:
+    """Write files verbatim. None is replaced until all are written, so a full disk (OSError) changes nothing."""
+    staged = {path: path.with_name(f".{path.name}.{secrets.token_hex(4)}") for path in files}
+    try:
+        for path, scratch in staged.items():
+            scratch.write_bytes(files[path])
+        for path, scratch in staged.items():
+            scratch.replace(path)
+    except BaseException:
+        for scratch in staged.values():
+            scratch.unlink(missing_ok=True)
+        raise
 
 
 def read_bytes(path: Path) -> bytes:

@@ -164,6 +164,24 @@ class ClusterHandle:
 
 
 @dataclass(frozen=True)
+class ClusterIdentity:
+    """The cluster that a run reached, and as whom. A value that could not be read is None.
+
+    Attributes:
+        server: the API server's URL.
+        uid: the UID of the kube-system namespace, which is constant for a cluster's lifetime.
+        version: the API server's version.
+        user: the user name that the API server authenticated.
+    """
+
+    region: str
+    server: str | None = None
+    uid: str | None = None
+    version: str | None = None
+    user: str | None = None
+
+
+@dataclass(frozen=True)
 class DatabaseAccess:
     """Database login settings. Credentials are referenced by path and never stored in the fleet.
 
@@ -213,6 +231,7 @@ class Fleet:
         partition_image: the image of the DaemonSet that partitions a region; None unless the environment opts in.
         cloud_facts: the source of the VPC configuration: "aws", "azure", a file path, or None.
         cloud_account: set if the nodes were provisioned by meshproof or the file opts in to cloud outages.
+        identities: one per region, for reports only.
     """
 
     plan: Plan
@@ -234,6 +253,7 @@ class Fleet:
     partition_image: str | None = None
     cloud_facts: str | None = None
     cloud_account: CloudAccount | None = None
+    identities: tuple[ClusterIdentity, ...] = ()
 
     @property
     def effective_capabilities(self) -> frozenset[Capability]:
