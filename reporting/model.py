@@ -17,6 +17,7 @@ from analysis.core.layer import Layer
 from analysis.core.plan import GateScope
 from analysis.core.verdict import Finding, Outcome
 from analysis.diagnosis.contradictions import Contradiction
+from analysis.drift.model import Drift
 from storage.evidence import EvidenceRecord
 
 SCHEMA_FILE = Path(__file__).parents[1] / "docs/reference/compliance.schema.json"
@@ -202,6 +203,7 @@ class Compliance(_Model):
     root_cause: RootCauseEntry | None
     contradictions: tuple[Contradiction, ...]
     outages: tuple[OutageEntry, ...]
+    drift: Drift | None = Field(default=None, description="The changes since the baseline; null if there is none.")
 
     def requirement(self, identifier: str) -> RequirementEntry:
         """Return the entry of a requirement. Raises KeyError if the id is unknown."""

@@ -1,0 +1,1 @@
+"""Drift: the differences between two runs (docs/reference/drift.md)."""
