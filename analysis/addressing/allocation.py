@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv4Network
 from itertools import combinations
 
-from analysis.core.cidr import ADDRESS_BITS, PrefixTable, find_overlaps
+from analysis.core.cidr import ADDRESS_BITS, PrefixTable, covers, find_overlaps
 from analysis.core.formatting import format_list, missing_region_gaps, pluralize, qualify_name
 from analysis.core.layer import Layer
-from analysis.core.plan import Cni, Plan, RegionPlan
+from analysis.core.plan import Encapsulation, Plan, RegionPlan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import (
     Addressing,
@@ -139,8 +139,8 @@ def judge_cidrs_disjoint(plan: Plan, addressing: Addressing, configuration: Mesh
     """Verify that the node, pod and service CIDRs of all clusters are disjoint (NET-ADDR-005)."""
     observed = [(pool.cidr, (pool.region, "pod CIDR")) for pool in _enabled_pools(plan, addressing)]
     cidrs = {
-        *((region.node_cidr, (region.name, "node CIDR")) for region in plan.regions),
-        *((region.pod_cidr, (region.name, "pod CIDR")) for region in plan.regions),
+        *((cidr, (region.name, "node CIDR")) for region in plan.regions for cidr in region.node_cidrs),
+        *((cidr, (region.name, "pod CIDR")) for region in plan.regions for cidr in region.pod_cidrs),
         *((cidr, (region, "service CIDR")) for cidr, region in _service_cidrs(plan, configuration)),
         *observed,
     }
@@ -149,7 +149,7 @@ def judge_cidrs_disjoint(plan: Plan, addressing: Addressing, configuration: Mesh
         if (region, kind) == (other, other_kind):
             continue
         one_subnet = region == other and {kind, other_kind} == {"node CIDR", "pod CIDR"}
-        if one_subnet and plan.cni is Cni.NATIVE and plan.region(region).allocates_per_pod:
+        if one_subnet and plan.encapsulation is Encapsulation.NONE and plan.region(region).allocates_per_pod:
             continue  # the VPC allocates both, so they cannot collide
         if kind == other_kind == "service CIDR" and not plan.services_routed:
             continue
@@ -175,25 +175,25 @@ def judge_cidrs_disjoint(plan: Plan, addressing: Addressing, configuration: Mesh
 
 def judge_pod_addresses(plan: Plan, inventory: Inventory) -> Verdict:
     """Verify that every pod IP outside the host network lies in its cluster's pod CIDR (NET-ADDR-006)."""
-    cidrs = {region.name: region.pod_cidr for region in plan.regions}
+    cidrs = {region.name: region.pod_cidrs for region in plan.regions}
     pods = [
         (pod, pod.ip) for pod in inventory.pods if pod.ip is not None and not pod.host_network and pod.region in cidrs
     ]
     return conclude(
         expected="every pod IP lies in its cluster's pod CIDR: "
-        + format_list((f"{name} {cidr}" for name, cidr in cidrs.items()), limit=8),
+        + format_list((f"{name} {format_list(each)}" for name, each in cidrs.items()), limit=8),
         examined=len(pods),
         what="pod IPs",
         violations=[
             Finding(
                 f"pod {pod.namespace}/{pod.name} in {pod.region}, on {pod.node}",
-                f"an IP address in {cidrs[pod.region]}",
+                f"an IP address in {format_list(cidrs[pod.region])}",
                 str(address),
                 _describe_containing_cidr(plan, IPv4Network(address))
                 or "the pod predates the CNI or uses another IP pool",
             )
             for pod, address in pods
-            if address not in cidrs[pod.region]
+            if not covers(cidrs[pod.region], address)
         ],
         gaps=gap_findings(inventory.gaps) + missing_region_gaps(plan, (pod.region for pod in inventory.pods), "pods"),
     )
@@ -237,22 +237,22 @@ def judge_service_addresses(plan: Plan, inventory: Inventory) -> Verdict:
 
 def judge_node_addresses(plan: Plan, inventory: Inventory) -> Verdict:
     """Verify that every InternalIP lies in its region's node subnet (NET-ADDR-008)."""
-    cidrs = {region.name: region.node_cidr for region in plan.regions}
+    cidrs = {region.name: region.node_cidrs for region in plan.regions}
     nodes = [node for node in inventory.nodes if node.region in cidrs]
     return conclude(
         expected="every node's InternalIP lies in its region's node subnet: "
-        + format_list((f"{name} {cidr}" for name, cidr in cidrs.items()), limit=8),
+        + format_list((f"{name} {format_list(each)}" for name, each in cidrs.items()), limit=8),
         examined=len(nodes),
         what="node InternalIPs",
         violations=[
             Finding(
                 f"node {qualify_name((node.region, node.name))}",
-                f"an InternalIP in {cidrs[node.region]}",
+                f"an InternalIP in {format_list(cidrs[node.region])}",
                 str(node.internal_ip or "no InternalIP"),
                 _describe_containing_cidr(plan, IPv4Network(node.internal_ip)) if node.internal_ip else None,
             )
             for node in nodes
-            if node.internal_ip is None or node.internal_ip not in cidrs[node.region]
+            if not covers(cidrs[node.region], node.internal_ip)
         ],
         gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory),
     )
@@ -260,7 +260,7 @@ def judge_node_addresses(plan: Plan, inventory: Inventory) -> Verdict:
 
 def judge_blocks_in_pod_cidr(plan: Plan, addressing: Addressing) -> Verdict:
     """Verify that every IPAM block lies in its cluster's pod CIDR (NET-ADDR-009)."""
-    cidrs = {region.name: region.pod_cidr for region in plan.regions}
+    cidrs = {region.name: region.pod_cidrs for region in plan.regions}
     blocks = [block for block in addressing.blocks if block.region in cidrs]
     return conclude(
         expected="every IPAM block lies in its own cluster's pod CIDR",
@@ -269,14 +269,14 @@ def judge_blocks_in_pod_cidr(plan: Plan, addressing: Addressing) -> Verdict:
         violations=[
             Finding(
                 f"block {block.cidr} of {_block_owner(block)}",
-                f"inside {cidrs[block.region]}",
+                f"inside {format_list(cidrs[block.region])}",
                 _describe_containing_cidr(plan, block.cidr) or "outside all planned CIDRs",
                 "the IP pool for a remote CIDR is not disabled"
                 if _describe_containing_cidr(plan, block.cidr)
                 else None,
             )
             for block in blocks
-            if not block.cidr.subnet_of(cidrs[block.region])
+            if not covers(cidrs[block.region], block.cidr)
         ],
         gaps=gap_findings(addressing.gaps) + _block_gaps(plan, addressing),
     )
@@ -362,11 +362,9 @@ def judge_node_count(plan: Plan, inventory: Inventory) -> Verdict:
     violations: list[Finding] = []
     for region in plan.regions:
         nodes = [node for node in inventory.nodes if node.region == region.name]
-        if nodes and len(nodes) != region.node_count:
+        if nodes and len(nodes) not in region.node_counts:
             violations.append(
-                Finding(
-                    region.name, pluralize(region.node_count, "node"), f"{pluralize(len(nodes), 'node')} registered"
-                )
+                Finding(region.name, _planned_nodes(region), f"{pluralize(len(nodes), 'node')} registered")
             )
         violations += [
             Finding(f"node {qualify_name((node.region, node.name))}", "Ready", "not Ready")
@@ -375,12 +373,17 @@ def judge_node_count(plan: Plan, inventory: Inventory) -> Verdict:
         ]
     return conclude(
         expected="the planned nodes are registered and Ready: "
-        + format_list((f"{region.node_count} in {region.name}" for region in plan.regions), limit=8),
+        + format_list((f"{_planned_nodes(region)} in {region.name}" for region in plan.regions), limit=8),
         examined=len(inventory.nodes),
         what="nodes",
         violations=violations,
         gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory),
     )
+
+
+def _planned_nodes(region: RegionPlan) -> str:
+    minimum = f"{region.node_count} to " if len(region.node_counts) > 1 else ""
+    return minimum + pluralize(region.node_counts[-1], "node")
 
 
 def find_borrowable_address(
@@ -395,7 +398,7 @@ def find_borrowable_address(
         (borrower, address)
         for borrower in sorted(nodes.values(), key=lambda node: is_reflector(region, node))
         for block in addressing.blocks
-        if block.region == region.name and block.cidr.subnet_of(region.pod_cidr) and block.confirmed
+        if block.region == region.name and covers(region.pod_cidrs, block.cidr) and block.confirmed
         if (lender := nodes.get(block.node or "")) and lender is not borrower
         if is_reflector(region, borrower) or not is_reflector(region, lender)
         for address in sorted(set(block.cidr.hosts()) - set(block.addresses), reverse=True)
@@ -460,8 +463,8 @@ def _forwards_to_services(plan: Plan, configuration: MeshConfiguration) -> list[
 def _describe_containing_cidr(plan: Plan, prefix: IPv4Network) -> str | None:
     """Describe the planned CIDR that contains the prefix; None if there is none."""
     for region in plan.regions:
-        for kind, cidr in (("pod", region.pod_cidr), ("node", region.node_cidr), ("service", region.service_cidr)):
-            if prefix.subnet_of(cidr):
+        for kind, cidrs in (("pod", region.pod_cidrs), ("node", region.node_cidrs), ("service", [region.service_cidr])):
+            for cidr in filter(prefix.subnet_of, cidrs):
                 return f"{prefix} is in the {kind} CIDR {cidr} of {region.name}"
     return None
 

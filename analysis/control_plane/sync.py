@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Network
 
+from analysis.core.cidr import covers
 from analysis.core.formatting import NodeKey, format_list, group_by_location, qualify_name
 from analysis.core.plan import Plan, RegionPlan, mesh_name, regions_by_mesh_name
 from analysis.core.suggestions import did_you_mean
@@ -78,7 +79,7 @@ def judge_tunnel_peers(plan: Plan, inventory: Inventory, federation: Federation)
     lists = _node_lists(federation)
     deviations: list[tuple[NodeKey, tuple[str, str, str]]] = []
     nodes = planned_nodes(plan, inventory)
-    subnets = [region.node_cidr for region in plan.regions]
+    subnets = plan.node_cidrs
     examined = 0
     for agent in nodes:
         key = (agent.region, agent.name)
@@ -87,8 +88,8 @@ def judge_tunnel_peers(plan: Plan, inventory: Inventory, federation: Federation)
         remote = [entry for entry in lists[key] if entry.address is not None and not _is_local(entry, agent, regions)]
         examined += len(remote)
         for other in plan.others(agent.region):
-            if not any(entry.address in other.node_cidr for entry in remote):
-                actual = f"no node in {other.node_cidr}, the node subnet of {other.name}"
+            if not any(covers(other.node_cidrs, entry.address) for entry in remote):
+                actual = f"no node in {format_list(other.node_cidrs)}, the node subnet of {other.name}"
                 cause = "packets from that region are not recognized as pod traffic"
                 deviations.append((key, (actual, "peers in the node subnets of all other regions", cause)))
         for entry in remote:

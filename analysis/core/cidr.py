@@ -19,6 +19,18 @@ def parse_ipv4(text: str | None) -> IPv4Address | None:
         return None
 
 
+def covers(cidrs: Iterable[IPv4Network], part: IPv4Network | IPv4Address | None) -> bool:
+    """Return whether one of the CIDRs contains the whole address or prefix."""
+    if isinstance(part, IPv4Network):
+        return any(map(part.subnet_of, cidrs))
+    return part is not None and any(part in cidr for cidr in cidrs)
+
+
+def overlaps(cidrs: Iterable[IPv4Network], *others: IPv4Network) -> bool:
+    """Return whether one of the CIDRs shares an address with one of the others."""
+    return any(cidr.overlaps(other) for cidr in cidrs for other in others)
+
+
 class PrefixTable(Generic[T]):
     """A longest-prefix-match table. A prefix can have several values, kept in insertion order."""
 

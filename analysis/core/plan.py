@@ -81,7 +81,9 @@ class RegionPlan:
 
     Attributes:
         name: the region name, which also identifies the cluster in facts.
-        node_cidr: the subnet that contains every node's InternalIP.
+        node_cidr: the first of `node_cidrs`. Judges use the plural, as with `pod_cidr` and `network`.
+        node_count: the number of nodes; the minimum if `max_node_count` is set (autoscaling).
+        exclude_nodes: labels ("key=value") of nodes that are neither probed nor counted.
         dns_address: the ClusterIP of kube-dns.
         block_size: the prefix length of a node's IPAM block (26 for Calico, 24 for Cilium).
         network: the VPC or VNet CIDR, if declared.
@@ -121,6 +123,37 @@ class RegionPlan:
     def api_service_name(self) -> str:
         """The FQDN of the Service `kubernetes`, which exists in every cluster."""
         return f"kubernetes.default.svc.{self.cluster_domain}"
+
+    secondary_node_cidrs: tuple[IPv4Network, ...] = ()
+    secondary_pod_cidrs: tuple[IPv4Network, ...] = ()
+    secondary_networks: tuple[IPv4Network, ...] = ()
+    max_node_count: int | None = None
+    exclude_nodes: tuple[str, ...] = ()
+
+    @property
+    def node_cidrs(self) -> tuple[IPv4Network, ...]:
+        """The CIDRs that contain the nodes' InternalIPs. Each is a subnet or encloses several."""
+        return self.node_cidr, *self.secondary_node_cidrs
+
+    @property
+    def pod_cidrs(self) -> tuple[IPv4Network, ...]:
+        """The CIDRs that contain the pods' IPv4 addresses."""
+        return self.pod_cidr, *self.secondary_pod_cidrs
+
+    @property
+    def networks(self) -> tuple[IPv4Network, ...]:
+        """The declared CIDRs of the VPC."""
+        return (self.network, *self.secondary_networks) if self.network else ()
+
+    @property
+    def underlay_cidrs(self) -> tuple[IPv4Network, ...]:
+        """The VPC CIDRs if they are declared, else the node CIDRs."""
+        return self.networks or self.node_cidrs
+
+    @property
+    def node_counts(self) -> range:
+        """The valid numbers of nodes."""
+        return range(self.node_count, (self.max_node_count or self.node_count) + 1)
 
     @property
     def allocates_per_pod(self) -> bool:
@@ -250,16 +283,18 @@ class UnderlayPlan:
     """The design of the node network.
 
     Attributes:
-        cloud: "aws", "azure", or "" for any other. Clouds differ in supported protocols: Azure drops IP-in-IP.
+        cloud: "aws", "azure", "gcp", or "" for any other.
         path_mtu: the PMTU between nodes of different regions, in bytes.
         administrators: CIDRs that may access SSH and the Kubernetes API.
         open_ports: TCP port ranges (first, last) that security groups open to the administrators only.
+        global_vpc: all regions are subnets of one VPC, so there are no peerings.
     """
 
     cloud: str = ""
     path_mtu: int = 1500
     administrators: tuple[IPv4Network, ...] = ()
     open_ports: tuple[tuple[int, int], ...] = ((22, 22), (6443, 6443), (30000, 32767))
+    global_vpc: bool = False
 
 
 @dataclass(frozen=True)
@@ -411,6 +446,21 @@ class Plan:
     def has_embedded_etcd(self) -> bool:
         """Whether the design runs Kubernetes' etcd inside k3s servers."""
         return self.profile == "azure-cilium" if self.embedded_etcd is None else self.embedded_etcd
+
+    @property
+    def node_cidrs(self) -> tuple[IPv4Network, ...]:
+        """The node CIDRs of all regions."""
+        return tuple(cidr for region in self.regions for cidr in region.node_cidrs)
+
+    @property
+    def pod_cidrs(self) -> tuple[IPv4Network, ...]:
+        """The pod CIDRs of all regions."""
+        return tuple(cidr for region in self.regions for cidr in region.pod_cidrs)
+
+    @property
+    def underlay_cidrs(self) -> tuple[IPv4Network, ...]:
+        """The VPC or node CIDRs of all regions."""
+        return tuple(cidr for region in self.regions for cidr in region.underlay_cidrs)
 
     def region(self, name: str) -> RegionPlan:
         """Return the region with this name. Raises KeyError if it is unknown."""

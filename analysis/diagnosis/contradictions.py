@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from analysis.core.cidr import PrefixTable
+from analysis.core.cidr import PrefixTable, covers
 from analysis.core.formatting import NodeKey, format_list, pluralize, qualify_name
 from analysis.core.plan import Plan, RegionPlan, mesh_name
 from analysis.diagnosis.partition import cross_region_probes
@@ -234,7 +234,7 @@ class _RemoteRoutes:
     def has_transit_path(self, local: RegionPlan, remote_region: RegionPlan) -> bool:
         """Return whether BGP has failed over to a path through a third region."""
         return any(
-            route.best and route.from_bgp and len(route.as_path) > 1 and route.prefix.subnet_of(remote_region.pod_cidr)
+            route.best and route.from_bgp and len(route.as_path) > 1 and covers(remote_region.pod_cidrs, route.prefix)
             for route in self._observed.routing.routes
             if route.region == local.name
         )

@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import IPv4Address
 
+from analysis.core.cidr import covers
 from analysis.core.formatting import NodeKey, format_list, group_by_location, qualify_name
 from analysis.core.plan import Encapsulation, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable, not_tested
@@ -98,15 +99,13 @@ def judge_no_pod_address_leak(plan: Plan, addressing: Addressing, facts: Encapsu
     expected = f"no packet {scope} has a pod address in its outer header"
     if plan.encapsulation is Encapsulation.NONE:
         return not_applicable(expected, NO_ENCAPSULATION)
-    pod_cidrs = [region.pod_cidr for region in plan.regions]
+    pod_cidrs = plan.pod_cidrs
     leaked: defaultdict[NodeKey, dict[str, None]] = defaultdict(dict)
     for capture in facts.captures:
         region = plan.region(capture.region)
         for packet in capture.packets:
             outer = packet.outer_source, packet.outer_destination
-            if plan.cross_subnet and all(
-                address in region.pod_cidr or address in region.node_cidr for address in outer
-            ):
+            if plan.cross_subnet and all(covers(region.pod_cidrs + region.node_cidrs, address) for address in outer):
                 continue
             if any(address in cidr for address in outer for cidr in pod_cidrs):
                 protocol = PROTOCOL_NAMES.get(packet.protocol, f"protocol {packet.protocol}")

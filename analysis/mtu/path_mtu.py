@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from analysis.control_plane.health import FLANNEL_ANNOTATION, K3S_ARGUMENTS, K3S_REQUIRED
+from analysis.core.cidr import overlaps
 from analysis.core.formatting import format_list, format_megabytes, missing_region_gaps, pluralize, qualify_name
 from analysis.core.layer import Layer
 from analysis.core.plan import Encapsulation, Plan
@@ -532,4 +533,4 @@ def _nodes(source: ProbeEndpoint, target: ProbeEndpoint) -> tuple[str, str, str,
 
 def _is_local_pool(plan: Plan, pool: AddressPool) -> bool:
     """Return whether the pool allocates addresses to pods of its own cluster."""
-    return not pool.disabled and pool.cidr.overlaps(plan.region(pool.region).pod_cidr)
+    return not pool.disabled and overlaps(plan.region(pool.region).pod_cidrs, pool.cidr)

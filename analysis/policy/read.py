@@ -290,7 +290,7 @@ def _options(policies: Policies, plan: Plan) -> EngineOptions:
     """Return the mesh-wide settings."""
     return EngineOptions(
         federation=any(each.source == "federation" for each in policies.remotes),
-        pod_cidrs=tuple(str(region.pod_cidr) for region in plan.regions),
+        pod_cidrs=tuple(map(str, plan.pod_cidrs)),
         cluster_names={region.name: region.cluster_name for region in plan.regions if region.cluster_name},
     )
 

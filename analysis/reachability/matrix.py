@@ -62,7 +62,7 @@ def judge_between_clusters(plan: Plan, matrix: ReachabilityMatrix, protocol: Pro
 def judge_inside_clusters(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
     """Verify pod connectivity between the nodes of each cluster (NET-POD-006)."""
     expected = "pods on different nodes of one cluster reach each other over ICMP, TCP and UDP"
-    if all(region.node_count < 2 for region in plan.regions):
+    if all(region.node_counts[-1] < 2 for region in plan.regions):
         return not_applicable(expected, "every cluster has only one node")
     view = _MatrixView(matrix)
     tallies = [view.tally(protocol, ProbeScope.INSIDE_CLUSTER) for protocol in ProbeProtocol]

@@ -159,7 +159,7 @@ def judge_ibgp_sessions(
 ) -> Verdict:
     """Verify the iBGP sessions between each node and its cluster's route reflectors (NET-ROUTE-005)."""
     expected = "every client node has an Established iBGP session with each route reflector of its cluster"
-    if all(region.node_count < 2 for region in plan.regions):
+    if all(region.node_counts[-1] < 2 for region in plan.regions):
         return not_applicable(expected, "every cluster has a single node")
     index = _SessionIndex(routing, configuration)
     sessions = list(expected_ibgp_sessions(plan, inventory))

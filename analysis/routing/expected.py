@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 from itertools import combinations, product
 
-from analysis.core.cidr import parse_ipv4
+from analysis.core.cidr import covers, parse_ipv4
 from analysis.core.plan import Cni, Plan, RegionPlan
 from analysis.facts import Addressing, Inventory, Node
 
@@ -78,10 +78,10 @@ def remote_blocks(plan: Plan, inventory: Inventory, addressing: Addressing) -> d
     Blocks outside their cluster's pod CIDR are omitted; NET-ADDR-009 reports them.
     """
     addresses = {(node.region, node.name): node.internal_ip for node in inventory.nodes}
-    pod_cidrs = {region.name: region.pod_cidr for region in plan.regions}
+    pod_cidrs = {region.name: region.pod_cidrs for region in plan.regions}
     owners: defaultdict[tuple[str, IPv4Network], list[str]] = defaultdict(list)
     for block in addressing.blocks:
-        if block.node is not None and block.region in pod_cidrs and block.cidr.subnet_of(pod_cidrs[block.region]):
+        if block.node is not None and block.region in pod_cidrs and covers(pod_cidrs[block.region], block.cidr):
             owners[block.region, block.cidr].append(block.node)
     blocks = []
     for (region, cidr), names in owners.items():
@@ -94,12 +94,12 @@ def natively_routed_cidrs(plan: Plan, region: RegionPlan) -> tuple[IPv4Network, 
     """Return the region's pod and service CIDRs that the VPCs must route; empty unless `cni.kind` is native."""
     if plan.cni is not Cni.NATIVE:
         return ()
-    return (region.pod_cidr, region.service_cidr) if plan.services_routed else (region.pod_cidr,)
+    return (*region.pod_cidrs, region.service_cidr) if plan.services_routed else region.pod_cidrs
 
 
 def address_hosts(plan: Plan, inventory: Inventory) -> dict[IPv4Network, set[IPv4Address]]:
     """Map each pod or tunnel address in its cluster's pod CIDR, as a /32, to the InternalIPs of its nodes."""
-    cidrs = {region.name: region.pod_cidr for region in plan.regions}
+    cidrs = {region.name: region.pod_cidrs for region in plan.regions}
     nodes = {(node.region, node.name): node.internal_ip for node in planned_nodes(plan, inventory)}
     used = [(pod.region, pod.node or "", pod.ip) for pod in inventory.pods]
     used += [
@@ -110,7 +110,7 @@ def address_hosts(plan: Plan, inventory: Inventory) -> dict[IPv4Network, set[IPv
     ]
     hosts: dict[IPv4Network, set[IPv4Address]] = {}
     for region, name, address in used:
-        if address and (host := nodes.get((region, name))) and address in cidrs[region]:
+        if address and (host := nodes.get((region, name))) and covers(cidrs[region], address):
             hosts.setdefault(IPv4Network(address), set()).add(host)
     return hosts
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from ipaddress import IPv4Network, collapse_addresses
 
+from analysis.core.cidr import covers
 from analysis.core.formatting import NodeKey, format_list, group_by_location, missing_region_gaps, qualify_name
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni, Encapsulation, Plan, RegionPlan
@@ -42,7 +43,7 @@ def judge_remote_pools(plan: Plan, addressing: Addressing) -> Verdict:
         remote_cidrs = {
             cidr: (kind, other)
             for other in plan.others(region.name)
-            for kind, cidr in (("pod", other.pod_cidr), ("service", other.service_cidr))
+            for kind, cidr in (*(("pod", pods) for pods in other.pod_cidrs), ("service", other.service_cidr))
             if kind == "pod" or plan.services_routed
         }
         for cidr, (kind, other) in remote_cidrs.items():
@@ -71,7 +72,7 @@ def judge_remote_pools(plan: Plan, addressing: Addressing) -> Verdict:
                 "routes for the CIDR are imported and exported, and traffic to it is exempt from SNAT",
             )
             for pool in local
-            if pool.disabled and pool.cidr not in remote_cidrs and not pool.cidr.subnet_of(region.pod_cidr)
+            if pool.disabled and pool.cidr not in remote_cidrs and not covers(region.pod_cidrs, pool.cidr)
         ]
     return conclude(
         expected="each remote pod or routed service CIDR has a disabled IPPool with matching encapsulation and no SNAT",
@@ -86,7 +87,7 @@ def judge_outgoing_nat(plan: Plan, addressing: Addressing) -> Verdict:
     """Verify that only local IP pools have natOutgoing, and that remote pod CIDRs are exempt (NET-ROUTE-014)."""
     if plan.cni is Cni.NATIVE:
         return not_applicable("only local pools have natOutgoing", "cni.kind is native: there are no IP pools")
-    pod_cidrs = {region.name: region.pod_cidr for region in plan.regions}
+    pod_cidrs = {region.name: region.pod_cidrs for region in plan.regions}
     pools = [pool for pool in addressing.pools if pool.region in pod_cidrs]
     return conclude(
         expected="only a cluster's own pool has natOutgoing, and remote pod CIDRs are exempt from it",
@@ -100,7 +101,7 @@ def judge_outgoing_nat(plan: Plan, addressing: Addressing) -> Verdict:
                 "traffic from the remote cluster can be masqueraded to a node IP",
             )
             for pool in pools
-            if pool.nat_outgoing and not pool.cidr.subnet_of(pod_cidrs[pool.region])
+            if pool.nat_outgoing and not covers(pod_cidrs[pool.region], pool.cidr)
         ]
         + _masqueraded_pod_cidrs(plan, addressing),
         gaps=gap_findings(addressing.gaps) + _pool_gaps(plan, addressing),
@@ -112,9 +113,9 @@ def _masqueraded_pod_cidrs(plan: Plan, addressing: Addressing) -> list[Finding]:
     findings = []
     for region, other in plan.ordered_pairs() if plan.cni is Cni.CALICO_BGP else ():
         pools = [pool for pool in addressing.pools if pool.region == region.name]
-        exempt = any(other.pod_cidr.subnet_of(cidr) for cidr in collapse_addresses(pool.cidr for pool in pools))
+        exempt = all(covers(collapse_addresses(pool.cidr for pool in pools), cidr) for cidr in other.pod_cidrs)
         if any(pool.nat_outgoing for pool in pools) and not exempt:
-            subject = f"{region.name} -> {other.pod_cidr}, pods of {other.name}"
+            subject = f"{region.name} -> {format_list(other.pod_cidrs)}, pods of {other.name}"
             findings.append(Finding(subject, "no SNAT", "natOutgoing applies: no IPPool covers the destination"))
     return findings
 
@@ -137,8 +138,8 @@ def judge_masquerading(plan: Plan, components: Components, matrix: ReachabilityM
     for key, datapath in sorted(nodes.items()):
         for other in plan.others(key[0]) if key[0] in planned else ():
             examined += 1
-            is_exempt = any(other.pod_cidr.subnet_of(exempt) for exempt in datapath.not_masqueraded)
-            target = f"{other.pod_cidr}, pods of {other.name}"
+            is_exempt = all(covers(datapath.not_masqueraded, cidr) for cidr in other.pod_cidrs)
+            target = f"{format_list(other.pod_cidrs)}, pods of {other.name}"
             # Tunneled packets bypass masquerading, so they need no configured exemption.
             if datapath.masquerades and datapath.routing != "tunnel" and not is_exempt:
                 exempt = format_list(datapath.not_masqueraded) or "none"
@@ -189,9 +190,9 @@ def judge_tunnel_sources(
             continue
         observed_regions.add(identity.region)
         accepted = identity.accepted_tunnel_sources
-        subnets = {other.node_cidr: other.name for other in plan.others(identity.region)}
+        subnets = {cidr: other.name for other in plan.others(identity.region) for cidr in other.node_cidrs}
         violations += _source_deviations(
-            f"cluster {identity.region}", accepted, subnets, local_cidr=planned[identity.region].node_cidr
+            f"cluster {identity.region}", accepted, subnets, local_cidrs=planned[identity.region].node_cidrs
         )
     observed_nodes: set[NodeKey] = set()
     names = TUNNEL_SOURCE_SETS.get(plan.encapsulation, frozenset())
@@ -200,9 +201,9 @@ def judge_tunnel_sources(
         if ip_set.name not in names or ip_set.region not in planned:
             continue
         observed_nodes.add((ip_set.region, ip_set.node))
-        subnets = {other.node_cidr: other.name for other in plan.others(ip_set.region)}
-        local_cidr = planned[ip_set.region].node_cidr
-        for finding in _source_deviations("", ip_set.members, subnets, local_cidr=local_cidr):
+        subnets = {cidr: other.name for other in plan.others(ip_set.region) for cidr in other.node_cidrs}
+        local_cidrs = planned[ip_set.region].node_cidrs
+        for finding in _source_deviations("", ip_set.members, subnets, local_cidrs=local_cidrs):
             by_deviation[finding.expected, finding.observed, finding.cause].append((ip_set.region, ip_set.node))
     violations += [
         Finding(f"the packet filter of {format_list(sorted(map(qualify_name, nodes)))}", expected, observed, cause)
@@ -249,13 +250,17 @@ def _pool_deviations(pool: AddressPool, encapsulation: tuple[str, str]) -> list[
 def _encapsulation(plan: Plan, region: RegionPlan, addressing: Addressing) -> tuple[str, str]:
     """Return (encapsulation, mode) of the region's local pool, or the planned values if it was not observed."""
     for pool in addressing.pools:
-        if pool.region == region.name and pool.cidr == region.pod_cidr and not pool.disabled:
+        if pool.region == region.name and pool.cidr in region.pod_cidrs and not pool.disabled:
             return pool.encapsulation, pool.encapsulation_mode
     return plan.encapsulation.value, "cross-subnet" if plan.cross_subnet else "always"
 
 
 def _source_deviations(
-    subject: str, accepted: tuple[IPv4Network, ...], remote_cidrs: dict[IPv4Network, str], *, local_cidr: IPv4Network
+    subject: str,
+    accepted: tuple[IPv4Network, ...],
+    remote_cidrs: dict[IPv4Network, str],
+    *,
+    local_cidrs: tuple[IPv4Network, ...],
 ) -> list[Finding]:
     missing = [
         Finding(
@@ -275,7 +280,7 @@ def _source_deviations(
             "hosts outside the mesh can inject packets into the pod network",
         )
         for source in accepted
-        if not any(source.subnet_of(subnet) for subnet in (*remote_cidrs, local_cidr))
+        if not covers(collapse_addresses((*remote_cidrs, *local_cidrs)), source)
     ]
     return missing + excess
 

@@ -23,10 +23,11 @@ def judge_node_routes(plan: Plan, inventory: Inventory, forwarding: Forwarding, 
         tables[route.region, route.node].append(route)
     nodes = planned_nodes(plan, inventory)
     required = [
-        ((node.region, node.name), other.service_cidr if services else other.pod_cidr)
+        ((node.region, node.name), cidr)
         for node in nodes
         if (node.region, node.name) in tables
         for other in plan.others(node.region)
+        for cidr in ((other.service_cidr,) if services else other.pod_cidrs)
     ]
     problems = ((node, (cidr, problem)) for node, cidr in required for problem in _not_forwarded(tables[node], cidr))
     return conclude(

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network
 
-from analysis.core.cidr import ADDRESS_BITS, PrefixTable
+from analysis.core.cidr import ADDRESS_BITS, PrefixTable, covers
 from analysis.core.formatting import NodeKey, format_list, group_by_location, missing_region_gaps, qualify_name
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni, Encapsulation, Plan, RegionPlan
@@ -475,7 +475,9 @@ class _Fib:
             region: PrefixTable((block.cidr, block) for block in blocks) for region, blocks in self.blocks.items()
         }
         cidrs = {
-            region.name: PrefixTable((other.pod_cidr, other.block_size) for other in self.plan.others(region.name))
+            region.name: PrefixTable(
+                (cidr, other.block_size) for other in self.plan.others(region.name) for cidr in other.pod_cidrs
+            )
             for region in self.plan.regions
         }
         more_specific: defaultdict[tuple[NodeKey, IPv4Network], list[FibRoute]] = defaultdict(list)
@@ -515,7 +517,7 @@ class _Fib:
         _, unmatched = self._specific_routes
         for route in unmatched:
             if route.kind == "unicast" and route.prefix not in unowned:
-                region = next(other.name for other in self.plan.regions if route.prefix.subnet_of(other.pod_cidr))
+                region = next(other.name for other in self.plan.regions if covers(other.pod_cidrs, route.prefix))
                 hops = [hop for hop in self.next_hops(route) if hop is not None]
                 if route.prefix in self.address_hosts and self.address_hosts[route.prefix].issuperset(hops):
                     continue  # a pod keeps its address when the block loses its affinity
@@ -665,7 +667,7 @@ class _PlannedPrefixes:
         prefix, is_host = route.prefix, route.prefix.prefixlen == ADDRESS_BITS
         if prefix.subnet_of(region.service_cidr):
             return self._plan.services_routed and (is_host or prefix == region.service_cidr)
-        if not prefix.subnet_of(region.pod_cidr):
+        if not covers(region.pod_cidrs, prefix):
             return False
         if not is_host:
             return prefix.prefixlen < region.block_size and not self._owned.longest(prefix)
@@ -680,10 +682,10 @@ class _PlannedPrefixes:
         if covering:
             return f"a subnet of block {covering[0].cidr}, owned by {covering[0].node}"
         for region in self._plan.regions:
-            if prefix.subnet_of(region.pod_cidr):
+            if covers(region.pod_cidrs, prefix):
                 return f"a block of {region.name} that no node owns"
-            for kind, cidr in (("VPC CIDR", region.network), ("node subnet", region.node_cidr)):
-                if cidr is not None and prefix.overlaps(cidr):
+            for kind, cidrs in (("VPC CIDR", region.networks), ("node subnet", region.node_cidrs)):
+                for cidr in filter(prefix.overlaps, cidrs):
                     return f"overlaps the {kind} {cidr} of {region.name}"
             if prefix.overlaps(region.service_cidr):
                 return f"overlaps the service CIDR {region.service_cidr} of {region.name}"

@@ -15,7 +15,7 @@ from itertools import combinations
 from statistics import median
 from typing import TypeAlias
 
-from analysis.core.cidr import parse_ipv4
+from analysis.core.cidr import covers, parse_ipv4
 from analysis.core.fleet import VantageKind
 from analysis.core.formatting import NodeKey, format_list, group_by_location, qualify_name
 from analysis.core.plan import DatabasePlan, Plan
@@ -135,8 +135,7 @@ def judge_private_paths(plan: Plan, underlay: Underlay) -> Verdict:
 
 def is_private(address: IPv4Address, plan: Plan) -> bool:
     """Return whether an address is in a planned VPC or node CIDR, or is not routed on the internet."""
-    planned = [cidr for region in plan.regions for cidr in (region.node_cidr, region.network) if cidr]
-    return any(address in cidr for cidr in (*planned, *PRIVATE_CIDRS))
+    return covers((*plan.underlay_cidrs, *PRIVATE_CIDRS), address)
 
 
 def _missing_traces(

@@ -100,7 +100,7 @@ def remote_networks(plan: Plan, region: RegionPlan) -> Iterator[Manifest]:
         for kind, cidr in cidrs.items():
             spec = {"cidr": str(cidr), "ipipMode": "Always", "natOutgoing": False, "disabled": True}
             yield manifest(API_VERSION, "IPPool", f"{other.name}-{kind}", spec=spec)
-    subnets = [str(other.node_cidr) for other in others]
+    subnets = [str(cidr) for other in others for cidr in other.node_cidrs]
     yield manifest(API_VERSION, "FelixConfiguration", "default", spec={"externalNodesList": subnets})
 
 

@@ -52,7 +52,11 @@ def _calico(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
     """Selectors match local pods and the network sets of remote ones; `nets` limits a rule to some regions."""
 
     def peer(rule: PeerRule) -> Manifest:
-        nets = {} if rule.regions == plan.regions else {"nets": [str(each.pod_cidr) for each in rule.regions]}
+        nets = (
+            {}
+            if rule.regions == plan.regions
+            else {"nets": [str(cidr) for each in rule.regions for cidr in each.pod_cidrs]}
+        )
         return {"selector": _selector({rule.role.key: rule.role.value}), **nets}
 
     tcp = {"action": "Allow", "protocol": "TCP"}
@@ -112,7 +116,7 @@ def kubernetes_policy(
     plan: Plan,
     intent: PolicyPlan,
     region: RegionPlan,
-    cidrs: Callable[[PolicyRole, RegionPlan], Iterable[str]] = lambda _role, remote: [str(remote.pod_cidr)],
+    cidrs: Callable[[PolicyRole, RegionPlan], Iterable[str]] = lambda _role, remote: map(str, remote.pod_cidrs),
 ) -> Manifest:
     """Build a NetworkPolicy. It cannot select remote pods by label, so it lists `cidrs`: by default the pod CIDR."""
 

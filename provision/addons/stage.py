@@ -12,7 +12,9 @@ from typing import TypeVar
 
 from pydantic import TypeAdapter
 
+from analysis.core.cidr import covers
 from analysis.core.fleet import ClusterHandle
+from analysis.core.formatting import format_list
 from analysis.core.plan import Cni, DatabasePlan, Encapsulation, RegionPlan
 from analysis.formation.members import database_of
 from provision.addons import calico, cilium, cockroachdb, dns, network_sets, policy, storage
@@ -159,10 +161,10 @@ def _check_nodes(selected: Sequence[Addon], cluster: AddonCluster) -> list[Clust
         if address := next((IPv4Address(text) for text in internal if ":" not in text), None):
             cpu, memory = _RESOURCES.validate_python([status["allocatable"][name] for name in ("cpu", "memory")])
             nodes.append(ClusterNode(metadata["name"], address, metadata.get("labels", {}), cpu, memory))
-    if not nodes or any(node.address not in region.node_cidr for node in nodes):
+    if not nodes or not all(covers(region.node_cidrs, node.address) for node in nodes):
         raise ProvisionError(
             "this is not the planned cluster",
-            expected=f"nodes with an InternalIP in {region.node_cidr}",
+            expected=f"nodes with an InternalIP in {format_list(region.node_cidrs)}",
             observed=", ".join(f"{node.name} at {node.address}" for node in nodes) or "none",
             remedy="correct the region's context or node_cidr",
         )

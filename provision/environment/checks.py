@@ -10,6 +10,8 @@ from pathlib import Path
 from stat import S_IRWXG, S_IRWXO, S_ISREG
 from urllib.parse import urlsplit
 
+from analysis.core.cidr import ADDRESS_BITS, covers, overlaps
+from analysis.core.formatting import format_list
 from analysis.core.plan import CLUSTERSET_DOMAIN, Cni, Encapsulation
 from analysis.core.suggestions import closest_match
 from kube.config import Kubeconfig, read_kubeconfig
@@ -212,6 +214,8 @@ def _check_cloud(environment: Environment) -> Iterator[Problem]:
             Encapsulation.VXLAN.value,
             environment.encapsulation.value,
         )
+    if environment.global_vpc and cloud in ("aws", "azure"):
+        yield Problem(("underlay", "global_vpc"), f"is impossible on {cloud}, whose VPCs are regional", "false", "true")
     source = environment.underlay.cloud_facts
     if cloud and isinstance(source, str) and source != cloud:
         yield Problem(("underlay", "cloud_facts"), f"conflicts with the regions' cloud, {cloud}", cloud, source)
@@ -255,14 +259,18 @@ def _check_open_ports(environment: Environment) -> Iterator[Problem]:
 
 
 def _check_region_cidrs(region: Region, at: Location) -> Iterator[Problem]:
-    nodes, vpc = region.node_cidr, region.network
-    if vpc and not nodes.subnet_of(vpc):
-        yield Problem((*at, "node_cidr"), "is not inside network", f"a subnet of {vpc}", str(nodes))
-    usable = max(nodes.num_addresses - 2, 1)
+    for cidr in region.node_cidr:
+        if region.network and not covers(region.network, cidr):
+            yield Problem(
+                (*at, "node_cidr"), "is not inside network", f"a subnet of {format_list(region.network)}", str(cidr)
+            )
+    if (maximum := region.max_node_count) and maximum < region.node_count:
+        yield Problem((*at, "max_node_count"), "is below node_count", f"at least {region.node_count}", str(maximum))
+    usable = sum(max(cidr.num_addresses - 2, 1) for cidr in region.node_cidr)
     if region.node_count > usable:
         yield Problem(
             (*at, "node_count"),
-            f"exceeds the usable addresses of node_cidr {nodes}",
+            f"exceeds the usable addresses of node_cidr {format_list(region.node_cidr)}",
             f"at most {usable}, or a larger subnet",
             str(region.node_count),
         )
@@ -296,7 +304,7 @@ def _check_clusterset(environment: Environment) -> Iterator[Problem]:
 
 
 def _check_blocks(environment: Environment, region: Region, at: Location) -> Iterator[Problem]:
-    size, pods = environment.block_size_of(region), region.pod_cidr
+    size, pods = environment.block_size_of(region), max(region.pod_cidr, key=lambda cidr: cidr.prefixlen)
     location = (*at, "block_size" if region.block_size else "pod_cidr")
     if size < pods.prefixlen:
         yield Problem(
@@ -305,10 +313,10 @@ def _check_blocks(environment: Environment, region: Region, at: Location) -> Ite
             f"a block_size from {pods.prefixlen} to 32",
             str(size) if region.block_size else f"{pods} with blocks of /{size}",
         )
-    elif 2 ** (size - pods.prefixlen) < region.node_count:
+    elif (blocks := sum(2 ** (size - cidr.prefixlen) for cidr in region.pod_cidr)) < region.node_count:
         yield Problem(
             location,
-            f"leaves {2 ** (size - pods.prefixlen)} blocks for {region.node_count} nodes",
+            f"leaves {blocks} blocks for {region.node_count} nodes",
             "at least one block for each node: smaller blocks or a larger pod_cidr",
             str(size) if region.block_size else f"{pods} with blocks of /{size}",
         )
@@ -382,7 +390,9 @@ def _check_duplicates(environment: Environment) -> Iterator[Problem]:
     yield from _check_unique("context", contexts, regions, "a unique context", display_values)
     yield from _check_unique("as_number", [region.as_number for region in regions], regions, "a unique ASN")
     yield from _check_unique("cluster_id", [region.cluster_id for region in regions], regions, "a unique cluster id")
-    yield from _check_unique("cluster_name", [region.cluster_name for region in regions], regions, "a unique name")
+    declared = {region.cluster_name for region in regions}
+    names = [region.cluster_name or (region.name if region.name in declared else None) for region in regions]
+    yield from _check_unique("cluster_name", names, regions, "a unique name")
 
 
 def _check_unique(
@@ -423,20 +433,20 @@ def _check_overlaps(environment: Environment) -> Iterator[Problem]:
 
 def _pods_share_vpc(environment: Environment, region: Region) -> bool:
     """Natively routed pods may use part of the VPC, and even the node subnet if the VPC allocates each address."""
-    return environment.cni.kind is Cni.NATIVE and (
-        region.block_size == region.pod_cidr.max_prefixlen or not region.pod_cidr.overlaps(region.node_cidr)
+    return environment.encapsulation is Encapsulation.NONE and (
+        environment.block_size_of(region) == ADDRESS_BITS or not overlaps(region.pod_cidr, *region.node_cidr)
     )
 
 
 def _planned_cidrs(environment: Environment) -> Iterator[tuple[Location, Region, IPv4Network]]:
     for index, region in enumerate(environment.regions):
         at: Location = ("regions", index)
-        # network contains node_cidr, so only one of the two is compared.
-        if region.network:
-            yield (*at, "network"), region, region.network
+        # network contains node_cidr, so only one of the two is compared. A global VPC belongs to no one region.
+        if region.network and not environment.global_vpc:
+            yield from (((*at, "network"), region, cidr) for cidr in region.network)
         else:
-            yield (*at, "node_cidr"), region, region.node_cidr
-        yield (*at, "pod_cidr"), region, region.pod_cidr
+            yield from (((*at, "node_cidr"), region, cidr) for cidr in region.node_cidr)
+        yield from (((*at, "pod_cidr"), region, cidr) for cidr in region.pod_cidr)
         yield (*at, "service_cidr"), region, region.service_cidr
 
 

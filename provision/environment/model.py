@@ -12,6 +12,7 @@ from typing import Annotated, Self
 import yaml
 from pydantic import Field, StrictBool
 
+from analysis.core.cidr import ADDRESS_BITS, overlaps
 from analysis.core.plan import (
     REFLECTOR_LABEL,
     Budgets,
@@ -116,6 +117,11 @@ class Environment(Section):
         return "" if cloud == OTHER_CLOUD else cloud
 
     @property
+    def global_vpc(self) -> bool:
+        """`underlay.global_vpc`; by default true on Google Cloud only."""
+        return self.cloud == "gcp" if self.underlay.global_vpc is None else self.underlay.global_vpc
+
+    @property
     def outage_timer(self) -> bool:
         """`outages.timer`; by default true for attached clusters only."""
         return isinstance(self.provider, AttachSettings) if self.outages.timer is None else self.outages.timer
@@ -131,6 +137,11 @@ class Environment(Section):
 
     def block_size_of(self, region: Region) -> int:
         """Return the prefix length of the region's per-node pod CIDR blocks."""
+        if self.cni.kind is Cni.NATIVE and not region.block_size:
+            # On AWS and Azure, only the VPC can allocate its addresses. GKE assigns them in alias ranges.
+            vpc = (region.network or ()) if self.cloud in ("aws", "azure") else ()
+            if overlaps(region.pod_cidr, *region.node_cidr, *vpc):
+                return ADDRESS_BITS
         return region.block_size or DEFAULT_BLOCK_SIZE[self.cni.kind]
 
     def plan(self) -> Plan:
@@ -149,6 +160,7 @@ class Environment(Section):
             egress=EgressTarget(self.egress.address, self.egress.port) if self.egress else None,
             underlay=UnderlayPlan(
                 cloud=self.cloud,
+                global_vpc=self.global_vpc,
                 path_mtu=self.underlay.path_mtu,
                 administrators=self.underlay.administrators,
                 open_ports=self.underlay.open_ports,
@@ -169,15 +181,20 @@ class Environment(Section):
             reflectors = RouteReflectors(label=f"{REFLECTOR_LABEL}=true")
         return RegionPlan(
             name=region.name,
-            network=region.network,
-            node_cidr=region.node_cidr,
-            pod_cidr=region.pod_cidr,
+            network=region.network[0] if region.network else None,
+            secondary_networks=(region.network or ())[1:],
+            node_cidr=region.node_cidr[0],
+            secondary_node_cidrs=region.node_cidr[1:],
+            pod_cidr=region.pod_cidr[0],
+            secondary_pod_cidrs=region.pod_cidr[1:],
             service_cidr=region.service_cidr,
             dns_address=region.dns_address or region.service_cidr[DNS_HOST],
             node_local_dns=region.node_local_dns,
             cluster_domain=region.cluster_domain,
             clusterset_id=region.clusterset_id,
             node_count=region.node_count,
+            max_node_count=region.max_node_count,
+            exclude_nodes=region.exclude_nodes,
             block_size=self.block_size_of(region),
             as_number=region.as_number,
             cluster_id=region.cluster_id,
@@ -205,15 +222,17 @@ class Environment(Section):
             regions=tuple(
                 Region(
                     name=region.name,
-                    network=region.network,
-                    node_cidr=region.node_cidr,
-                    pod_cidr=region.pod_cidr,
+                    network=region.networks or None,
+                    node_cidr=region.node_cidrs,
+                    pod_cidr=region.pod_cidrs,
                     service_cidr=region.service_cidr,
                     dns_address=region.dns_address,
                     node_local_dns=region.node_local_dns,
                     cluster_domain=region.cluster_domain,
                     clusterset_id=region.clusterset_id,
                     node_count=region.node_count,
+                    max_node_count=region.max_node_count,
+                    exclude_nodes=region.exclude_nodes,
                     block_size=region.block_size,
                     as_number=region.as_number,
                     cluster_id=region.cluster_id,
@@ -229,6 +248,7 @@ class Environment(Section):
             underlay=Underlay.model_validate(
                 {
                     "cloud": plan.underlay.cloud or OTHER_CLOUD,
+                    "global_vpc": plan.underlay.global_vpc if plan.underlay.cloud in ("", "gcp") else None,
                     "path_mtu": plan.underlay.path_mtu,
                     "administrators": plan.underlay.administrators,
                     "open_ports": plan.underlay.open_ports,

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from analysis.core.cidr import ADDRESS_BITS, covers, overlaps
+from analysis.core.formatting import format_list
 from analysis.core.plan import Encapsulation
 from provision.cluster_spec import FIRST_NODE, Distribution
 from provision.environment.errors import Location, Problem, one_of
@@ -18,8 +20,12 @@ def check_provider(environment: Environment) -> Iterator[Problem]:
         yield Problem(("outages", "cloud"), f"has no effect with provider {provider.kind}", "no outages.cloud")
     elif outages and bool(outages.account) == bool(outages.subscription):
         yield Problem(("outages", "cloud"), "does not name one cloud", "either account (AWS) or subscription (Azure)")
+    elif outages and any(region.max_node_count for region in environment.regions):
+        advice = "a fixed node_count, which proves that every node is opted in; or outages.partition_image"
+        yield Problem(("outages", "cloud"), "is not supported with max_node_count", advice)
     if isinstance(provider, ProvisionedSettings):
         yield from _check_generated_keys(environment)
+        yield from _check_provisionable(environment)
         yield from _check_version(provider)
     if isinstance(provider, CloudSettings):
         yield from _check_cloud(environment, provider)
@@ -40,6 +46,23 @@ def _check_generated_keys(environment: Environment) -> Iterator[Problem]:
     for at, value in given.items():
         if value:
             yield Problem(at, f"is set by provider {environment.provider.kind}", f"no {at[-1]}")
+
+
+def _check_provisionable(environment: Environment) -> Iterator[Problem]:
+    """Reject the designs that can be verified but not created."""
+    for index, region in enumerate(environment.regions):
+        per_pod = environment.block_size_of(region) == ADDRESS_BITS and environment.encapsulation is Encapsulation.NONE
+        for key, feature, used in (
+            ("network", "several VPC CIDRs", len(region.network or ()) > 1),
+            ("node_cidr", "several node subnets", len(region.node_cidr) > 1),
+            ("pod_cidr", "several pod CIDRs", len(region.pod_cidr) > 1),
+            ("pod_cidr", "pod addresses from the VPC", per_pod or overlaps(region.network or (), *region.pod_cidr)),
+            ("max_node_count", "autoscaling", region.max_node_count),
+            ("exclude_nodes", "excluded nodes", region.exclude_nodes),
+        ):
+            if used:
+                what = f"asks for {feature}, which provider {environment.provider.kind} cannot set up"
+                yield Problem(("regions", index, key), what, "existing clusters, with provider attach")
 
 
 def _check_version(provider: ProvisionedSettings) -> Iterator[Problem]:
@@ -63,9 +86,9 @@ def _check_cloud(environment: Environment, provider: CloudSettings) -> Iterator[
     if provider.kind == "azure" and environment.encapsulation is Encapsulation.NONE:
         yield Problem(("cni",), "has no encapsulation, and provider azure creates no pod routes", "VXLAN or Geneve")
     for index, region in enumerate(environment.regions):
-        if region.node_cidr.num_addresses <= FIRST_NODE + region.node_count:
+        if region.node_cidr[0].num_addresses <= FIRST_NODE + region.node_count:
             advice = f"addresses for {region.node_count} nodes from offset {FIRST_NODE}"
-            yield Problem(("regions", index, "node_cidr"), "is too small", advice, str(region.node_cidr))
+            yield Problem(("regions", index, "node_cidr"), "is too small", advice, str(region.node_cidr[0]))
 
 
 def _check_hosts(environment: Environment, provider: SshSettings) -> Iterator[Problem]:
@@ -75,8 +98,10 @@ def _check_hosts(environment: Environment, provider: SshSettings) -> Iterator[Pr
     for index, host in enumerate(provider.hosts):
         at: Location = ("provider", "hosts", index)
         yield from _check_region(environment, (*at, "region"), host.region)
-        if (subnet := subnets.get(host.region)) and host.private_address not in subnet:
-            yield Problem((*at, "private_address"), "is outside node_cidr", f"in {subnet}", str(host.private_address))
+        if (subnet := subnets.get(host.region)) and not covers(subnet, host.private_address):
+            yield Problem(
+                (*at, "private_address"), "is outside node_cidr", f"in {format_list(subnet)}", str(host.private_address)
+            )
         for key in ("name", "private_address"):
             value = getattr(host, key)
             if any((other.region, getattr(other, key)) == (host.region, value) for other in provider.hosts[:index]):

@@ -20,6 +20,7 @@ from pydantic import (
 )
 from pydantic_core import PydanticCustomError, core_schema
 
+from analysis.core.cidr import find_overlaps
 from analysis.core.plan import REFLECTOR_LABEL
 
 _DURATION_UNITS = {"ms": "milliseconds", "s": "seconds", "m": "minutes", "h": "hours", "d": "days"}
@@ -79,6 +80,15 @@ def _parse_cidr(value: Any) -> IPv4Network:
             raise invalid_value("has a netmask instead of a prefix length", str(network))
         raise invalid_value("has host bits set", f"{network}, the network that contains this address")
     return network
+
+
+def _parse_cidrs(value: Any) -> tuple[IPv4Network, ...]:
+    cidrs = tuple(map(_parse_cidr, value if isinstance(value, list | tuple) else [value]))
+    if not cidrs:
+        raise invalid_value("is empty", "a CIDR or a list of them, like [10.0.0.0/20, 10.0.16.0/20]")
+    for (wider, _), (nested, _) in find_overlaps((cidr, None) for cidr in cidrs):
+        raise invalid_value(f"lists {wider} and {nested}, which overlap", "each address once")
+    return cidrs
 
 
 def _parse_address(value: Any) -> IPv4Address:
@@ -227,7 +237,7 @@ def _parse_argument(value: Any) -> str:
 def _parse_cluster_id(value: Any) -> str:
     if isinstance(value, bool) or not isinstance(value, int | str):
         raise invalid_value("is not a cluster id", "a number (Cilium) or a dotted quad (Calico), like 1 or 244.0.0.1")
-    return str(value)
+    return str(int(value) if str(value).isdecimal() else value)
 
 
 def _parse_selector(value: Any) -> str:
@@ -307,6 +317,13 @@ def _parse_date(value: Any) -> date:
 Line = Annotated[str, BeforeValidator(_parse_line)]
 Day = Annotated[date, BeforeValidator(_parse_date)]
 Cidr = Annotated[IPv4Network, BeforeValidator(_parse_cidr)]
+_CIDR_SCHEMA = {"type": "string", "format": "ipv4network"}
+Cidrs = Annotated[
+    tuple[IPv4Network, ...],
+    BeforeValidator(_parse_cidrs),
+    PlainSerializer(lambda cidrs: str(cidrs[0]) if len(cidrs) == 1 else list(map(str, cidrs)), when_used="json"),
+    WithJsonSchema({"anyOf": [_CIDR_SCHEMA, {"type": "array", "items": _CIDR_SCHEMA, "minItems": 1}]}),
+]
 Address = Annotated[IPv4Address, BeforeValidator(_parse_address)]
 Duration = Annotated[
     timedelta,

@@ -127,9 +127,10 @@ class AwsOutages:
 
     def _isolation(self, ec2: Ec2) -> DenyEntries:
         subnets, others = {node["SubnetId"] for node in self._nodes(ec2)}, self.plan.others(ec2.region)
-        remote = [str(other.node_cidr) for other in others]
+        cidrs = [cidr for other in others for cidr in other.node_cidrs]
         if self.plan.encapsulation is Encapsulation.NONE:
-            remote += [str(other.pod_cidr) for other in others]
+            cidrs += [cidr for other in others for cidr in other.pod_cidrs]
+        remote = list(map(str, dict.fromkeys(cidrs)))
         entries = []
         for acl in ec2.describe("network_acls"):
             served = {association["SubnetId"] for association in acl["Associations"]}

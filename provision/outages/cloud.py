@@ -7,7 +7,9 @@ from functools import partial
 from ipaddress import IPv4Address
 from typing import TypeVar
 
+from analysis.core.cidr import covers
 from analysis.core.fleet import ClusterHandle
+from analysis.core.formatting import format_list
 from analysis.core.plan import Plan
 from provision.cloud.tags import OUTAGES_TAG
 from provision.connection import connected
@@ -57,10 +59,11 @@ def _nodes_ready(cluster: ClusterHandle, step: StepContext) -> bool:
 def require_nodes(plan: Plan, name: str, addresses: Iterable[str]) -> None:
     """Raise `OutageError` unless the private addresses of the opted-in, running machines fit the region's plan."""
     region, running = plan.region(name), sorted(addresses)
-    if len(running) != region.node_count or any(IPv4Address(each) not in region.node_cidr for each in running):
+    if len(running) != region.node_count or not all(covers(region.node_cidrs, IPv4Address(each)) for each in running):
         raise OutageError(
             "the machines that are opted in to outages do not match the region's nodes; nothing was changed",
             where=name,
-            expected=f"{region.node_count} running in {region.node_cidr} with the tag {OUTAGES_TAG}={plan.name}",
+            expected=f"{region.node_count} running in {format_list(region.node_cidrs)} "
+            f"with the tag {OUTAGES_TAG}={plan.name}",
             observed=", ".join(running) or "none",
         )

@@ -89,7 +89,7 @@ def ruleset(plan: Plan, request: OutageRequest, table: str) -> str:
         cidr
         for region in plan.regions
         if region.name not in request.regions
-        for cidr in (region.node_cidr, region.pod_cidr, *([region.service_cidr] if plan.services_routed else []))
+        for cidr in (*region.node_cidrs, *region.pod_cidrs, *([region.service_cidr] if plan.services_routed else []))
     )
     # A timeout of 0 means none at all.
     elements = ", ".join(f"{cidr} timeout {max(1, ceil(request.ttl.total_seconds()))}s" for cidr in cidrs)

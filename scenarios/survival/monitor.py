@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import TYPE_CHECKING, Protocol
 
+from analysis.core.cidr import covers
 from analysis.core.formatting import format_list, pluralize
 from analysis.core.plan import DATABASE, Cni, PolicyPlan, RegionPlan
 from analysis.dns.config import zone_of
@@ -206,7 +207,7 @@ class ProbeMonitor:
         prefixes = read(self._mesh.cluster(region), self._hosts[region], plan)
 
         def count_routes(remote: RegionPlan) -> int:
-            return sum(prefix.subnet_of(remote.pod_cidr) for prefix in prefixes)
+            return sum(covers(remote.pod_cidrs, prefix) for prefix in prefixes)
 
         self._samples.routes.extend(
             RouteSample(at, region, remote.name, count_routes(remote)) for remote in plan.others(region)

@@ -90,7 +90,10 @@ def _inputs_complete(plan: Plan, excess: ExcessFlows, unread: list[Gap], enforce
     witness = excess.witness
     if enforcement.ipv6 and witness.address.version == 6:  # the IPv6 addresses of pods are not read
         return False
-    regions = {excess.pod.cluster, *(each.name for each in plan.regions if witness.address in each.pod_cidr)}
+    regions = {
+        excess.pod.cluster,
+        *(each.name for each in plan.regions for cidr in each.pod_cidrs if witness.address in cidr),
+    }
     return not any(gap.region in (*regions, "") for gap in unread)
 
 

@@ -41,9 +41,9 @@ class PeerClasses:
         regions = sorted(self._plan.regions, key=lambda region: region.name != local_region)
         yield from (all_of(self.hypothetical(region.name, keys), flows.IPV4) for region in regions)
         no_pod = with_attributes({}, _pod_keys(keys))
-        outside = (ALL_IPV4 | ALL_IPV6) - dual_stack_set(each.pod_cidr for each in regions) - self._taken - self._nodes
+        outside = (ALL_IPV4 | ALL_IPV6) - dual_stack_set(self._plan.pod_cidrs) - self._taken - self._nodes
         yield all_of(Equal(KIND, flows.WORLD), within(ADDRESS, outside), no_pod)
-        for nodes in (self._nodes, (dual_stack_set(each.node_cidr for each in regions) | ALL_IPV6) - self._taken):
+        for nodes in (self._nodes, (dual_stack_set(self._plan.node_cidrs) | ALL_IPV6) - self._taken):
             yield from (all_of(Equal(KIND, kind), within(ADDRESS, nodes), no_pod) for kind in (flows.NODE, flows.HOST))
         yield from (all_of(self.hypothetical(region.name, keys), flows.IPV6) for region in regions)
         if self._world.engine is Engine.CILIUM:
@@ -71,7 +71,7 @@ class PeerClasses:
             _ANY_POD,
             Equal(flows.CLUSTER, self._cluster_name(region)),
             within(
-                ADDRESS, (dual_stack_set([self._plan.region(region).pod_cidr]) - self._taken - self._nodes) | ALL_IPV6
+                ADDRESS, (dual_stack_set(self._plan.region(region).pod_cidrs) - self._taken - self._nodes) | ALL_IPV6
             ),
             *(any_of(NotIn(flows.NAMESPACE, frozenset(names)), labels) for labels, names in groups.items()),
         )

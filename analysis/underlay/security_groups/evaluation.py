@@ -13,7 +13,7 @@ from itertools import chain
 
 from analysis.core.formatting import format_list
 from analysis.core.layer import Layer
-from analysis.core.plan import Cni, Encapsulation, Plan, RegionPlan
+from analysis.core.plan import Cni, Encapsulation, Plan
 from analysis.core.verdict import Finding
 from analysis.facts import CloudNetworks, Instance, PortRole, SecurityGroup, SecurityRule
 from analysis.facts.findings import gap_findings
@@ -196,7 +196,7 @@ def tunnel_ingress(plan: Plan) -> list[RequiredIngress]:
             purpose, protocol, port = "VXLAN", UDP, (number, number)
         case Encapsulation.GENEVE:
             purpose, protocol, port = "Geneve", UDP, (GENEVE_PORT, GENEVE_PORT)
-    nodes = [region.node_cidr for region in plan.regions]
+    nodes = plan.node_cidrs
     return [
         RequiredIngress(region.name, f"the tunnel ({purpose})", flows(nodes, protocol, port)) for region in plan.regions
     ]
@@ -204,7 +204,7 @@ def tunnel_ingress(plan: Plan) -> list[RequiredIngress]:
 
 def pod_ingress(plan: Plan) -> list[RequiredIngress]:
     """Require TCP and UDP from all pod CIDRs: without encapsulation, security groups filter on pod addresses."""
-    pods = [region.pod_cidr for region in plan.regions]
+    pods = plan.pod_cidrs
     needed = union(flows(pods, protocol, (1, 65535)) for protocol in (TCP, UDP))
     return [RequiredIngress(region.name, "pod traffic", needed) for region in plan.regions]
 
@@ -213,7 +213,9 @@ def icmp_ingress(plan: Plan, purpose: str, detail: Interval) -> list[RequiredIng
     """Require an ICMP type and code (see `icmp_detail`) from remote node CIDRs."""
     return [
         RequiredIngress(
-            region.name, purpose, flows([other.node_cidr for other in plan.others(region.name)], ICMP, detail)
+            region.name,
+            purpose,
+            flows([cidr for other in plan.others(region.name) for cidr in other.node_cidrs], ICMP, detail),
         )
         for region in plan.regions
     ]
@@ -234,7 +236,7 @@ def port_ingress(
             and (spec.source.region != spec.target.region) is cross_region
         }
     ):
-        needed = flows([plan.region(source).node_cidr], TCP, (port, port))
+        needed = flows(plan.region(source).node_cidrs, TCP, (port, port))
         required[target, role] = required.get((target, role), NO_FLOWS) | needed
     return [RequiredIngress(region, _ROLE_NAMES[role], needed) for (region, role), needed in required.items()]
 
@@ -242,7 +244,7 @@ def port_ingress(
 def local_bgp_ingress(plan: Plan) -> list[RequiredIngress]:
     """Require BGP from the local node CIDR in each region that has an ASN."""
     return [
-        RequiredIngress(region.name, _ROLE_NAMES[PortRole.BGP], flows([region.node_cidr], TCP, (port, port)))
+        RequiredIngress(region.name, _ROLE_NAMES[PortRole.BGP], flows(region.node_cidrs, TCP, (port, port)))
         for region in plan.regions
         for port in PORTS[PortRole.BGP]
         if region.as_number is not None
@@ -295,11 +297,7 @@ def _denial_cause(attached: AttachedGroups, ingress: RequiredIngress, denied: Se
 
 def mesh_cidrs(plan: Plan) -> list[IPv4Network]:
     """Return the VPC (or node), pod and service CIDRs of all regions."""
-    return [cidr for region in plan.regions for cidr in (region.network or region.node_cidr, *_cluster_cidrs(region))]
-
-
-def _cluster_cidrs(region: RegionPlan) -> tuple[IPv4Network, IPv4Network]:
-    return region.pod_cidr, region.service_cidr
+    return [*plan.underlay_cidrs, *plan.pod_cidrs, *(region.service_cidr for region in plan.regions)]
 
 
 def internet_flows(plan: Plan) -> FlowSet:

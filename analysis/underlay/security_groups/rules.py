@@ -133,9 +133,7 @@ def judge_custom_rules(plan: Plan, networks: CloudNetworks) -> Verdict:
     attachments, gaps = group_attachments(plan, networks)
     # A custom deny rule overrides Azure's default rule for VNet traffic, so custom rules may allow that traffic again.
     internal = flows(
-        cidr
-        for region in plan.regions
-        for cidr in (region.network or region.node_cidr, *natively_routed_cidrs(plan, region))
+        cidr for region in plan.regions for cidr in (*region.underlay_cidrs, *natively_routed_cidrs(plan, region))
     )
     admins, ports = plan.underlay.administrators, plan.underlay.open_ports
     # Without administrator CIDRs, only the ports can be compared.

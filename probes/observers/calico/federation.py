@@ -17,6 +17,7 @@ from http import HTTPStatus
 from ipaddress import IPv4Address
 from typing import Any
 
+from analysis.core.cidr import covers
 from analysis.core.formatting import format_list
 from analysis.core.plan import Plan, mesh_name
 from analysis.facts import (
@@ -337,7 +338,7 @@ def read_contents(plan: Plan, views: Mapping[str, _ClusterState]) -> Iterator[Da
         counts: Counter[tuple[str, str]] = Counter()
         for address in view.nodes.values():
             owner = next(
-                (candidate for candidate in plan.regions if address is not None and address in candidate.node_cidr),
+                (candidate for candidate in plan.regions if covers(candidate.node_cidrs, address)),
                 region,
             )
             counts[mesh_name(owner), "nodes"] += 1

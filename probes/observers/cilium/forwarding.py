@@ -11,7 +11,7 @@ from dataclasses import replace
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network
 
-from analysis.core.cidr import PrefixTable
+from analysis.core.cidr import PrefixTable, covers
 from analysis.core.plan import Encapsulation, Plan
 from analysis.facts import FibRoute, Forwarding, Gap
 from analysis.facts.forwarding import FROM_CILIUM_MAPS
@@ -104,7 +104,7 @@ def known_lengths(nodes: Iterable[ListedNode]) -> dict[IPv4Address, int]:
 
 def planned_length(plan: Plan, address: IPv4Address) -> int:
     """Return the planned prefix length for a stale block that belongs to no node."""
-    return next((region.block_size for region in plan.regions if address in region.pod_cidr), 32)
+    return next((region.block_size for region in plan.regions if covers(region.pod_cidrs, address)), 32)
 
 
 def host_overrides(

@@ -16,6 +16,7 @@ from functools import partial
 from ipaddress import IPv4Address
 from typing import Any
 
+from analysis.core.cidr import covers
 from analysis.core.plan import Plan, mesh_name, regions_by_mesh_name
 from analysis.facts import (
     AccessKind,
@@ -111,8 +112,8 @@ def region_of(plan: Plan, setting: KvstoreConfig) -> str | None:
     named = regions_by_mesh_name(plan).get(setting.fact.remote)
     if named is not None:
         return named.name
-    subnets = {region.name: region.node_cidr for region in plan.regions}
-    owners = (name for address in setting.fact.addresses for name, subnet in subnets.items() if address in subnet)
+    subnets = {region.name: region.node_cidrs for region in plan.regions}
+    owners = (name for address in setting.fact.addresses for name, cidrs in subnets.items() if covers(cidrs, address))
     return next(owners, None)
 
 

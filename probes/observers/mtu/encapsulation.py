@@ -212,7 +212,7 @@ class _EncapsulationObserver:
         toward = {host.region: str(host.address) for host in reversed(self.hosts) if host.region != location.region}
         at_router = isinstance(location, VantagePoint)
         program = capture_filter(
-            (region.pod_cidr for region in self.mesh.fleet.plan.regions),
+            self.mesh.fleet.plan.pod_cidrs,
             (pod.udp_port for pod in self.pods.values()),
             crafted=not at_router,  # a router would capture those of all nodes, and none is needed there
         )
@@ -315,7 +315,7 @@ class _EncapsulationObserver:
 
     def _leaked_packets(self, raw: _RawCapture, marks: set[bytes]) -> list[tuple[float, bytes]]:
         """Return one unmarked packet with an outer pod address per (protocol, source, destination)."""
-        pod_cidrs = [region.pod_cidr for region in self.mesh.fleet.plan.regions]
+        pod_cidrs = self.mesh.fleet.plan.pod_cidrs
         by_flow: dict[bytes, tuple[float, bytes]] = {}
         for seconds, data in raw.packets:
             outer = IPv4Address(data[12:16]), IPv4Address(data[16:20])

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
 from ipaddress import AddressValueError, IPv4Network, NetmaskValueError
 
+from analysis.core.cidr import overlaps
 from analysis.core.plan import DATABASE, Plan, PolicyPlan, RegionPlan, mesh_name
 from analysis.facts import Gap, Policies, PolicyEndpoint, RemoteEndpoints
 from analysis.parsers.cilium import AgentStatus, parse_ipcache, parse_status
@@ -51,7 +52,7 @@ def read_network_sets(cluster: Cluster, plan: Plan) -> Iterator[RemoteEndpoints]
             continue
         cidrs = list(_parse_cidrs((item.get("spec") or {}).get("nets") or ()))
         for region in plan.others(cluster.region):
-            in_region = tuple(cidr for cidr in cidrs if cidr.overlaps(region.pod_cidr))
+            in_region = tuple(cidr for cidr in cidrs if overlaps(region.pod_cidrs, cidr))
             if in_region:
                 name = f"GlobalNetworkSet {item['metadata']['name']}"
                 yield RemoteEndpoints(cluster.region, "", region.name, "network-set", None, in_region, name)

@@ -11,6 +11,7 @@ from provision.environment.sections.section import Section
 from provision.environment.values import (
     Address,
     Cidr,
+    Cidrs,
     ClusterId,
     ClusterName,
     DnsDomain,
@@ -44,11 +45,13 @@ class Region(Section):
         default=None, description="the context in the kubeconfig; by default the region's name"
     )
     kubeconfig: FilePath | None = Field(default=None, description="overrides the top-level kubeconfig")
-    network: Cidr | None = Field(
-        default=None, description="the VPC or VNet CIDR, which contains node_cidr", examples=["10.0.0.0/16"]
+    network: Cidrs | None = Field(
+        default=None, description="the VPC or VNet CIDR, or a list; contains node_cidr", examples=["10.0.0.0/16"]
     )
-    node_cidr: Cidr = Field(description="the subnet of the nodes", examples=["10.0.1.0/24"])
-    pod_cidr: Cidr = Field(description="the pod CIDR", examples=["192.168.0.0/18"])
+    node_cidr: Cidrs = Field(
+        description="the subnet of the nodes, a list of subnets, or a CIDR that encloses them", examples=["10.0.1.0/24"]
+    )
+    pod_cidr: Cidrs = Field(description="the pod CIDR, or a list", examples=["192.168.0.0/18"])
     service_cidr: Cidr = Field(description="the service (ClusterIP) CIDR", examples=["172.20.0.0/16"])
     dns_address: Address | None = Field(
         default=None,
@@ -72,6 +75,14 @@ class Region(Section):
     )
     node_count: Annotated[int, IntRange(1, 5000)] = Field(
         description="the expected number of nodes, control plane included", examples=[4]
+    )
+    max_node_count: Annotated[int, IntRange(1, 5000)] | None = Field(
+        default=None, description="the autoscaler's upper limit; node_count is then the minimum", examples=[12]
+    )
+    exclude_nodes: tuple[Selector, ...] = Field(
+        default=(),
+        description="labels of nodes to leave out, in addition to Windows, Fargate and virtual-kubelet nodes",
+        examples=[["pool=gpu"]],
     )
     block_size: Annotated[int, IntRange(8, 32)] | None = Field(
         default=None,
@@ -125,8 +136,11 @@ class CniSettings(Section):
 class Underlay(Section):
     """The VPC network between the nodes."""
 
-    cloud: Literal["aws", "azure", "other"] | None = Field(
+    cloud: Literal["aws", "azure", "gcp", "other"] | None = Field(
         default=None, description="the cloud; by default that of the profile or provider, else other"
+    )
+    global_vpc: StrictBool | None = Field(
+        default=None, description="whether all regions share one VPC, without peerings; by default on gcp only"
     )
     path_mtu: Annotated[int, IntRange(576, 65535)] = Field(
         default=UnderlayPlan().path_mtu,
