@@ -54,7 +54,7 @@ class FactFamily(Generic[F]):
     """A descriptor that exposes a fact family as a lazily gathered attribute of FactCache."""
 
     def __init__(self, kind: type[F]) -> None:
-        self._kind = kind
+        self.kind = kind
 
     def __set_name__(self, owner: type[FactCache], name: str) -> None:
         self._name = name
@@ -65,7 +65,7 @@ class FactFamily(Generic[F]):
     def __get__(self, cache: FactCache, owner: type[FactCache]) -> F: ...
     def __get__(self, cache: FactCache | None, owner: type[FactCache]) -> FactFamily[F] | F:
         """Return the facts. Raises RequirementInconclusive if they could not be gathered."""
-        return self if cache is None else cache.read(self._name, self._kind)
+        return self if cache is None else cache.read(self._name, self.kind)
 
 
 class FactCache:

@@ -62,7 +62,7 @@ REPLICATION_TIMEOUT = timedelta(minutes=5)
 """Up-replication of a new database can take a full scan of each node's ranges."""
 
 STATUS_PARTS = ("regions", "nodes", "links", "placement", "goals", "zones", "maximum_offset")
-WRITE_PARTS = ("cross_region_reads", "large_rows", "accepts_region")
+WRITE_PARTS = ("cross_region_reads", "large_rows", "accepts_region_goal")
 """The fact fields that need an SQL session, and those that also need a temporary database."""
 
 LIMITS = EngineTimings(

@@ -15,6 +15,7 @@ import pytest
 from analysis import facts
 from analysis.core.fleet import Fleet
 from analysis.parsers import cilium, kvstoremesh
+from gathering.cache import FactCache
 from kube.errors import ProbeError
 from probes.database.cockroachdb import statements
 from probes.database.cockroachdb.release import parse_release
@@ -43,7 +44,7 @@ class Recording:
         self.plan = recorded(Fleet, self.folder / "fleet.json").plan
 
     def __getattr__(self, family):
-        return recorded(getattr(facts, family.capitalize()), facts_file(self.folder / "facts", family))
+        return recorded(getattr(FactCache, family).kind, facts_file(self.folder / "facts", family))
 
     def judge(self, requirement):
         return judge(requirement, self.plan, self, without=["bgp" if "cilium" in self.folder.name else "tunnel-map"])

@@ -464,7 +464,7 @@ def test_missing_instance_is_inconclusive() -> None:
 
 
 def test_only_wide_sources_violate_without_administrators() -> None:
-    unplanned = azure().with_underlay(operators=())
+    unplanned = azure().with_underlay(administrators=())
     assert {name for name, verdict in verdicts(unplanned).items() if verdict.outcome is not Outcome.MET} == {
         "NET-UNDR-013",
         "NET-UNDR-015",

@@ -192,7 +192,7 @@ def test_global_service_includes_shared_remote_backends():
         name: keys.StoredService("west", 2, "default", name, (backend,), shared=shared)
         for name, shared in (("shared", True), ("kept", False))
     }
-    west = SimpleNamespace(knowledge=SimpleNamespace(services=services))
+    west = SimpleNamespace(cache=SimpleNamespace(services=services))
     (entry,) = cluster_view.list_services(cluster, EAST, [west])
     assert entry.backends == (backend,)
 

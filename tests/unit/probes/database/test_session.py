@@ -28,11 +28,11 @@ def connect(server, access, host=HOST, endpoint=None, timeout=20.0, **parameters
 @pytest.fixture
 def session(server, access):
     with closing(connect(server, access)) as session:
-        session.query("DROP TABLE IF EXISTS ledger, bank, register, counter", timeout=TIMEOUT)
+        session.query("DROP TABLE IF EXISTS ledger, bank, register, counter", within=TIMEOUT)
         for table in TABLES:
-            session.query(table, timeout=TIMEOUT)
+            session.query(table, within=TIMEOUT)
         for statement in seed_statements(["bank", "ledger", "register-1"]):
-            session.query(statement.text, statement.values, timeout=TIMEOUT)
+            session.query(statement.text, statement.values, within=TIMEOUT)
         yield session
 
 
@@ -70,8 +70,8 @@ def test_increment_returns_new_value(session):
 
 def test_serialization_failure_has_no_effect(server, access, session):
     with closing(connect(server, access)) as other:
-        other.query("BEGIN ISOLATION LEVEL SERIALIZABLE", timeout=TIMEOUT)
-        other.query("UPDATE bank SET balance = 0 WHERE account = 0", timeout=TIMEOUT)
+        other.query("BEGIN ISOLATION LEVEL SERIALIZABLE", within=TIMEOUT)
+        other.query("UPDATE bank SET balance = 0 WHERE account = 0", within=TIMEOUT)
         waiting = threading.Timer(0.5, other.query, ("COMMIT",), {"within": TIMEOUT})
         waiting.start()
         response = run(session, OperationType.TRANSFER, "bank", 0, 1, 10)
@@ -86,8 +86,8 @@ def test_serialization_failure_has_no_effect(server, access, session):
 )
 def test_timeout_closes_connection(server, access, session, act, value, result):
     with closing(connect(server, access)) as other:
-        other.query("BEGIN", timeout=TIMEOUT)
-        other.query("LOCK TABLE ledger", timeout=TIMEOUT)
+        other.query("BEGIN", within=TIMEOUT)
+        other.query("LOCK TABLE ledger", within=TIMEOUT)
         response = run(session, act, "ledger", *value, within=timedelta(seconds=0.5))
         assert (response.result, response.code, response.broken) == (result, "", True)
         again = run(session, act, "ledger", *value)
@@ -96,15 +96,15 @@ def test_timeout_closes_connection(server, access, session, act, value, result):
 
 def test_a_deadline_never_cancels_on_the_server(server, access, session):
     with closing(connect(server, access)) as other:
-        other.query("BEGIN", timeout=TIMEOUT)
-        other.query("LOCK TABLE ledger", timeout=TIMEOUT)
+        other.query("BEGIN", within=TIMEOUT)
+        other.query("LOCK TABLE ledger", within=TIMEOUT)
         assert (
             run(session, OperationType.APPEND, "ledger", 9, within=timedelta(seconds=0.5)).result
             is OperationResult.UNKNOWN
         )
-        other.query("COMMIT", timeout=TIMEOUT)
+        other.query("COMMIT", within=TIMEOUT)
         count = "SELECT count(*) FROM pg_locks WHERE NOT granted"
-        while other.query(count, timeout=TIMEOUT) != [(0,)]:
+        while other.query(count, within=TIMEOUT) != [(0,)]:
             pass
         with closing(connect(server, access)) as reader:
             assert run(reader, OperationType.READ_LEDGER, "ledger").values == (9,), (
@@ -113,9 +113,9 @@ def test_a_deadline_never_cancels_on_the_server(server, access, session):
 
 
 def test_terminated_backend_makes_write_unknown(server, access, session):
-    [(backend,)] = session.query("SELECT pg_backend_pid()", timeout=TIMEOUT)
+    [(backend,)] = session.query("SELECT pg_backend_pid()", within=TIMEOUT)
     with closing(connect(server, access)) as other:
-        other.query("SELECT pg_terminate_backend(%s, 10000)", (backend,), timeout=TIMEOUT)
+        other.query("SELECT pg_terminate_backend(%s, 10000)", (backend,), within=TIMEOUT)
     response = run(session, OperationType.APPEND, "ledger", 1)
     assert (response.result, response.code, response.broken) == (OperationResult.UNKNOWN, "57P01", True)
 

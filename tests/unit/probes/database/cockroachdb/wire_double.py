@@ -87,6 +87,7 @@ class _SessionHandler(socketserver.BaseRequestHandler):
     server: WireDouble
 
     def handle(self) -> None:
+        self.request.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # each message is a separate write
         with suppress(ConnectionError, ssl.SSLError, EOFError):
             self._run_session()
 

@@ -563,7 +563,7 @@ def test_resamples_until_datapath_is_ready(cilium_mesh, probe_cluster, monkeypat
 
 def test_scenario_detects_backend_and_failures(cilium_mesh, probe_cluster):
     cluster, pod = probe_cluster
-    churn = SimpleNamespace(run="run-churn-1", standing=lambda **_where: ())
+    churn = SimpleNamespace(run="run-churn-1", probe_pods=lambda **_where: ())
     service = GlobalServiceScenario(cilium_mesh(cluster), replace(NO_PROBES, pods=(pod,)), churn)
     assert service.create(EAST)
     ((_, created),) = cluster.created

@@ -196,7 +196,7 @@ def inventory(*gaps, external=None):
 
 def mesh(command):
     return SimpleNamespace(
-        fleet=SimpleNamespace(outposts=(VantagePoint(VantageKind.ADMIN, "administrator", command),)),
+        fleet=SimpleNamespace(vantage_points=(VantagePoint(VantageKind.ADMIN, "administrator", command),)),
         regions=("east",),
         cluster=lambda _region: SimpleNamespace(server="https://api.east.example:6443"),
     )
