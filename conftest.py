@@ -12,5 +12,5 @@ pytest_plugins = [
     "fixtures.survival",  # `outages` of regions, under database load
     "fixtures.require",  # `require`, `evidence`
     "fixtures.compliance",  # the exit code and the reports
-    "fixtures.redaction",  # keeps credentials out of pytest's and Allure's output
+    "fixtures.redaction",  # keeps credentials out of pytest's output
 ]

@@ -6,6 +6,7 @@ import os
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import replace
 from datetime import timedelta
 from functools import cached_property
 from typing import TYPE_CHECKING
@@ -72,6 +73,8 @@ class LiveSource:
 
     def open(self, run: Run, progress: Progress) -> Fleet:
         """Set up the environment, and deploy the probe pods while waiting for it to become ready."""
+        from probes.runtime.identity import identify_clusters
+
         folder = run.folder / "environment"
         folder.mkdir(mode=0o700, exist_ok=True)
         executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="readiness")
@@ -95,7 +98,7 @@ class LiveSource:
             ready.result()
         finally:
             executor.shutdown(wait=False, cancel_futures=True)  # do not block Ctrl-C on readiness
-        return fleet
+        return replace(fleet, identities=identify_clusters(self.mesh(run, fleet)))
 
     def close(self, run: Run) -> None:
         """Undo the setup in reverse order. Every step is attempted, then the first error is raised."""

@@ -13,7 +13,7 @@ from analysis.diagnosis.partition import Partitions
 from gathering.source import Source
 from provision.progress import Progress
 from storage.facts import RECORDED, facts_file
-from storage.files import write_text
+from storage.files import write_files, write_text
 from storage.manifest import Provenance, verify_manifest, write_manifest
 from storage.run_folder import Run
 from storage.serialization import from_json, to_json
@@ -50,7 +50,8 @@ class Recording:
 
     def open(self, run: Run, progress: Progress) -> Fleet:
         """Copy the recorded facts into the run folder, where the fact cache reads them."""
-        shutil.copytree(self._folder / "facts", run.facts, dirs_exist_ok=True)
+        files = (path for pattern in RECORDED for path in self._folder.glob(f"facts/{pattern}"))
+        write_files({run.facts / path.name: path.read_bytes() for path in files})
         return self._fleet
 
     def close(self, run: Run) -> None:
@@ -68,7 +69,10 @@ def record(run: Run, fleet: Fleet, folder: Path) -> None:
     """Save the facts of a run for ``--replay``, without cluster and database access details."""
     folder.mkdir(parents=True, exist_ok=True)
     handles = tuple(replace(handle, kubeconfig="", context=handle.region) for handle in fleet.clusters)
-    sanitized = replace(fleet, clusters=handles, state_dir=None, vantage_points=(), database=None)
+    identities = tuple(replace(identity, server=None, user=None) for identity in fleet.identities)
+    sanitized = replace(
+        fleet, clusters=handles, identities=identities, state_dir=None, vantage_points=(), database=None
+    )
     write_text(folder / "fleet.json", to_json(sanitized))
     (folder / "facts").mkdir(exist_ok=True)
     for pattern in RECORDED:

@@ -15,6 +15,7 @@ COMMANDS = {
         "rbac": "Print the RBAC manifest that an environment file needs.",
         "run": "Verify an environment and write the reports.",
         "replay": "Judge a recording again, without a cluster.",
+        "report": "Rebuild the reports of a run, and build its Allure report.",
         "explain": "Describe a requirement, or list them.",
         "heal": "Undo the outages and delete the pods of a killed run.",
         "cloud-facts": "Export VPC, route and security group data from AWS or Azure.",

@@ -38,7 +38,7 @@ class Report:
     Attributes:
         environment: the environment's name.
         fleet: None if environment setup failed.
-        problem: the environment setup or teardown error.
+        problem: an error of the run itself, such as a failed setup.
         replay: the origin of the facts; None for a live run.
         command: the command line.
     """

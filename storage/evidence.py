@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
 from kube.redaction import redact
+from storage.files import write_files
 from storage.run_folder import Run
 from storage.serialization import to_json
 
@@ -35,14 +35,10 @@ class EvidenceRecord:
 
 
 class Evidence:
-    """Writes the evidence files of one check. File names must end in a suffix from MEDIA_TYPES.
+    """Writes the evidence files of one check. File names must end in a suffix from MEDIA_TYPES."""
 
-    `publish` is called with the path and media type of each file.
-    """
-
-    def __init__(self, run: Run, nodeid: str, publish: Callable[[Path, str], None]) -> None:
+    def __init__(self, run: Run, nodeid: str) -> None:
         self._run = run
-        self._publish = publish
         self._folder = run.evidence / folder_name(nodeid)
         self.records: list[EvidenceRecord] = []
 
@@ -59,7 +55,7 @@ class Evidence:
         if Path(name).suffix not in MEDIA_TYPES or Path(name).name != name:
             raise ValueError(f"evidence {name!r}: expected a plain file name ending in {', '.join(MEDIA_TYPES)}")
         self._folder.mkdir(parents=True, exist_ok=True)
-        (self._folder / name).write_bytes(content)
+        write_files({self._folder / name: content})
         self._attach(self._folder / name)
 
     def shared(self, path: Path) -> None:
@@ -69,7 +65,6 @@ class Evidence:
     def _attach(self, target: Path) -> None:
         record = describe_file(self._run, target)
         self.records = [*(earlier for earlier in self.records if earlier.path != record.path), record]
-        self._publish(target, record.media_type)
 
 
 def describe_file(run: Run, path: Path) -> EvidenceRecord:
@@ -79,8 +74,6 @@ def describe_file(run: Run, path: Path) -> EvidenceRecord:
 
 
 def folder_name(nodeid: str) -> str:
-    """Convert a pytest node id to a directory name of at most 120 characters."""
+    """Convert a pytest node id to a unique directory name of at most 120 characters."""
     readable = re.sub(r"[^\w.-]+", "_", nodeid.removeprefix("suites/")).strip("_")
-    if len(readable) <= 120:
-        return readable
     return f"{readable[:110]}-{hashlib.sha256(nodeid.encode()).hexdigest()[:8]}"

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import errno
 import gzip
 import json
 import secrets
 import zlib
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
+from typing import TypeGuard
 
 from kube.redaction import redact
 
@@ -33,10 +36,23 @@ def write_files(files: Mapping[Path, bytes]) -> None:
             scratch.write_bytes(files[path])
         for path, scratch in staged.items():
             scratch.replace(path)
-    except BaseException:
+    except OSError as error:
+        raise OSError(error.errno, error.strerror, str(path)) from error
+    finally:
         for scratch in staged.values():
-            scratch.unlink(missing_ok=True)
-        raise
+            with suppress(OSError):
+                scratch.unlink()
+
+
+def is_disk_full(error: BaseException | None) -> TypeGuard[OSError]:
+    """Return whether an error is due to a full file system, a quota or a file size limit."""
+    return isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+
+
+def describe_write_error(error: OSError, target: Path) -> str:
+    """Return a message with a remedy. It names `target` unless the error names a file."""
+    remedy = "free some disk space" if is_disk_full(error) else "check the path and its permissions"
+    return f"cannot write {error.filename or target}: {error.strerror or error}; {remedy}"
 
 
 def read_bytes(path: Path) -> bytes:

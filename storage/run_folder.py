@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import secrets
+import shutil
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
+
+MIN_FREE_BYTES = 5_000_000
+"""About the size of the smallest complete run."""
 
 
 @dataclass(frozen=True)
@@ -61,13 +66,20 @@ class Run:
 
 
 def begin_run(reports: Path, environment: str) -> Run:
-    """Create a run folder under the absolute path `reports`, and point the `latest` symlink at it."""
+    """Create a run folder under the absolute path `reports`, and point the `latest` symlink at it.
+
+    Raises:
+        OSError: the directory is not writable, or its file system is nearly full.
+    """
     started = datetime.now(UTC)
     name = f"{started:%Y%m%dT%H%M%SZ}-{environment}-{secrets.token_hex(3)}"
     run = Run(name, reports / name, started)
     for folder in (run.folder, run.facts, run.evidence, run.selection):
         folder.mkdir(parents=True)
-    point_latest_at(run.folder)
+    point_latest_at(run.folder)  # even on a full disk: the previous result must not pass for that of this run
+    usage = shutil.disk_usage(reports)
+    if usage.total and usage.free < MIN_FREE_BYTES:  # FUSE file systems may report no size
+        raise OSError(errno.ENOSPC, f"the disk is full ({usage.free // 1000} kB free)")
     return run
 
 

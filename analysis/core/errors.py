@@ -4,8 +4,8 @@ from __future__ import annotations
 
 
 class RequirementViolated(AssertionError):  # noqa: N818 - named for the verdict, like its siblings
-    """A requirement is violated. This is an AssertionError so that reports show the check as failed."""
+    """A requirement is violated."""
 
 
 class RequirementInconclusive(Exception):  # noqa: N818
-    """A requirement could not be verified. This is not an AssertionError, so Allure shows the check as broken."""
+    """A requirement could not be verified."""

@@ -63,5 +63,5 @@ def _contradiction(group: list[ObservedFlow], predicted: PolicyPredictor) -> Con
 def _describe_prediction(flow: ObservedFlow, predicted: PolicyPredictor) -> str:
     return (
         f"{describe_participant(flow.source)} to {describe_participant(flow.target)}, "
-        f"{flow.port_label}: {predicted.explain(flow).partition(', yet')[0]}"
+        f"{flow.port_label}: {predicted.describe(flow)}"
     )

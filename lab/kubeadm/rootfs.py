@@ -23,6 +23,7 @@ from lab.runtime.host import LabUnavailableError, search_path
 from provision.errors import ProvisionError
 from provision.progress import NoProgress, Progress
 from provision.steps import Step, StepContext, StepRunner
+from storage.cache import cache_directory
 
 KUBERNETES, COREDNS, CNI_PLUGINS, POSTGRESQL = "1.34.3", "1.8.4", "1.3.0", "17"
 
@@ -70,10 +71,8 @@ _BUILD_TIMEOUT_S = 1200
 
 def path() -> Path:
     """Return the cache path of the root file system, which includes a hash of all build inputs."""
-    default = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "meshproof"
     recipe = repr((_SUITE, _MMDEBSTRAP, _CONDA, _PROGRAMS, distribution("patroni").version))
-    cache = Path(os.environ.get("MESHPROOF_CACHE") or default).absolute()
-    return cache / "kubeadm" / hashlib.sha256(recipe.encode()).hexdigest()[:12]
+    return cache_directory() / "kubeadm" / hashlib.sha256(recipe.encode()).hexdigest()[:12]
 
 
 def ensure(progress: Progress) -> Path:

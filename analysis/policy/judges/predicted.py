@@ -178,16 +178,20 @@ class PolicyPredictor:
         agreed = len({each.allowed for each in decisions}) == 1 and not any(each.unresolved for each in decisions)
         return decisions[0] if agreed else None
 
-    def explain(self, flow: ObservedFlow) -> str:
-        """Describe the prediction and any conflict with the observed result; "" without a prediction."""
+    def describe(self, flow: ObservedFlow) -> str:
+        """Describe the prediction; "" if there is none."""
         decision = self.decide(flow)
         if decision is None:
             return ""
-        passed = flow.result is FlowResult.PASSED
         reasons = "; ".join(_explain_directions(flow, decision))
-        if decision.allowed:
-            return f"policy allows it ({reasons})" + ("" if passed else ", yet it was blocked")
-        return f"policy denies it ({reasons})" + (", yet it passed" if passed else "")
+        return f"policy {'allows' if decision.allowed else 'denies'} it ({reasons})"
+
+    def explain(self, flow: ObservedFlow) -> str:
+        """Describe the prediction and any conflict with the observed result; "" without a prediction."""
+        decision, passed = self.decide(flow), flow.result is FlowResult.PASSED
+        if decision is None or decision.allowed == passed:
+            return self.describe(flow)
+        return f"{self.describe(flow)}, yet it {'passed' if passed else 'was blocked'}"
 
     def denies(self, flow: ObservedFlow) -> bool:
         """Return whether the flow is predicted to be denied."""

@@ -64,7 +64,10 @@ def test_stops_on_abort(monkeypatch):
     assert wait_for_replication(FakeDatabase("no primary"), lambda: True) == "no primary"
 
 
-def test_abort_check_is_delayed():
+def test_abort_check_is_delayed(monkeypatch):
+    for limit in ("PARTITION_CHECK_DELAY", "STALL_TIMEOUT"):
+        monkeypatch.setattr(database_readiness, limit, timedelta(hours=1))
+
     def should_abort():
         raise AssertionError("called before the delay")
 

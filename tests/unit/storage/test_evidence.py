@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from storage.evidence import describe_file
+from storage.evidence import describe_file, folder_name
 from storage.run_folder import Run
 
 
@@ -15,3 +15,7 @@ def test_accepts_outage_file_types(tmp_path, name):
     (tmp_path / name).write_text("content", encoding="utf-8")
     record = describe_file(Run("id", tmp_path, datetime.now(UTC)), tmp_path / name)
     assert record.path == name
+
+
+def test_node_ids_that_differ_in_punctuation_have_separate_folders():
+    assert folder_name("test_it[a->b]") != folder_name("test_it[a-<b]")
