@@ -9,13 +9,15 @@ from datetime import timedelta
 from ipaddress import IPv4Address
 from typing import TYPE_CHECKING
 
-from analysis.dns.config import DEFINITIVE_RCODES, describe_dns_response, zone_of
+from analysis.dns.config import DEFINITIVE_RCODES, describe_dns_response
+from analysis.dns.zones import shared_zone
 from analysis.facts import DnsResponse, QueryPurpose
 from analysis.formation.members import database_of
 from probes.runtime.polling import poll
 from provision.outages.replicas import deployment_scaled_to_zero
 
 if TYPE_CHECKING:
+    from analysis.core.plan import RegionPlan
     from kube.cluster import Cluster, KubeObject
     from probes.runtime.mesh import Mesh
     from probes.runtime.probe_pods import ProbePod
@@ -26,6 +28,7 @@ RESOLVER_TIMEOUT = timedelta(seconds=5)
 """The time for which a resolver retries a query."""
 
 QUERY_TIMEOUT_S = 2.0
+_POD_PATH = "/api/v1/namespaces/{namespace}/pods/{name}"
 
 
 class DnsOutage:
@@ -40,9 +43,19 @@ class DnsOutage:
         Raises:
             OutageError: scaling was rejected or timed out.
         """
-        from probes.runtime.permissions import COREDNS_DEPLOYMENT, DNS_NAMESPACE
+        dns = self._mesh.fleet.plan.dns
+        return deployment_scaled_to_zero(self._mesh.fleet, region, dns.namespace, dns.deployment)
 
-        return deployment_scaled_to_zero(self._mesh.fleet, region, DNS_NAMESPACE, COREDNS_DEPLOYMENT)
+    def unaffected_servers(self, region: str) -> list[str]:
+        """Return NAMESPACE/NAME of the DNS pods that `stopped` would leave running."""
+        dns = self._mesh.fleet.plan.dns
+        names = ("{namespace}/{name}".format(**pod["metadata"]) for pod in self._servers(region))
+        return [name for name in names if not name.startswith(f"{dns.namespace}/{dns.deployment}-")]
+
+    def _servers(self, region: str) -> tuple[KubeObject, ...]:
+        from probes.observers.dns.discovery import find_cluster_dns
+
+        return find_cluster_dns(self._mesh.cluster(region), self._mesh.fleet.plan.region(region).dns_address).pods
 
     def settle(self, observers: Sequence[ProbePod], condition: Condition, within: timedelta) -> None:
         """Wait up to `within` for the condition to hold at all observers, so that later checks find DNS recovered."""
@@ -55,23 +68,21 @@ class DnsOutage:
 
     def restart(self, region: str, *, only_one: bool = False) -> Condition:
         """Force-delete one or all CoreDNS pods, and return a condition: the original number is ready again."""
-        from probes.runtime.permissions import DNS_NAMESPACE
-
         cluster = self._mesh.cluster(region)
-        before = _coredns_pods(cluster)
+        before = self._servers(region)
         deleted = before[:1] if only_one else before
         for pod in deleted:
-            cluster.delete(f"/api/v1/namespaces/{DNS_NAMESPACE}/pods/{pod['metadata']['name']}", grace_seconds=0)
+            cluster.delete(_POD_PATH.format(**pod["metadata"]), grace_seconds=0)
         old = {pod["metadata"]["uid"] for pod in deleted}
 
         def condition(_cluster: Cluster, _observer: ProbePod) -> tuple[bool, str]:
-            serving = [pod for pod in _coredns_pods(cluster) if _ready(pod) and pod["metadata"]["uid"] not in old]
+            serving = [pod for pod in self._servers(region) if _ready(pod) and pod["metadata"]["uid"] not in old]
             return len(serving) >= len(before), f"{len(serving)} of {len(before)} DNS servers are ready"
 
         return condition
 
     def recreate_member(self, region: str) -> tuple[str, IPv4Address, IPv4Address]:
-        """Delete a region's highest-ordinal database pod and wait until its replacement has an IP address.
+        """Delete a region's last database pod and wait until its replacement has an IP address.
 
         Returns:
             (FQDN, old address, new address).
@@ -82,42 +93,45 @@ class DnsOutage:
         from kube.errors import DeadlineExceeded, PodGone
         from probes.runtime.deploy import ipv4_of
 
-        cluster = self._mesh.cluster(region)
-        namespace, pod, name = self._last_member(region)
-        before = self._find(region)
-        old = ipv4_of(before) if before else None
-        if before is None or old is None:
-            raise PodGone(f"{region}: there is no pod {namespace}/{pod} with an address")
-        cluster.delete(f"/api/v1/namespaces/{namespace}/pods/{pod}", grace_seconds=1)
+        before = self._members(region)
+        name, old = self._last_record(region, before)
+        if old is None:
+            raise PodGone(f"{region}: no pod with an address has the name {name}")
+        self._mesh.cluster(region).delete(_POD_PATH.format(**before[-1]["metadata"]), grace_seconds=1)
+        known = {pod["metadata"]["uid"] for pod in before}
 
-        def address() -> IPv4Address | None:
-            current = self._find(region)
-            fresh = current is not None and current["metadata"]["uid"] != before["metadata"]["uid"]
-            return ipv4_of(current) if current and fresh else None
+        def replacements() -> list[KubeObject]:  # an operator may choose a new name
+            return [pod for pod in self._members(region) if pod["metadata"]["uid"] not in known and ipv4_of(pod)]
 
-        new = poll(address, until=lambda current: current is not None, within=RECREATE_TIMEOUT)
+        name, new = self._last_record(region, poll(replacements, until=bool, within=RECREATE_TIMEOUT))
         if new is None:
-            raise DeadlineExceeded(f"{region}: no new pod {pod} after {RECREATE_TIMEOUT.total_seconds():g} s")
+            raise DeadlineExceeded(f"{region}: no new database pod after {RECREATE_TIMEOUT.total_seconds():g} s")
         return name, old, new
 
     def member(self, region: str) -> tuple[str, IPv4Address | None]:
-        """Return the FQDN and current address of the pod that `recreate_member` deletes."""
+        """Return the FQDN and current address of the pod that `recreate_member` deletes.
+
+        The address is None if a planned pod is missing, because deleting a second one could cost the quorum.
+        """
+        pods = self._members(region)
+        return self._last_record(region, pods if len(pods) >= database_of(self._mesh.fleet.plan).replicas else ())
+
+    def _last_record(self, region: str, pods: Sequence[KubeObject]) -> tuple[str, IPv4Address | None]:
         from probes.runtime.deploy import ipv4_of
 
-        current = self._find(region)
-        return self._last_member(region)[2], ipv4_of(current) if current else None
+        name, address = (pods[-1]["metadata"]["name"], ipv4_of(pods[-1])) if pods else ("*", None)
+        return database_of(self._mesh.fleet.plan).pod_fqdn(region, name), address
 
-    def _last_member(self, region: str) -> tuple[str, str, str]:
-        """Return (namespace, name, FQDN) of a region's highest-ordinal database pod."""
-        plan = self._mesh.fleet.plan
-        database = database_of(plan)
-        pod = f"{database.service}-{database.replicas - 1}"
-        return database.namespace(region), pod, f"{pod}.{database.service}.{zone_of(plan, region)}"
+    def _members(self, region: str) -> list[KubeObject]:
+        from probes.observers.formation.members import is_member
 
-    def _find(self, region: str) -> KubeObject | None:
-        namespace, pod, _ = self._last_member(region)
-        selector = f"metadata.namespace={namespace},metadata.name={pod}"
-        return next(iter(self._mesh.cluster(region).items("/api/v1/pods", fieldSelector=selector)), None)
+        database = database_of(self._mesh.fleet.plan)
+        pods = self._mesh.cluster(region).items(
+            "/api/v1/pods", fieldSelector=f"metadata.namespace={database.namespace(region)}"
+        )
+        return sorted(
+            (pod for pod in pods if is_member(pod, database, region)), key=lambda pod: pod["metadata"]["name"]
+        )
 
     def resolves_to(
         self, name: str, addresses: Collection[IPv4Address], timeout: timedelta = timedelta(0)
@@ -127,7 +141,7 @@ class DnsOutage:
         def is_expected(response: DnsResponse) -> bool:
             return set(response.addresses) == set(addresses)
 
-        return self._query_condition(lambda: [name], is_expected, timeout=timeout)
+        return self._query_condition(lambda _client: [name], is_expected, timeout=timeout)
 
     def forwards_to(self, *regions: str) -> Condition:
         """Return a condition: queries for these regions' zones get a definitive response.
@@ -136,23 +150,24 @@ class DnsOutage:
         """
         plan = self._mesh.fleet.plan
 
-        def names() -> list[str]:
-            return [f"nonexistent-{secrets.token_hex(4)}.{zone_of(plan, region)}" for region in regions]
+        def names(_client: RegionPlan) -> list[str]:
+            return [f"nonexistent-{secrets.token_hex(4)}.{shared_zone(plan, region)}" for region in regions]
 
         return self._query_condition(
             names, lambda response: response.code in DEFINITIVE_RCODES, timeout=RESOLVER_TIMEOUT
         )
 
-    def resolves_within_budget(self, *names: str) -> Condition:
-        """Return a condition: every name resolves within `budgets.dns_answer`."""
+    def resolves_within_budget(self) -> Condition:
+        """Return a condition: a local name and `dns.external_name` resolve within `budgets.dns_answer`."""
         budget = self._mesh.fleet.plan.budgets.dns_answer.total_seconds()
         return self._query_condition(
-            lambda: list(names), lambda response: bool(response.addresses) and response.seconds <= budget
+            lambda client: list(filter(None, (client.api_service_name, self._mesh.fleet.plan.external_name))),
+            lambda response: bool(response.addresses) and response.seconds <= budget,
         )
 
     def _query_condition(
         self,
-        names: Callable[[], list[str]],
+        names: Callable[[RegionPlan], list[str]],
         is_expected: Callable[[DnsResponse], bool],
         *,
         timeout: timedelta = timedelta(0),
@@ -162,11 +177,12 @@ class DnsOutage:
         plan = self._mesh.fleet.plan
 
         def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
-            server = plan.region(observer.region).dns_address
+            client = plan.region(observer.region)
 
             def resolve() -> list[DnsResponse]:
                 queries = [
-                    DnsQuery(server, DNS_PORT, observer.region, False, QueryPurpose.LOCAL, name, "") for name in names()
+                    DnsQuery(client.resolver, DNS_PORT, observer.region, False, QueryPurpose.LOCAL, name, "")
+                    for name in names(client)
                 ]
                 return send_queries(cluster, observer, queries, timeout=QUERY_TIMEOUT_S)
 
@@ -180,15 +196,6 @@ class DnsOutage:
             )
 
         return condition
-
-
-def _coredns_pods(cluster: Cluster) -> list[KubeObject]:
-    """List the CoreDNS pods, including terminating ones."""
-    from probes.observers.dns.resolution import DNS_LABEL
-    from probes.runtime.permissions import DNS_NAMESPACE
-
-    pods = cluster.items("/api/v1/pods", labelSelector="=".join(DNS_LABEL))
-    return [pod for pod in pods if pod["metadata"]["namespace"] == DNS_NAMESPACE]
 
 
 def _ready(pod: KubeObject) -> bool:

@@ -12,6 +12,7 @@ from analysis.core.formatting import format_list, missing_region_gaps, pluralize
 from analysis.core.layer import Layer
 from analysis.core.plan import Encapsulation, Plan, RegionPlan
 from analysis.core.verdict import Finding, Verdict, conclude
+from analysis.dns.zones import cluster_domain_of
 from analysis.facts import (
     Addressing,
     AddressPool,
@@ -25,7 +26,6 @@ from analysis.facts import (
 from analysis.facts.findings import gap_findings
 from analysis.routing.expected import is_reflector
 
-SERVICE_ZONE = ".svc."
 """A substring of every DNS zone that holds Kubernetes Services."""
 
 DNS_SERVICE = ("kube-system", "kube-dns")
@@ -215,7 +215,9 @@ def judge_service_addresses(plan: Plan, inventory: Inventory) -> Verdict:
             if service.cluster_ip not in region.service_cidr
         ]
         dns = [service.cluster_ip for service in local if (service.namespace, service.name) == DNS_SERVICE]
-        if local and dns != [region.dns_address]:
+        # RKE2, OpenShift and the CoreDNS chart give the Service other names.
+        candidates = dns or [service.cluster_ip for service in local if service.namespace == plan.dns.namespace]
+        if local and region.dns_address not in candidates:
             violations.append(
                 Finding(
                     f"service {'/'.join(DNS_SERVICE)} in {region.name}",
@@ -456,7 +458,7 @@ def _forwards_to_services(plan: Plan, configuration: MeshConfiguration) -> list[
         if forward.region in service_cidrs
         for address, port in forward.targets
         if (remotes := [r.name for r in plan.others(forward.region) if address in r.service_cidr])
-        and (address not in service_cidrs[forward.region] or SERVICE_ZONE in f".{forward.zone}.")
+        and (address not in service_cidrs[forward.region] or cluster_domain_of(plan, forward.zone))
     ]
 
 

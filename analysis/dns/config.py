@@ -1,4 +1,4 @@
-"""Verify the CoreDNS configuration that forwards zones between clusters (NET-DNS)."""
+"""Verify the DNS configuration that forwards zones between clusters (NET-DNS)."""
 
 from __future__ import annotations
 
@@ -6,34 +6,43 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from graphlib import CycleError, TopologicalSorter
 from ipaddress import IPv4Address
+from posixpath import dirname
 
-from analysis.core.cache import cached_on_facts
 from analysis.core.formatting import format_list, pluralize
-from analysis.core.plan import Plan, RegionPlan
+from analysis.core.plan import Plan
 from analysis.core.suggestions import did_you_mean
-from analysis.core.verdict import Finding, Verdict, conclude
+from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.dns.coredns import (
     Forward,
     QueryHandling,
     ZoneForward,
-    in_zone,
     kubernetes_ttl,
-    load_corefile,
     max_cache_seconds,
     trace_query,
     zone_forwards,
 )
-from analysis.dns.coredns_plugins import parse_version
+from analysis.dns.forwarding import (
+    RemoteForward,
+    all_corefiles,
+    planned_forwards,
+    remote_forward,
+    server_corefiles,
+    stays_in_cluster,
+    trace_from_pod,
+)
+from analysis.dns.zones import cluster_domain_of, domain_owner, zone_namespace
 from analysis.facts import Dns, DnsFrontend, DnsResponse, ProbeOutcome, ProbeProtocol
 from analysis.facts.findings import gap_findings
 from analysis.parsers.corefile import Corefile
 
-CLUSTER_DOMAIN = "cluster.local"
-SERVICE_DOMAIN = f"svc.{CLUSTER_DOMAIN}"
 DEFINITIVE_RCODES = ("NOERROR", "NXDOMAIN")
 """Response codes that show that a query reached a server for the zone."""
 
 MIN_DNS_NODES = 2
+
+_NO_FORWARDING = not_applicable(
+    "remote zones are forwarded", "remote names come from the Multi-Cluster Services API (regions[].clusterset_id)"
+)
 
 
 def namespace_of(plan: Plan, region: str) -> str:
@@ -48,60 +57,66 @@ def zone_of(plan: Plan, region: str) -> str:
 
 def judge_forwarded_zones(plan: Plan, dns: Dns) -> Verdict:
     """Verify that every cluster forwards exactly the zones of the other regions (NET-DNS-001)."""
-    corefiles = _corefiles(dns)
+    if plan.uses_clusterset:
+        return _NO_FORWARDING
+    corefiles = server_corefiles(dns)
     violations: list[Finding] = []
     gaps = _config_gaps(plan, dns)
-    for region in plan.regions:
-        if region.name not in corefiles:
+    for region, other in plan.ordered_pairs():
+        if region.name not in corefiles or remote_forward(plan, dns, region.name, other.name):
             continue
-        corefile = corefiles[region.name]
-        planned = {zone_of(plan, other.name): other.name for other in plan.others(region.name)}
-        forwarded = _cluster_zone_forwards(corefile)
-        for zone, owner in planned.items():
-            match = trace_query(corefile, f"name.{zone}")
-            if match.zone != zone and not (match.forward and match.forward.base == zone):
-                # An unread import may define the zone.
-                (gaps if corefile.unread else violations).append(
-                    Finding(
-                        f"cluster {region.name}: zone {zone}",
-                        f"to be forwarded to {owner}",
-                        "no server block",
-                        _describe_handling(match),
-                    )
-                )
-            elif match.forward is None:
-                violations.append(
-                    Finding(
-                        f"cluster {region.name}: zone {zone}", f"to be forwarded to {owner}", _describe_handling(match)
-                    )
-                )
-        violations += [
-            Finding(
-                f"cluster {region.name}: zone {zone}",
-                f"only the zones {format_list(sorted(planned))} to be forwarded",
-                f"unplanned forward at {match.forward.position}",
-            )
-            for zone, match in forwarded.items()
-            if zone not in planned and zone != zone_of(plan, region.name)
-        ]
+        zone = zone_of(plan, other.name)
+        subject, expected = f"cluster {region.name}: zone {zone}", f"to be forwarded to {other.name}"
+        match = trace_from_pod(dns, region.name, f"name.{zone}")[-1]
+        if reason := _why_undecidable(plan, dns, region.name, other.name, match):
+            gaps.append(Finding(subject, expected, reason))
+        elif match.zone == zone or domain_owner(plan, match.zone or ".") == other.name:
+            violations.append(Finding(subject, expected, _describe_handling(match)))
+        else:
+            violations.append(Finding(subject, expected, "no server block", _describe_handling(match)))
     return conclude(
         expected="every cluster forwards the zones of exactly the other regions",
         examined=len(corefiles),
         what="Corefiles",
-        violations=violations,
+        violations=dict.fromkeys((*violations, *_unplanned_forwards(plan, dns))),
         gaps=gaps + _unread_imports(dns),
     )
 
 
+def _why_undecidable(plan: Plan, dns: Dns, region: str, owner: str, match: QueryHandling) -> str:
+    """Return why a missing forward is no proof of a fault, or ""."""
+    zone = zone_of(plan, owner)
+    if zone == zone_of(plan, region):
+        return "both regions have this zone: set regions[].cluster_domain or clusterset_id"
+    if match.zone != zone and any(corefile.unread for name, corefile in all_corefiles(dns) if name == region):
+        return "no server block in the part of the configuration that was evaluated"
+    resolves = any(each.addresses for each in dns.responses if (each.source.region, each.region) == (region, owner))
+    if match.forward and domain_owner(plan, zone) and resolves:
+        return f"resolved through {_format_upstreams(match.forward)}, whose configuration cannot be read"
+    return ""
+
+
+def _unplanned_forwards(plan: Plan, dns: Dns) -> Iterator[Finding]:
+    """A region that has a cluster domain to itself may share all of it."""
+    for region, rule in _cluster_zone_forwards(plan, dns):
+        planned = sorted(zone_of(plan, other.name) for other in plan.others(region))
+        if rule.zone not in (*planned, zone_of(plan, region)) and domain_owner(plan, rule.zone) in (None, region):
+            yield Finding(
+                f"cluster {region}: zone {rule.zone}",
+                f"only the zones {format_list(planned)} to be forwarded",
+                f"unplanned forward at {rule.forward.position}",
+            )
+
+
 def judge_own_zone(plan: Plan, dns: Dns) -> Verdict:
     """Verify that no cluster forwards its own zone and that there is no forwarding loop (NET-DNS-002)."""
-    corefiles = _corefiles(dns)
+    corefiles = server_corefiles(dns)
     violations: list[Finding] = []
     warnings: list[str] = []
     for region in plan.regions:
         zone = zone_of(plan, region.name)
-        corefile = corefiles.get(region.name)
-        match = trace_query(corefile, f"name.{zone}") if corefile else None
+        hops = trace_from_pod(dns, region.name, f"name.{zone}")
+        match = hops[-1] if hops else None
         forward = match.forward if match else None
         if forward and match and match.authority and match.authority.name == "kubernetes":
             warnings.append(
@@ -110,7 +125,7 @@ def judge_own_zone(plan: Plan, dns: Dns) -> Verdict:
                 f"of the kubernetes plugin ({match.authority.position}) "
                 "is not limited to specific zones"
             )
-        elif forward:
+        elif forward and not (corefiles[region.name].unread and match and match.zone == "."):
             violations.append(
                 Finding(
                     f"cluster {region.name}: its own zone {zone}",
@@ -132,28 +147,29 @@ def judge_own_zone(plan: Plan, dns: Dns) -> Verdict:
 
 def judge_zone_names(plan: Plan, dns: Dns) -> Verdict:
     """Verify that every forwarded zone matches an existing namespace of its region (NET-DNS-003)."""
-    corefiles, namespaces = _corefiles(dns), {region: set(names) for region, names in dns.namespaces}
-    owners = {namespace_of(plan, region.name): region.name for region in plan.regions}
+    if plan.uses_clusterset:
+        return _NO_FORWARDING
+    namespaces, forwards = dict(dns.namespaces), _cluster_zone_forwards(plan, dns)
     violations: list[Finding] = []
     gaps: list[Finding] = []
-    examined = 0
-    for region, corefile in corefiles.items():
-        for zone, rule in _cluster_zone_forwards(corefile).items():
-            examined += 1
-            name = zone.removesuffix(SERVICE_DOMAIN).rstrip(".").rpartition(".")[2]
-            subject = f"cluster {region}: zone {zone} ({rule.address.position})"
-            owner = owners.get(name)
-            if owner is None:
-                observed = f"namespace {name!r} is not planned for any region{did_you_mean(name, owners)}"
-                violations.append(Finding(subject, "to match the namespace of another region", observed))
-            elif owner not in namespaces:
-                gaps.append(Finding(subject, f"the namespaces of {owner} to be observed", "nothing was observed"))
-            elif name not in namespaces[owner]:
-                observed = f"{owner} has no namespace {name!r}"
-                violations.append(Finding(subject, "to match an existing namespace", observed))
+    for region, rule in forwards:
+        subject, domain = (
+            f"cluster {region}: zone {rule.zone} ({rule.address.position})",
+            cluster_domain_of(plan, rule.zone),
+        )
+        owners = {namespace_of(plan, each.name): each.name for each in plan.regions if each.cluster_domain == domain}
+        name = zone_namespace(plan, rule.zone)
+        owner = domain_owner(plan, rule.zone) or owners.get(name)
+        if owner is None:
+            observed = f"namespace {name!r} is not planned for any region{did_you_mean(name, owners)}"
+            violations.append(Finding(subject, "to match the namespace of another region", observed))
+        elif owner not in namespaces:
+            gaps.append(Finding(subject, f"the namespaces of {owner} to be observed", "nothing was observed"))
+        elif (name := name or namespace_of(plan, owner)) not in namespaces[owner]:
+            violations.append(Finding(subject, "to match an existing namespace", f"{owner} has no namespace {name!r}"))
     return conclude(
         expected="every forwarded zone matches an existing namespace of its region",
-        examined=examined,
+        examined=len(forwards),
         what="forwarded zones",
         violations=violations,
         gaps=gaps or _config_gaps(plan, dns, "namespaces") + _unread_imports(dns),
@@ -162,8 +178,10 @@ def judge_zone_names(plan: Plan, dns: Dns) -> Verdict:
 
 def judge_forward_persistence(plan: Plan, dns: Dns) -> Verdict:
     """Verify that no controller reverts the ConfigMap that forwards remote zones (NET-DNS-016)."""
+    if plan.uses_clusterset:
+        return _NO_FORWARDING
     reconciled = {(region, rule.zone): reconciler for region, rule, reconciler in _reconciled_forwards(plan, dns)}
-    forwards = [(region.name, rule) for region, _, rule in _planned_forwards(plan, dns)]
+    forwards = [(region.name, rule) for region, _, rule in planned_forwards(plan, dns)]
     return conclude(
         expected="remote zones are forwarded in a ConfigMap that neither k3s nor the add-on manager overwrites",
         examined=len(forwards),
@@ -178,7 +196,7 @@ def judge_forward_persistence(plan: Plan, dns: Dns) -> Verdict:
             for region, rule in forwards
             if (region, rule.zone) in reconciled
         ],
-        gaps=_config_gaps(plan, dns),
+        gaps=_config_gaps(plan, dns) + _unread_imports(dns),
     )
 
 
@@ -186,11 +204,11 @@ def judge_servers(plan: Plan, dns: Dns) -> Verdict:
     """Verify that the Corefile is valid and that the DNS servers are Ready and accept it (NET-DNS-004)."""
     violations: list[Finding] = []
     warnings: list[str] = []
-    for region, corefile in _corefiles(dns).items():
+    for region, corefile in all_corefiles(dns):
         for problem in corefile.problems:
             if problem.fatal:
-                subject, cause = f"cluster {region}: {problem.position}", "CoreDNS cannot start with this Corefile"
-                violations.append(Finding(subject, "a configuration that CoreDNS accepts", problem.text, cause))
+                subject, cause = f"cluster {region}: {problem.position}", "the server cannot load this configuration"
+                violations.append(Finding(subject, "a configuration that the server accepts", problem.text, cause))
             else:
                 warnings.append(f"cluster {region}: {problem}")
     zones_at_risk: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
@@ -204,7 +222,7 @@ def judge_servers(plan: Plan, dns: Dns) -> Verdict:
     served = {server.region for server in dns.servers}
     unobserved = {gap.region for gap in dns.gaps if gap.concerns("servers")}
     violations += [
-        Finding(f"cluster {region.name}", "pods with the label k8s-app=kube-dns", "no DNS pods")
+        Finding(f"cluster {region.name}", "pods behind the DNS Service", "no DNS pods")
         for region in plan.regions
         if region.name not in served | unobserved
     ]
@@ -229,11 +247,13 @@ def judge_servers(plan: Plan, dns: Dns) -> Verdict:
 
 def judge_upstreams(plan: Plan, dns: Dns) -> Verdict:
     """Verify that every upstream is a current DNS address of the remote cluster and responds (NET-DNS-005)."""
+    if plan.uses_clusterset:
+        return _NO_FORWARDING
     violations: list[Finding] = []
     gaps: list[Finding] = []
     examined = 0
     direct = _direct_responses(dns)
-    for region, other, rule in _planned_forwards(plan, dns):
+    for region, other, rule in planned_forwards(plan, dns):
         subject = f"cluster {region.name}: zone {rule.zone} ({rule.forward.position})"
         usable = {(frontend.address, frontend.port) for frontend in _frontends(plan, dns, other.name)}
         if not usable:
@@ -264,23 +284,24 @@ def judge_upstreams(plan: Plan, dns: Dns) -> Verdict:
                 )
             elif not responses:
                 gaps.append(Finding(f"{subject} to {upstream_address}", "a direct query", "not queried"))
-        non_ipv4 = [upstream.text for upstream in rule.forward.upstreams if upstream.address is None]
-        violations += [Finding(subject, f"addresses of {other.name}", f"also forwarded to {text}") for text in non_ipv4]
+        gaps += _unsupported_upstreams(subject, rule.forward)
+        files = [upstream.file for upstream in rule.forward.upstreams if upstream.file]
+        violations += [Finding(subject, f"addresses of {other.name}", f"also forwarded to {text}") for text in files]
     return conclude(
         expected="every upstream is a current DNS address of the remote cluster and responds",
         examined=examined,
         what="upstreams",
         violations=violations,
-        gaps=[*gaps, *_config_gaps(plan, dns, "responses", "frontends")],
+        gaps=[*gaps, *_config_gaps(plan, dns, "responses", "frontends"), *_unread_imports(dns)],
     )
 
 
 def judge_dns_redundancy(plan: Plan, dns: Dns) -> Verdict:
     """Verify that neither the upstreams nor the DNS servers depend on a single node (NET-DNS-014)."""
-    gaps = _config_gaps(plan, dns, "frontends", "servers")
+    gaps = _config_gaps(plan, dns, "frontends", "servers") + _unread_imports(dns)
     violations: list[Finding] = []
     examined = 0
-    for region, other, rule in _planned_forwards(plan, dns):
+    for region, other, rule in planned_forwards(plan, dns):
         frontends = _frontends(plan, dns, other.name)
         virtual_ips = {frontend.address for frontend in frontends if frontend.internal or frontend.balancer}
         nodes = {frontend.address for frontend in frontends} - virtual_ips
@@ -292,6 +313,9 @@ def judge_dns_redundancy(plan: Plan, dns: Dns) -> Verdict:
         if upstreams & virtual_ips or len(upstreams & nodes) >= MIN_DNS_NODES:
             continue
         if any(_may_be_load_balancer(dns, other.name, address) for address in upstreams):
+            continue
+        if unsupported := _unsupported_upstreams(f"cluster {region.name}: zone {rule.zone}", rule.forward):
+            gaps += unsupported
             continue
         violations.append(
             Finding(
@@ -317,8 +341,8 @@ def judge_dns_redundancy(plan: Plan, dns: Dns) -> Verdict:
             )
     return conclude(
         expected=f"the upstreams of every zone and every cluster's DNS servers span at least {MIN_DNS_NODES} nodes",
-        examined=examined,
-        what="forwarded zones",
+        examined=len(dns.servers) if plan.uses_clusterset else examined,
+        what="DNS servers" if plan.uses_clusterset else "forwarded zones",
         violations=violations,
         gaps=gaps,
     )
@@ -326,18 +350,18 @@ def judge_dns_redundancy(plan: Plan, dns: Dns) -> Verdict:
 
 def judge_cache_ttls(plan: Plan, dns: Dns) -> Verdict:
     """Verify that cached records expire within the DNS change budget (NET-DNS-011)."""
-    corefiles, limit = _corefiles(dns), plan.budgets.dns_change.total_seconds()
+    if plan.uses_clusterset:
+        return _NO_FORWARDING
+    corefiles, limit = server_corefiles(dns), plan.budgets.dns_change.total_seconds()
     violations: list[Finding] = []
     totals: list[int] = []
-    for region, other, rule in _planned_forwards(plan, dns):
+    for region, other, rule in planned_forwards(plan, dns):
         if other.name not in corefiles:
             continue
-        name = f"name.{rule.zone}"
-        remote, local = trace_query(corefiles[other.name], name), trace_query(corefiles[region.name], name)
+        name = rule.hops[-1].name
         ttl = kubernetes_ttl(corefiles[other.name], name)
-        remote_s = max_cache_seconds(remote.block, ttl, name) if remote.block else 0
-        # A cached record is served with its remaining TTL, so the local cache adds only its minimum TTL.
-        local_s = max_cache_seconds(local.block, 0 if remote_s else ttl, name) if local.block else 0
+        remote_s, *local = _cache_lifetimes((trace_query(corefiles[other.name], name), *reversed(rule.hops)), ttl)
+        local_s = sum(local)
         totals.append(remote_s + local_s)
         if remote_s + local_s > limit:
             violations.append(
@@ -354,8 +378,18 @@ def judge_cache_ttls(plan: Plan, dns: Dns) -> Verdict:
         measured=f"cached for at most {max(totals, default=0)} s, budget {limit:g} s",
         what="forwarded zones",
         violations=violations,
-        gaps=_config_gaps(plan, dns),
+        gaps=_config_gaps(plan, dns) + _unread_imports(dns),
     )
+
+
+def _cache_lifetimes(hops: Sequence[QueryHandling], ttl: int) -> Iterator[int]:
+    """Yield the seconds that each server adds to a record's lifetime, from the authoritative one to the client."""
+    for hop in hops:
+        ttl = ttl if hop.ttl is None else hop.ttl
+        seconds = max_cache_seconds(hop.block, ttl, hop.query) if hop.block else 0
+        yield seconds
+        # A cached record is served with its remaining TTL, so the next cache adds only its minimum TTL.
+        ttl = 0 if seconds else ttl
 
 
 def describe_dns_response(response: DnsResponse) -> str:
@@ -363,19 +397,10 @@ def describe_dns_response(response: DnsResponse) -> str:
     if response.outcome is not ProbeOutcome.OPEN:
         reason = f"{response.outcome.value}: {response.detail}" if response.detail else response.outcome.value
         return f"no response ({reason})"
+    if response.detail and not response.addresses:
+        return f"{response.code} ({response.detail})"
     addresses = f" {format_list(sorted(set(response.addresses)))}" if response.addresses else ""
     return f"{response.code}{addresses or (' without an address' if response.code == 'NOERROR' else '')}"
-
-
-@cached_on_facts
-def _corefiles(dns: Dns) -> dict[str, Corefile]:
-    return {
-        config.region: load_corefile(
-            config.files,
-            sorted({parse_version(server.version) for server in dns.servers if server.region == config.region}),
-        )
-        for config in dns.configurations
-    }
 
 
 def _config_gaps(plan: Plan, dns: Dns, *parts: str) -> list[Finding]:
@@ -392,37 +417,38 @@ def _config_gaps(plan: Plan, dns: Dns, *parts: str) -> list[Finding]:
 
 def _unread_imports(dns: Dns) -> list[Finding]:
     return [
-        Finding(f"cluster {region}: {position}", "the imported files to be read", "import outside the known ConfigMaps")
-        for region, corefile in _corefiles(dns).items()
+        Finding(
+            f"cluster {region}: {position}",
+            "to be evaluated",
+            "import outside the known ConfigMaps, or unsupported rewrite rule",
+        )
+        for region, corefile in all_corefiles(dns)
         for position in corefile.unread
     ]
 
 
-def _cluster_zone_forwards(corefile: Corefile) -> dict[str, ZoneForward]:
-    """Map each forwarded zone in the cluster domain to its first forward."""
-    forwards: dict[str, ZoneForward] = {}
-    for forward in zone_forwards(corefile):
-        if in_zone(forward.zone, CLUSTER_DOMAIN):
-            forwards.setdefault(forward.zone, forward)
-    return forwards
+def _cluster_zone_forwards(plan: Plan, dns: Dns) -> list[tuple[str, ZoneForward]]:
+    """Return (region, first forward) for each zone in a cluster domain that a region's servers or caches forward."""
+    forwards: dict[tuple[str, str], ZoneForward] = {}
+    for region, corefile in all_corefiles(dns):
+        is_cache = corefile is not server_corefiles(dns).get(region)
+        for rule in zone_forwards(corefile):
+            if cluster_domain_of(plan, rule.zone) and not (is_cache and stays_in_cluster(dns, region, rule.forward)):
+                forwards.setdefault((region, rule.zone), rule)
+    return [(region, rule) for (region, _), rule in forwards.items()]
 
 
-def _planned_forwards(plan: Plan, dns: Dns) -> Iterator[tuple[RegionPlan, RegionPlan, ZoneForward]]:
-    """Yield (forwarding region, zone owner, forward) for each planned forward that is configured."""
-    zones = {region: _cluster_zone_forwards(corefile) for region, corefile in _corefiles(dns).items()}
-    for region, other in plan.ordered_pairs():
-        if rule := zones.get(region.name, {}).get(zone_of(plan, other.name)):
-            yield region, other, rule
-
-
-def _reconciled_forwards(plan: Plan, dns: Dns) -> Iterator[tuple[str, ZoneForward, str]]:
+def _reconciled_forwards(plan: Plan, dns: Dns) -> Iterator[tuple[str, RemoteForward, str]]:
     """Yield (region, forward, controller) for each forward in a ConfigMap that a controller overwrites."""
     reconcilers = {
-        config.region: {"coredns": config.reconciler, "coredns-custom": config.custom_reconciler}
-        for config in dns.configurations
+        (config.region, file): config.reconciler
+        if dirname(file) == dirname(config.files[0][0])
+        else config.custom_reconciler
+        for config in (*dns.caches, *dns.configurations)
+        for file, _ in config.files
     }
-    for region, _, rule in _planned_forwards(plan, dns):
-        if reconciler := reconcilers[region.name].get(rule.forward.position.file.partition("/")[0]):
+    for region, _, rule in planned_forwards(plan, dns):
+        if reconciler := reconcilers.get((region.name, rule.forward.position.file)):
             yield region.name, rule, reconciler
 
 
@@ -435,6 +461,14 @@ def _describe_handling(match: QueryHandling) -> str:
     if match.authority:
         return f"the {match.authority.name} plugin of server block {match.zone!r} serves the zone locally"
     return "queries are refused" if match.zone is None else f"no plugin of server block {match.zone!r} serves the zone"
+
+
+def _unsupported_upstreams(subject: str, forward: Forward) -> list[Finding]:
+    return [
+        Finding(subject, "an IPv4 upstream", f"{each.text}: IPv6, hostnames and variables are not supported")
+        for each in forward.upstreams
+        if not (each.address or each.file)
+    ]
 
 
 def _format_upstreams(forward: Forward) -> str:

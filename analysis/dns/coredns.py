@@ -12,6 +12,7 @@ from ipaddress import AddressValueError, IPv4Address, IPv6Address
 
 from analysis.core.cidr import parse_ipv4
 from analysis.dns.coredns_plugins import LATEST, Version, setup_problems
+from analysis.dns.rewrite import parse_rewrite, rewrite_query
 from analysis.parsers.corefile import (
     PORTS,
     Corefile,
@@ -96,26 +97,40 @@ class QueryHandling:
         block: the server block of that zone.
         authority: the last authoritative plugin that is consulted (`template`, `hosts`, `kubernetes`, `file`).
         forward: the `forward` that the query can reach, if any.
+        query: the name as received, which `cache` sees.
+        name: the name after `rewrite`.
+        ttl: the TTL in seconds, if `rewrite` sets one.
     """
 
     zone: str | None
     block: ServerBlock | None = None
     authority: Directive | None = None
     forward: Forward | None = None
+    query: str = ""
+    name: str = ""
+    ttl: int | None = None
 
 
-def load_corefile(files: Sequence[tuple[str, str]], versions: Sequence[Version] = ()) -> Corefile:
+def load_corefile(
+    files: Sequence[tuple[str, str]], versions: Sequence[Version] = (), mounts: Sequence[tuple[str, str]] = ()
+) -> Corefile:
     """Parse a Corefile and validate its directives as CoreDNS does at start-up.
 
     Args:
         files: (name, text) pairs, as for `parse_corefile`.
         versions: the releases that must all accept it; by default the latest known.
+        mounts: as for `parse_corefile`.
     """
-    corefile = parse_corefile(files)
+    corefile = parse_corefile(files, mounts)
     # After a syntax error, lines may have landed in the wrong block.
     blocks = () if corefile.errors else corefile.blocks
     rejected = (each for version in versions or [LATEST] for block in blocks for each in setup_problems(block, version))
-    return replace(corefile, problems=(*corefile.problems, *dict.fromkeys(rejected), *validate_forwards(corefile)))
+    unmodeled = (line.position for block in blocks for line in block.all("rewrite") if not parse_rewrite(line))
+    return replace(
+        corefile,
+        unread=(*corefile.unread, *unmodeled),
+        problems=(*corefile.problems, *dict.fromkeys(rejected), *validate_forwards(corefile)),
+    )
 
 
 def forwards_of(block: ServerBlock) -> tuple[Forward, ...]:
@@ -144,14 +159,21 @@ def trace_query(corefile: Corefile, name: str) -> QueryHandling:
     if not served:
         return QueryHandling(None)
     zone, block = max(served, key=lambda item: 0 if item[0] == "." else item[0].count(".") + 1)
+    query, (name, ttl) = name, rewrite_query(block, name)  # the new name stays in the same server block
     authority = None
     for authority in (
         line for kind in _AUTHORITATIVE_PLUGINS for line in block.all(kind) if serves_name(line, block, name)
     ):
         if not falls_through(authority, name):
-            return QueryHandling(zone, block, authority)
+            return QueryHandling(zone, block, authority, None, query, name, ttl)
     return QueryHandling(
-        zone, block, authority, next((item for item in forwards_of(block) if item.matches(name)), None)
+        zone,
+        block,
+        authority,
+        next((item for item in forwards_of(block) if item.matches(name)), None),
+        query,
+        name,
+        ttl,
     )
 
 
@@ -224,7 +246,8 @@ def _is_cached(cache: Directive, name: str) -> bool:
 
 def kubernetes_ttl(corefile: Corefile, name: str) -> int:
     """Return the TTL in seconds that the kubernetes plugin sets on records for the name."""
-    block = trace_query(corefile, name).block
+    handling = trace_query(corefile, name)
+    block, name = handling.block, handling.name
     plugin = next((line for line in block.all("kubernetes") if serves_name(line, block, name)), None) if block else None
     line = plugin.option("ttl") if plugin else None
     return int(line.arguments[0]) if line and line.arguments and line.arguments[0].isdigit() else KUBERNETES_TTL_S

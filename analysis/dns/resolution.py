@@ -8,13 +8,17 @@ from datetime import timedelta
 from ipaddress import IPv4Address
 
 from analysis.core.formatting import format_list, pluralize
-from analysis.core.plan import Plan
-from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.dns.config import DEFINITIVE_RCODES, SERVICE_DOMAIN, describe_dns_response, namespace_of, zone_of
+from analysis.core.plan import CLUSTER_DOMAIN, Plan
+from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
+from analysis.dns.config import DEFINITIVE_RCODES, describe_dns_response, zone_of
+from analysis.dns.forwarding import trace_from_pod
+from analysis.dns.zones import headless_name
 from analysis.facts import DatabasePodDns, Dns, DnsResponse, ProbeOutcome, ProbeProtocol, QueryPurpose, Underlay
 from analysis.facts.findings import gap_findings
 from analysis.formation.members import database_of
 from analysis.underlay.nodes import confirmed_public_addresses
+
+SERVICE_DOMAIN = f"svc.{CLUSTER_DOMAIN}"
 
 DATABASE_NAMES = (
     QueryPurpose.DATABASE_POD,
@@ -29,7 +33,7 @@ Deviation = tuple[str, str, str, str]
 
 def judge_pod_records(plan: Plan, dns: Dns) -> Verdict:
     """Verify that every database pod's name resolves to its current IP in every cluster (NET-DNS-006)."""
-    pods = {(member.region, f"{member.pod}.{_headless_fqdn(plan, member.region)}"): member for member in dns.members}
+    pods = {(member.region, _pod_fqdn(plan, member)): member for member in dns.members}
     deviations: list[Deviation] = []
     examined = 0
     for response in _record_responses(dns, QueryPurpose.DATABASE_POD):
@@ -77,14 +81,17 @@ def judge_service_records(plan: Plan, dns: Dns) -> Verdict:
     for member in dns.members:
         if member.address:
             pod_ips[member.region].add(member.address)
-            hosts[member.region].add(_pod_fqdn(plan, member))
+            hosts[member.region].add(_local_fqdn(plan, member))
     replicas = database_of(plan).replicas
     services = {(service.region, service.name): service for service in dns.services}
     deviations: list[Deviation] = []
     examined = 0
     for response in _record_responses(dns, QueryPurpose.DATABASE_MEMBERS):
         examined += 1
-        if set(response.addresses) != pod_ips[response.region] or len(set(response.addresses)) != replicas:
+        listed = set(response.addresses)
+        for other in plan.others(response.region) if plan.uses_clusterset else ():
+            listed -= pod_ips[other.name] if headless_name(plan, other.name) == response.name else set()
+        if listed != pod_ips[response.region] or len(listed) != replicas:
             expected = f"the addresses of {pluralize(replicas, 'pod')}: {format_list(sorted(pod_ips[response.region]))}"
             deviations.append(
                 (
@@ -130,7 +137,7 @@ def judge_service_records(plan: Plan, dns: Dns) -> Verdict:
                     "a Service for SQL clients",
                     f"Service {database_of(plan).public_service} not found",
                 )
-                for region in sorted(absent & {config.region for config in dns.configurations})
+                for region in sorted(absent)
             ),
         ],
         gaps=[
@@ -146,10 +153,7 @@ def judge_service_records(plan: Plan, dns: Dns) -> Verdict:
 
 def judge_short_names(plan: Plan, dns: Dns) -> Verdict:
     """Verify that the short names of the join list resolve inside database pods (NET-DNS-007)."""
-    addresses = {
-        f"{member.pod}.{database_of(plan).service}.{namespace_of(plan, member.region)}": member.address
-        for member in dns.members
-    }
+    addresses = {database_of(plan).join_name(member.region, member.pod): member.address for member in dns.members}
     violations: list[Finding] = []
     examined = 0
     warnings: list[str] = []
@@ -161,12 +165,15 @@ def judge_short_names(plan: Plan, dns: Dns) -> Verdict:
             if address is None or address != addresses.get(name)
         ]
         subject = f"pod {member.namespace}/{member.pod} of {member.region}"
+        searched = [name for name, _ in member.short_names if ".svc." not in name]
         if mismatches:
-            cause = None if SERVICE_DOMAIN in member.search else f"its search list lacks {SERVICE_DOMAIN}"
+            cause = (
+                None if SERVICE_DOMAIN in member.search or not searched else f"its search list lacks {SERVICE_DOMAIN}"
+            )
             expected = "the short names of the join list to resolve to their pod IPs"
             violations.append(Finding(subject, expected, format_list(mismatches), cause if member.search else None))
-        dots = min((name.count(".") for name, _ in member.short_names), default=0)
-        if member.ndots is not None and member.short_names and member.ndots <= dots:
+        dots = min((name.count(".") for name in searched), default=0)
+        if member.ndots is not None and searched and member.ndots <= dots:
             warnings.append(
                 f"{subject}: with ndots:{member.ndots}, short names go to the external resolver as absolute names "
                 "before the search list is tried"
@@ -205,11 +212,7 @@ def judge_not_ready_addresses(plan: Plan, dns: Dns) -> Verdict:
         for each in services
         if not (each.headless and each.publish_not_ready)
     ]
-    not_ready = {
-        f"{member.pod}.{_headless_fqdn(plan, member.region)}": member
-        for member in dns.members
-        if not member.ready and member.address
-    }
+    not_ready = {_pod_fqdn(plan, member): member for member in dns.members if not member.ready and member.address}
     for response in _local_responses(dns, QueryPurpose.DATABASE_POD, ProbeProtocol.UDP):
         member = not_ready.get(response.name)
         if member and response.code == "NXDOMAIN":
@@ -329,6 +332,7 @@ def judge_dns_over_tcp(plan: Plan, dns: Dns) -> Verdict:
         gaps=[
             *gap_findings(dns.gaps, "responses"),
             *_missing_queries(plan, dns, QueryPurpose.ABSENT, protocol=ProbeProtocol.TCP),
+            *_failed_queries(dns, QueryPurpose.ABSENT, *DATABASE_NAMES, protocol=ProbeProtocol.TCP),
         ],
         cause=f"{services} publishes UDP only" if services else None,
     )
@@ -336,7 +340,10 @@ def judge_dns_over_tcp(plan: Plan, dns: Dns) -> Verdict:
 
 def judge_dns_exposure(dns: Dns, underlay: Underlay) -> Verdict:
     """Verify that cluster DNS does not respond to queries from the internet (NET-DNS-017)."""
-    reached = confirmed_public_addresses(underlay)
+    # For a load balancer, the control is a direct query from another cluster.
+    balancers = {frontend.address for frontend in dns.frontends if frontend.balancer}
+    responding = {str(each.server) for each in dns.responses if each.code and each.server in balancers}
+    reached = {*confirmed_public_addresses(underlay), *responding}
     exposed: defaultdict[tuple[str, int], list[IPv4Address]] = defaultdict(list)
     for region, address, port, outcome in dns.outside:
         if outcome is ProbeOutcome.OPEN:
@@ -361,7 +368,7 @@ def judge_dns_exposure(dns: Dns, underlay: Underlay) -> Verdict:
             for (region, port), addresses in exposed.items()
         ],
         gaps=[
-            *gap_findings(dns.gaps, "outside"),
+            *gap_findings(dns.gaps, "outside", "frontends"),
             *(
                 Finding(
                     f"{region} ({address})",
@@ -376,11 +383,17 @@ def judge_dns_exposure(dns: Dns, underlay: Underlay) -> Verdict:
 
 def judge_private_names(plan: Plan, dns: Dns) -> Verdict:
     """Verify that names in a remote cluster's kube-system namespace do not resolve (NET-DNS-018)."""
+    expected = "names in kube-system of a remote cluster do not resolve"
+    if len({region.cluster_domain for region in plan.regions}) == len(plan.regions):
+        return not_applicable(expected, "every region has its own cluster domain, which may be forwarded as a whole")
     violations: list[Finding] = []
     gaps: list[Finding] = []
+    hashed = {server.region for server in dns.servers if server.kube_dns}
     examined = 0
     for response in _local_responses(dns, QueryPurpose.PRIVATE, ProbeProtocol.UDP):
         subject = f"{response.name} of {response.region}, queried from {response.source.region}"
+        # kube-dns names endpoints by a hash, so its NXDOMAIN proves nothing and the configuration decides.
+        hops = trace_from_pod(dns, response.source.region, response.name)
         if response.addresses:
             violations.append(
                 Finding(
@@ -390,12 +403,18 @@ def judge_private_names(plan: Plan, dns: Dns) -> Verdict:
                     "a forwarded zone is too broad",
                 )
             )
-        elif response.code in ("NXDOMAIN", "NOERROR"):
+        elif response.region in hashed and not hops:
+            gaps.append(
+                Finding(subject, "the DNS configuration to be observed", "kube-dns has no such record to query")
+            )
+        elif response.region in hashed and (forward := hops[-1].forward) and not hops[-1].authority:
+            violations.append(Finding(subject, "not to be forwarded", f"forwarded at {forward.position}"))
+        elif response.code in DEFINITIVE_RCODES:
             examined += 1
         else:
             gaps.append(Finding(subject, "NXDOMAIN: kube-system is not shared", describe_dns_response(response)))
     return conclude(
-        expected="names in kube-system of a remote cluster do not resolve",
+        expected=expected,
         examined=examined,
         what="responses for remote kube-system names",
         violations=violations,
@@ -408,10 +427,12 @@ def judge_pod_fqdns(plan: Plan, dns: Dns) -> Verdict:
     violations: list[Finding] = []
     gaps = gap_findings(dns.gaps, "members")
     for member in dns.members:
-        subject, planned = f"pod {member.namespace}/{member.pod} of {member.region}", _pod_fqdn(plan, member)
+        subject, planned = f"pod {member.namespace}/{member.pod} of {member.region}", _local_fqdn(plan, member)
+        # The kubelet keeps its default domain if the planned one is an alias.
+        aliased = planned.removesuffix(plan.region(member.region).cluster_domain) + CLUSTER_DOMAIN
         if not member.full_name:
             gaps.append(Finding(subject, f"`hostname -f` to print {planned}", "no output from `hostname -f`"))
-        elif member.full_name != planned:
+        elif member.full_name not in (planned, aliased):
             cause = "the pod's hostname or subdomain is not set, or the headless Service has a different name"
             violations.append(Finding(subject, f"`hostname -f` to print {planned}", member.full_name, cause))
     return conclude(
@@ -429,12 +450,13 @@ def _listing_gaps(dns: Dns) -> list[Finding]:
     return gap_findings((gap for gap in dns.gaps if gap.region not in observed), "services")
 
 
-def _headless_fqdn(plan: Plan, region: str) -> str:
-    return f"{database_of(plan).service}.{zone_of(plan, region)}"
-
-
 def _pod_fqdn(plan: Plan, member: DatabasePodDns) -> str:
-    return f"{member.pod}.{_headless_fqdn(plan, member.region)}"
+    return database_of(plan).pod_fqdn(member.region, member.pod)
+
+
+def _local_fqdn(plan: Plan, member: DatabasePodDns) -> str:
+    """Return the name in the pod's cluster domain, which differs from `_pod_fqdn` only in a ClusterSet."""
+    return f"{member.pod}.{database_of(plan).service}.{zone_of(plan, member.region)}"
 
 
 def _first_label(name: str) -> str:
@@ -477,7 +499,11 @@ def _missing_queries(
     reported = {gap.region for gap in dns.gaps if gap.concerns("responses")}
     pairs = {(response.source.region, response.region) for response in _local_responses(dns, purpose, protocol)}
     if remote:
-        expected = [(a.name, b.name) for a, b in plan.ordered_pairs()]
+        expected = [
+            (a.name, b.name)
+            for a, b in plan.ordered_pairs()
+            if purpose is not QueryPurpose.PRIVATE or a.cluster_domain == b.cluster_domain
+        ]
     else:
         expected = [(region.name, "") for region in plan.regions]
         pairs = {(source, "") for source, _ in pairs}
@@ -488,8 +514,8 @@ def _missing_queries(
     ]
 
 
-def _failed_queries(dns: Dns, *purposes: QueryPurpose) -> list[Finding]:
-    """Return a gap for each UDP query that ended in a probe error."""
+def _failed_queries(dns: Dns, *purposes: QueryPurpose, protocol: ProbeProtocol = ProbeProtocol.UDP) -> list[Finding]:
+    """Return a gap for each query that ended in a probe error."""
     return [
         Finding(
             f"{response.name}, queried from {response.source.region}",
@@ -498,7 +524,7 @@ def _failed_queries(dns: Dns, *purposes: QueryPurpose) -> list[Finding]:
         )
         for response in dns.responses
         if response.purpose in purposes
-        and (response.protocol, response.outcome) == (ProbeProtocol.UDP, ProbeOutcome.INCONCLUSIVE)
+        and (response.protocol, response.outcome) == (protocol, ProbeOutcome.INCONCLUSIVE)
     ]
 
 

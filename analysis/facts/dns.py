@@ -12,18 +12,22 @@ from analysis.facts.reachability import ProbeEndpoint, ProbeOutcome, ProbeProtoc
 
 @dataclass(frozen=True)
 class DnsConfiguration:
-    """The CoreDNS configuration files of a cluster.
+    """The configuration files of a cluster's DNS servers or of its NodeLocal DNSCache.
 
     Attributes:
-        files: ("CONFIGMAP/KEY", text) pairs, starting with "coredns/Corefile".
-        reconciler: the controller that reverts edits of ConfigMap `coredns` ("k3s"), or "".
-        custom_reconciler: the same for ConfigMap `coredns-custom`.
+        files: ("CONFIGMAP/KEY", text) pairs, starting with the Corefile if there is one.
+        reconciler: the controller that reverts edits of the first file's ConfigMap ("k3s"), or "".
+        custom_reconciler: the same for the other ConfigMaps, such as `coredns-custom`.
+        mounts: (path in the container, "CONFIGMAP/KEY" or "" for a directory), starting with the Corefile.
+        kube_dns_domain: the cluster domain if the server is kube-dns, "" for CoreDNS.
     """
 
     region: str
     files: tuple[tuple[str, str], ...]
     reconciler: str = ""
     custom_reconciler: str = ""
+    mounts: tuple[tuple[str, str], ...] = ()
+    kube_dns_domain: str = ""
 
 
 @dataclass(frozen=True)
@@ -33,6 +37,7 @@ class DnsServer:
     Attributes:
         errors: log lines that report a rejected configuration or a forwarding loop.
         version: the tag of its CoreDNS image, "" if unknown.
+        kube_dns: it runs kube-dns instead of CoreDNS.
     """
 
     region: str
@@ -43,6 +48,7 @@ class DnsServer:
     restarts: int = 0
     errors: tuple[str, ...] = ()
     version: str = ""
+    kube_dns: bool = False
 
 
 @dataclass(frozen=True)
@@ -187,5 +193,8 @@ class Dns:
 
     outside: tuple[tuple[str, IPv4Address, int, ProbeOutcome], ...] = ()
     """(region, public address, port, outcome) of each query from the internet."""
+
+    caches: tuple[DnsConfiguration, ...] = ()
+    """The configuration of NodeLocal DNSCache in the regions that run it."""
 
     gaps: tuple[Gap, ...] = ()

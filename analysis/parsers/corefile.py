@@ -6,6 +6,7 @@ The grammar is that of the Caddyfile. Unlike CoreDNS, the parser recovers from e
 
 from __future__ import annotations
 
+import posixpath
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -154,7 +155,7 @@ class Corefile:
     """A parsed Corefile with imports resolved, and its problems.
 
     Attributes:
-        unread: the imports that could not be resolved. If there are any, `blocks` may be incomplete.
+        unread: the imports that could not be resolved and the rules that are not modeled.
     """
 
     blocks: tuple[ServerBlock, ...]
@@ -167,18 +168,19 @@ class Corefile:
         return tuple(problem for problem in self.problems if problem.fatal)
 
 
-def parse_corefile(files: Sequence[tuple[str, str]]) -> Corefile:
+def parse_corefile(files: Sequence[tuple[str, str]], mounts: Sequence[tuple[str, str]] = ()) -> Corefile:
     """Parse a Corefile. Syntax errors are returned in `problems`, never raised.
 
     Environment variables ({$NAME}) are not expanded.
 
     Args:
-        files: ("CONFIGMAP/KEY", text) pairs: the Corefile, then the files that it may import. The import directory
+        files: ("CONFIGMAP/KEY", text) pairs: the Corefile, then the files that it may import.
+        mounts: (path, file name or "" for a directory), starting with the Corefile. By default, the import directory
             `custom` maps to ConfigMap `coredns-custom`.
     """
     if not files:
         return Corefile(())
-    return _Parser(files).corefile()
+    return _Parser(files, mounts).corefile()
 
 
 def tokenize(file: str, text: str, problems: list[CorefileProblem]) -> Iterator[Token]:
@@ -208,6 +210,7 @@ class _Parser:
     """A recursive descent parser with error recovery."""
 
     files: Sequence[tuple[str, str]]
+    mounts: Sequence[tuple[str, str]]
     problems: list[CorefileProblem] = field(default_factory=list)
     snippets: dict[str, list[Token]] = field(default_factory=dict)
     imports: int = 0
@@ -453,17 +456,31 @@ class _Parser:
         self._tokens[start : self._next] = words
         self._next = start
 
-    def _files(self, pattern: str, position: Position) -> list[tuple[str, str]]:
+    def _glob(self, pattern: str) -> list[tuple[str, str]] | None:
+        """Return the files that match an import, or None if its directory is unknown."""
+        if pattern.startswith("{"):
+            return None
+        if self.mounts:
+            path = posixpath.normpath(posixpath.join(posixpath.dirname(self.mounts[0][0]), pattern))
+            folder, texts = posixpath.dirname(path), dict(self.files[1:])
+            siblings = sorted(
+                (at, file) for at, file in self.mounts if file in texts and posixpath.dirname(at) == folder
+            )
+            matches = [(file, texts[file]) for at, file in siblings if fnmatchcase(at, path)]
+            return matches if matches or (folder, "") in self.mounts else None
         folder, _, name = pattern.rpartition("/")
-        if folder.rpartition("/")[2] == CUSTOM_DIR:
-            config_map = "coredns-custom"
-        elif folder in CONFIG_DIRS and not pattern.startswith("{"):
-            config_map = "coredns"
-        else:
+        custom = folder.rpartition("/")[2] == CUSTOM_DIR
+        if not custom and folder not in CONFIG_DIRS:
+            return None
+        config_map = "coredns-custom" if custom else "coredns"
+        return sorted(file for file in self.files[1:] if fnmatchcase(file[0], f"{config_map}/{name}"))
+
+    def _files(self, pattern: str, position: Position) -> list[tuple[str, str]]:
+        name, matches = posixpath.basename(pattern), self._glob(pattern)
+        if matches is None:
             self._warn(position, f"import {pattern!r} was not read: it is outside the known ConfigMaps")
             self.unread.append(position)
             return []
-        matches = sorted(file for file in self.files[1:] if fnmatchcase(file[0], f"{config_map}/{name}"))
         if name.count("*") > 1:
             self._fail(position, f"{pattern!r} has more than one wildcard")
         elif fnmatchcase(_KUBELET_DATA_DIR, name):

@@ -86,6 +86,7 @@ class KubeadmContainer(LabContainer):
             hosts=tuple(nodes.ssh_host(self._folder, node) for node in region.nodes),
             pod_cidr=region.plan.pod_cidr,
             service_cidr=region.plan.service_cidr,
+            cluster_domain=region.plan.cluster_domain,
             version=rootfs.KUBERNETES,
             node_prefix=region.plan.block_size,
             native_routing=self._settings.until == InstallStage.WORKLOADS,

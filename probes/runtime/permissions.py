@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from itertools import product
 
 from analysis.core.fleet import Capability, Fleet
-from analysis.core.plan import Cni
+from analysis.core.plan import Cni, DnsPlan
 from analysis.formation.members import database_of
 
 CALICO_GROUPS = ("crd.projectcalico.org", "projectcalico.org")
@@ -95,10 +95,6 @@ POD_SELECTING = (
 )
 """API group and resource of the kinds that send traffic to, adopt or count the pods that they select."""
 
-DNS_NAMESPACE = "kube-system"
-COREDNS_CONFIG = "coredns"
-COREDNS_CUSTOM = "coredns-custom"
-COREDNS_DEPLOYMENT = "coredns"
 TIMER_ACCOUNT = "outage-timer"
 
 
@@ -159,7 +155,7 @@ def roles(
     database = database_of(fleet.plan).namespace(region)
     needed = [
         FeatureRole("verifier", cluster_rules(cni)),
-        FeatureRole("dns-reader", dns_rules()),
+        FeatureRole("dns-reader", dns_rules(fleet.plan.dns), required=False),
         FeatureRole("prober", probe_rules(fleet.probe_namespace)),
         FeatureRole("agent-reader", agent_rules(cni, cni_namespace)),
         *_policy_roles(fleet, dry_run=policy_dry_run),
@@ -192,7 +188,7 @@ def _policy_roles(fleet: Fleet, *, dry_run: bool) -> Iterator[FeatureRole]:
 
 
 def _disruption_roles(fleet: Fleet, cni_namespace: str, database: str) -> Iterator[FeatureRole]:
-    rules = disruption_rules(fleet.plan.cni, cni_namespace) + dns_disruption_rules()
+    rules = disruption_rules(fleet.plan.cni, cni_namespace) + dns_disruption_rules(fleet.plan.dns)
     if Capability.DATABASE_PODS in fleet.capabilities:
         rules += database_disruption_rules(database)
     yield FeatureRole("disruptor", rules)
@@ -238,22 +234,22 @@ _CNI_READ_RULES = {
 }
 
 
-def dns_rules() -> tuple[RbacRule, ...]:
+def dns_rules(dns: DnsPlan) -> tuple[RbacRule, ...]:
     """Return the permissions to read the CoreDNS configuration and logs."""
     purpose = "to read how CoreDNS forwards queries for other clusters"
     return (
-        *(RbacRule("get", "", "configmaps", DNS_NAMESPACE, purpose, name) for name in (COREDNS_CONFIG, COREDNS_CUSTOM)),
-        RbacRule("get", "", "pods/log", DNS_NAMESPACE, "to detect CoreDNS configuration errors"),
+        *(RbacRule("get", "", "configmaps", dns.namespace, purpose, name) for name in dns.config_maps),
+        RbacRule("get", "", "pods/log", dns.namespace, "to detect CoreDNS configuration errors"),
     )
 
 
-def dns_disruption_rules() -> tuple[RbacRule, ...]:
+def dns_disruption_rules(dns: DnsPlan) -> tuple[RbacRule, ...]:
     """Return the permissions to restart and scale CoreDNS."""
     purpose = "to scale CoreDNS to zero temporarily (--allow-disruption)"
     return (
-        RbacRule("delete", "", "pods", DNS_NAMESPACE, "to restart a DNS server (--allow-disruption)"),
+        RbacRule("delete", "", "pods", dns.namespace, "to restart a DNS server (--allow-disruption)"),
         *(
-            RbacRule(verb, "apps", "deployments/scale", DNS_NAMESPACE, purpose, COREDNS_DEPLOYMENT)
+            RbacRule(verb, "apps", "deployments/scale", dns.namespace, purpose, dns.deployment)
             for verb in ("get", "update")
         ),
     )

@@ -6,9 +6,11 @@ import hashlib
 import json
 import re
 
-from analysis.core.plan import RegionPlan
+from analysis.core.plan import CLUSTER_DOMAIN, RegionPlan
 from analysis.dns.config import zone_of
+from analysis.dns.coredns import trace_query
 from analysis.formation.members import database_of
+from analysis.parsers.corefile import parse_corefile
 from provision.addons.cluster import AddonCluster, Installation
 from provision.addons.manifests import Manifest, manifest
 from provision.errors import ProvisionError
@@ -34,7 +36,7 @@ def install(cluster: AddonCluster) -> None:
             f"there is no ConfigMap and Deployment coredns in {NAMESPACE}",
             remedy="configure the stub zones yourself and list dns in addons.skip",
         )
-    zones = stub_zones(cluster.installation, cluster.region)
+    zones = stub_zones(cluster.installation, cluster.region) + alias_zone(config["data"]["Corefile"], cluster.region)
     own_zone = manifest("v1", "Namespace", database_of(cluster.plan).namespace(cluster.region.name))
     services = [] if cluster.plan.services_routed else [_node_port_service()]
     cluster.apply([own_zone, config_map(config["data"]["Corefile"], zones), *services])
@@ -53,13 +55,26 @@ def stub_zones(installation: Installation, region: RegionPlan) -> str:
     return "".join(blocks)
 
 
+def alias_zone(corefile: str, region: RegionPlan) -> str:
+    """Render a server block for `cluster_domain` if the cluster was created with another domain."""
+    parsed = parse_corefile([("coredns/Corefile", _without_stub_zones(corefile))])
+    plugin, domain = trace_query(parsed, region.api_service_name).authority, region.cluster_domain
+    if domain == CLUSTER_DOMAIN or (plugin and plugin.name == "kubernetes"):
+        return ""
+    return f"{domain}:53 {{\n    errors\n    kubernetes {domain}\n}}\n"
+
+
+def _without_stub_zones(corefile: str) -> str:
+    return re.sub(f"{_BEGIN}.*?{_END}", "", corefile, flags=re.DOTALL).rstrip()
+
+
 def config_map(corefile: str, zones: str) -> Manifest:
     """Build the ConfigMap with the zones: coredns-custom on k3s and AKS, which overwrite their Corefile.
 
     Raises:
         ProvisionError: the Corefile has one of the zones already; CoreDNS would not start with it twice.
     """
-    rest = re.sub(f"{_BEGIN}.*?{_END}", "", corefile, flags=re.DOTALL).rstrip()
+    rest = _without_stub_zones(corefile)
     for zone in re.findall(r"^(\S+):53", zones, re.MULTILINE):
         if re.search(rf"^\s*{re.escape(zone)}\b", rest, re.MULTILINE):
             raise ProvisionError(

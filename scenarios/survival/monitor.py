@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Protocol
 from analysis.core.cidr import covers
 from analysis.core.formatting import format_list, pluralize
 from analysis.core.plan import DATABASE, Cni, PolicyPlan, RegionPlan
-from analysis.dns.config import zone_of
+from analysis.dns.zones import headless_name
 from analysis.facts import DatabasePod, DnsSample, Gap, PathSample, ReadinessSample, RouteSample
 from analysis.formation.members import database_of
 
@@ -219,8 +219,8 @@ class ProbeMonitor:
 
         plan, pod = self._mesh.fleet.plan, self._pods[region]
         targets = [pod for other, pod in self._pods.items() if other != region]
-        server, service = str(plan.region(region).dns_address), database_of(plan).service
-        names = {other.name: f"{service}.{zone_of(plan, other.name)}" for other in plan.regions}
+        server = str(plan.region(region).resolver)
+        names = {other.name: headless_name(plan, other.name) for other in plan.regions}
         operation = {
             "op": "watch",
             "targets": [pod.control for pod in targets],

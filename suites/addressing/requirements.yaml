@@ -112,7 +112,7 @@ requirements:
       observation: Lists the Services of every cluster. Services without a ClusterIP are ignored.
       met: >-
         Every ClusterIP lies in `regions[].service_cidr`, and that of `kube-system/kube-dns` equals
-        `regions[].dns_address`.
+        `regions[].dns_address`. If there is no such Service, another one in `dns.namespace` has that address.
       violated: A ClusterIP lies outside the service CIDR, or kube-dns is missing or has another address.
       inconclusive: A cluster's nodes, pods or Services could not be listed, or it has no Service with a ClusterIP.
     remedy: >-

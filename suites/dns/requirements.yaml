@@ -5,19 +5,24 @@ depends_on: [NET-UNDR-006, NET-POD-001, NET-DNS-005]
 
 requirements:
   NET-DNS-001:
-    title: Within the cluster domain, every cluster forwards the zones of the other regions and no unplanned zone.
+    title: Within the cluster domains, every cluster forwards the zones of the other regions and no unplanned zone.
     severity: blocker
     method:
       observation: >-
-        Parses every cluster's Corefile, with its imports from the ConfigMaps `coredns` and `coredns-custom`. A region's
-        zone is `NAMESPACE.svc.cluster.local`. Zones outside `cluster.local` and the cluster's own zone are ignored.
+        Parses the Corefile or `stubDomains` that each cluster's DNS servers and NodeLocal DNSCache mount. A region's
+        zone is `NAMESPACE.svc.DOMAIN`. Zones outside the cluster domains and the cluster's own zone are ignored. Not
+        applicable with `regions[].clusterset_id`.
       met: >-
         Queries for each other region's zone reach a `forward` for exactly that zone, and no further zone is forwarded.
+        A cluster domain that only one region has may be forwarded as a whole.
       violated: A remote zone has no `forward`, another plugin serves it first, or an unplanned zone is forwarded.
-      inconclusive: A cluster's configuration could not be read, or it imports files from outside those ConfigMaps.
+      inconclusive: >-
+        A configuration, an import or a `rewrite` rule could not be evaluated, two regions have the same zone, or a
+        resolver outside the cluster resolves the zone.
     remedy: >-
-      Check `database.namespaces` in the environment file. If the file is correct, add a server block with `forward` for
-      each remote zone to ConfigMap `kube-system/coredns` or `coredns-custom`, and remove unplanned zones.
+      Check `database.namespaces` and `regions[].cluster_domain` in the environment file. If the file is correct, add a
+      server block with `forward` for each remote zone to the Corefile (with kube-dns, an entry to `stubDomains`), and
+      remove unplanned zones. NodeLocal DNSCache needs a server block for each additional cluster domain.
     layer: dns
     causes: [dns-failure, NET-POD-008]
 
@@ -26,8 +31,8 @@ requirements:
     severity: critical
     method:
       observation: >-
-        Parses every cluster's Corefile, with its imports from the ConfigMaps `coredns` and `coredns-custom`. Follows
-        each forwarded zone from cluster to cluster by the addresses of their DNS Services.
+        Parses the Corefile or `stubDomains` that each cluster's DNS servers and NodeLocal DNSCache mount. Follows each
+        forwarded zone from cluster to cluster by the addresses of their DNS Services.
       met: >-
         No cluster forwards its own zone, and no zone is forwarded in a loop. A `fallthrough` that forwards only
         nonexistent local names produces a remark.
@@ -35,35 +40,39 @@ requirements:
       inconclusive: >-
         A configuration or an imported file could not be read, or a DNS load balancer's hostname did not resolve.
     remedy: >-
-      Check `database.namespaces` in the environment file. If the file is correct, remove the forward for the cluster's
-      own zone, and forward each remote zone directly to the cluster that owns it.
+      Check `database.namespaces` and `regions[].cluster_domain` in the environment file. If the file is correct, remove
+      the forward for the cluster's own zone, and forward each remote zone directly to the cluster that owns it. If the
+      cluster domain is an alias, list it in the kubernetes plugin or `rewrite` it.
     layer: dns
     causes: [dns-failure, NET-POD-008]
 
   NET-DNS-003:
-    title: Every forwarded zone in the cluster domain is named after a namespace that exists in its region.
+    title: Every forwarded zone in a cluster domain covers a namespace that exists in its region.
     severity: critical
     method:
       observation: >-
-        Parses every cluster's Corefile, with its imports from the ConfigMaps `coredns` and `coredns-custom`. Looks up
-        the namespace of each forwarded zone under `cluster.local` in the region that owns it.
-      met: Every such zone is named after the planned namespace of a region, and that namespace exists there.
+        Parses the Corefile or `stubDomains` that each cluster's DNS servers and NodeLocal DNSCache mount. Looks up the
+        namespace of each forwarded zone in a cluster domain in the region that owns it. Not applicable with
+        `regions[].clusterset_id`.
+      met: >-
+        Every such zone is named after the planned namespace of a region, and that namespace exists there. In a region's
+        own domain, any existing namespace is accepted, and the whole domain stands for the planned one.
       violated: A zone matches no planned namespace, or the namespace does not exist.
       inconclusive: A configuration, an imported file or a namespace could not be read, or no such zone is forwarded.
     remedy: >-
-      Check `database.namespaces` in the environment file. If the file is correct, correct the zone name or create the
-      namespace.
+      Check `database.namespaces` and `regions[].cluster_domain` in the environment file. If the file is correct,
+      correct the zone name or create the namespace.
     layer: dns
     causes: [dns-failure, NET-POD-008]
 
   NET-DNS-004:
-    title: The Corefile parses, and the DNS servers are Ready and log no rejection of it.
+    title: The DNS configuration parses, and the DNS servers are Ready and log no CoreDNS configuration error.
     severity: blocker
     method:
       observation: >-
-        Parses every cluster's Corefile, with its imports from the ConfigMaps `coredns` and `coredns-custom`. Validates
-        it for each running CoreDNS release. Reads the status and the last 2000 log lines of the `k8s-app=kube-dns` pods
-        in `kube-system`.
+        Parses the Corefile or `stubDomains` that each cluster's DNS servers and NodeLocal DNSCache mount. Validates it
+        for each running CoreDNS release. Reads the status and the last 2000 log lines of the pods that the Service at
+        `regions[].dns_address` selects. The logs of kube-dns are not read.
       met: >-
         The Corefile has no fatal error. Every cluster has DNS pods; all are Ready and have logged no configuration
         error or loop since their last start or reload. Non-fatal problems produce remarks.
@@ -82,12 +91,12 @@ requirements:
       observation: >-
         Compares the upstreams of each remote zone with the NodePorts and load balancers of the remote DNS Services and,
         with `cni.services_routed`, their ClusterIPs. A probe pod queries each upstream directly over UDP, or TCP with
-        `force_tcp`.
+        `force_tcp`. Not applicable with `regions[].clusterset_id`.
       met: Every upstream is one of those addresses and returns NOERROR or NXDOMAIN.
-      violated: An upstream is another address, is not an IPv4 address, does not respond or returns another code.
+      violated: An upstream is another address, is a resolv.conf file, does not respond or returns another code.
       inconclusive: >-
-        A configuration could not be read, the remote DNS addresses are unknown, an upstream was not queried, or no
-        remote zone is forwarded.
+        A configuration could not be read, the remote DNS addresses are unknown, an upstream is not an IPv4 address or
+        was not queried, or no remote zone is forwarded.
     remedy: >-
       Compare the Corefile with `kubectl -n kube-system get services` and `kubectl get nodes -o wide` in the remote
       cluster. If the upstreams are current, check the routes and firewall rules for their port.
@@ -115,13 +124,13 @@ requirements:
     causes: [dns-failure, NET-POD-008]
 
   NET-DNS-007:
-    title: The short names of all planned database pods resolve inside database pods.
+    title: The names by which database pods join each other resolve inside database pods.
     severity: critical
     needs: [database-pods]
     method:
       observation: >-
         Runs `getent ahostsv4 POD.SERVICE.NAMESPACE` in every database pod for every planned database pod, and reads
-        `/etc/resolv.conf`.
+        `/etc/resolv.conf`. With `regions[].cluster_domain` or `clusterset_id`, looks up the FQDN instead.
       met: Every name resolves to its pod's IP. An `ndots` of 2 or less produces a remark.
       violated: A name is not found, times out after 6 s or resolves to another address.
       inconclusive: Pods could not be listed, or the lookup could not run, for example because the image lacks `getent`.
@@ -138,9 +147,9 @@ requirements:
     needs: [database-pods]
     method:
       observation: >-
-        One probe pod per region queries its cluster DNS for the A and `_grpc._tcp` SRV records of every region's
+        One probe pod per region queries its cluster DNS for the A and SRV (first named port) records of every region's
         headless Service, and the A record of its public Service, over UDP and TCP. No connection is made to the
-        addresses.
+        addresses. In a ClusterSet, SRV records and the public Service are queried only locally.
       met: >-
         The headless Service resolves to exactly the IPs of the `database.replicas` pods. Its SRV records name exactly
         those pods, with a port of the Service. The public Service resolves to its ClusterIP or, if headless, to the pod
@@ -151,7 +160,7 @@ requirements:
         queried.
     remedy: >-
       Check `database.service`, `public_service` and `replicas` in the environment file. If the file is correct, check
-      the Services' selectors, the port named `grpc` and the forwarding of the zone.
+      the Services' selectors and the forwarding of the zone.
     layer: dns
     symptom_of: [pod-records-missing, remote-dns-unreachable]
     causes: [dns-failure, NET-POD-008]
@@ -217,7 +226,7 @@ requirements:
     severity: critical
     method:
       observation: >-
-        One probe pod per region queries its cluster DNS over UDP for `kubernetes.default.svc.cluster.local` and for
+        One probe pod per region queries its cluster DNS over UDP for `kubernetes.default.svc.DOMAIN` and for
         `dns.external_name`.
       met: >-
         The local name resolves into `regions[].service_cidr`, and the external name has an A record. An unset
@@ -241,7 +250,7 @@ requirements:
         upstream directly. Clients need TCP after a truncated response (RFC 7766).
       met: Every query returns NOERROR or NXDOMAIN.
       violated: A query gets no response or another code.
-      inconclusive: A region made no conclusive TCP query for a remote zone.
+      inconclusive: A probe failed, or a region made no TCP query for a remote zone.
     remedy: Add a TCP port to the Service that exposes DNS to other clusters, and allow it in the firewall rules.
     layer: dns
     affects_service: false
@@ -274,11 +283,12 @@ requirements:
     needs: [disruption]
     method:
       observation: >-
-        Scales the last region's CoreDNS Deployment to zero, polls `kubernetes.default.svc.cluster.local` and
-        `dns.external_name` from the other regions for 1.5 s, then restores the replicas.
+        Scales the last region's `dns.deployment` to zero, polls `kubernetes.default.svc.DOMAIN` and `dns.external_name`
+        from the other regions for 1.5 s, then restores the replicas.
       met: The names keep resolving within `budgets.dns_answer`.
       violated: Resolution fails or exceeds the budget during the outage.
-      inconclusive: The names did not resolve before the outage, or polling failed.
+      inconclusive: >-
+        A DNS pod belongs to another workload, the names did not resolve before the outage, or polling failed.
     remedy: >-
       Forward only a region's own zone to its cluster. Remove remote clusters from the upstreams of the root server
       block.
@@ -307,34 +317,35 @@ requirements:
     affects_service: false
 
   NET-DNS-017:
-    title: Cluster DNS does not respond to queries from the internet at the nodes' public addresses.
+    title: Cluster DNS does not respond to the internet at the public addresses of nodes and load balancers.
     severity: normal
     level: should
     needs: [outside]
     method:
       observation: >-
         Queries every node's public address from an internet vantage point over UDP and TCP, on port 53 and on the
-        NodePorts and load balancer ports of the DNS Services. Load balancer addresses are not queried.
+        NodePorts and load balancer ports of the DNS Services. Also queries their public load balancer addresses.
       met: >-
         No query gets a DNS response. Each is refused, or a control probe from the administrator's address shows that
-        the node is reachable.
+        the node is reachable. For a load balancer, the control is a query from another cluster.
       violated: A query gets a DNS response with any code.
       inconclusive: A probe failed, no public address is known, or an unresponsive address has no positive control.
     remedy: >-
       Check `regions[].node_cidr` in the environment file. If the file is correct, restrict the security group rules for
-      the DNS ports to the node subnets.
+      the DNS ports to the node subnets. Use internal load balancers.
     layer: dns
     affects_service: false
 
   NET-DNS-018:
-    title: Names in the kube-system namespace of a remote cluster do not resolve.
+    title: Names in the kube-system namespace of a remote cluster with the same cluster domain do not resolve.
     severity: normal
     method:
       observation: >-
         One probe pod per region queries its cluster DNS over UDP for the record of one kube-dns endpoint of each remote
-        cluster.
+        cluster. kube-dns has no such record, so its clients' configuration decides. Not applicable if every region has
+        its own cluster domain.
       met: Every query returns NXDOMAIN, or NOERROR without an address.
-      violated: A name resolves.
+      violated: A name resolves, or is forwarded although the remote cluster runs kube-dns.
       inconclusive: A query gets no response or another code, or a remote cluster was not queried.
     remedy: >-
       Forward only the zones of the database namespaces, not `kube-system` or a parent zone such as `svc.cluster.local`.
@@ -343,12 +354,14 @@ requirements:
     symptom_of: [remote-dns-unreachable]
 
   NET-DNS-019:
-    title: Every database pod has its planned FQDN.
+    title: Every database pod's FQDN lies under the planned headless Service.
     severity: normal
     needs: [database-pods]
     method:
       observation: Runs `hostname -f` in every database pod. Pods usually advertise this name to their peers.
-      met: The output is `POD.SERVICE.NAMESPACE.svc.cluster.local`.
+      met: >-
+        The output is `POD.SERVICE.NAMESPACE.svc.DOMAIN`. `cluster.local` is accepted too, because
+        `regions[].cluster_domain` may be an alias.
       violated: The output is another name.
       inconclusive: There are no database pods, or the command could not run or printed nothing.
     remedy: >-

@@ -10,8 +10,6 @@ from scenarios.dns_outage import RESOLVER_TIMEOUT
 MONITOR_DURATION = timedelta(seconds=1.5)
 """Long enough for more than one sample per observer."""
 
-LOCAL_NAME = "kubernetes.default.svc.cluster.local"
-
 
 @pytest.mark.disruptive
 @pytest.mark.needs("database-pods")
@@ -58,10 +56,11 @@ def test_resolution_survives_server_loss(plan, churn, nameservers, evidence, req
 @pytest.mark.requirement("NET-DNS-015")
 def test_local_names_survive_remote_dns_outage(plan, churn, nameservers, evidence, require):
     region = plan.regions[-1].name
-    names = [LOCAL_NAME, *([plan.external_name] if plan.external_name else [])]
-    observers, check = churn.remote_observers(outside=region), nameservers.resolves_within_budget(*names)
+    observers, check = churn.remote_observers(outside=region), nameservers.resolves_within_budget()
     subject = "local and external names"
-    if churn.check_baseline(region, observers, check, what=subject):
+    if pods := nameservers.unaffected_servers(region):
+        churn.record_gap(region, "DNS outage", f"set dns.namespace and dns.deployment to the Deployment of {pods[0]}")
+    elif churn.check_baseline(region, observers, check, what=subject):
         with nameservers.stopped(region):
             cause = f"these names are forwarded to {region}, or timeouts of its DNS delay other queries"
             churn.watch([(subject, observers, check)], duration=MONITOR_DURATION, cause=cause)

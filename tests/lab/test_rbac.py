@@ -6,7 +6,7 @@ from itertools import product
 import pytest
 
 from analysis.core.fleet import Capability
-from analysis.core.plan import Cni
+from analysis.core.plan import Cni, DnsPlan
 from lab.faults.control import LabControl
 from probes.runtime import preflight
 from probes.runtime.errors import MissingPermissions
@@ -36,12 +36,14 @@ POLICY_RULES = policy_rules(CALICO, "meshproof")
 ROLES = {
     "verifier": cluster_rules(CALICO),
     "policy-tester": POLICY_RULES,
-    "dns-reader": dns_rules(),
+    "dns-reader": dns_rules(DnsPlan()),
     "prober": probe_rules("meshproof"),
     "agent-reader": agent_rules(CALICO, "calico-system"),
     "database-reader": database_rules(REGION),
     "workload-reader": workload_rules(REGION) + workload_cluster_rules(),
-    "disruptor": disruption_rules(CALICO, "calico-system") + dns_disruption_rules() + database_disruption_rules(REGION),
+    "disruptor": disruption_rules(CALICO, "calico-system")
+    + dns_disruption_rules(DnsPlan())
+    + database_disruption_rules(REGION),
 }
 
 

@@ -1,4 +1,4 @@
-"""Read each cluster's CoreDNS configuration and query DNS from probe pods, database pods and the internet.
+"""Read each cluster's DNS configuration and query DNS from probe pods, database pods and the internet.
 
 Lookups in database pods use `hostname` and `getent`, because database images contain no Python for the agent.
 """
@@ -11,15 +11,16 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from functools import partial
-from http import HTTPStatus
 from ipaddress import IPv4Address
 from typing import Any
 
 from analysis.core.cidr import parse_ipv4
 from analysis.core.fleet import Capability, VantageKind
 from analysis.core.plan import Plan
-from analysis.dns.config import SERVICE_DOMAIN, namespace_of, zone_of
-from analysis.dns.coredns import in_zone, reload_interval, zone_forwards
+from analysis.dns.config import namespace_of, zone_of
+from analysis.dns.coredns import RELOAD_S, reload_interval, zone_forwards
+from analysis.dns.forwarding import all_corefiles, load_configuration, remote_forward
+from analysis.dns.zones import headless_name, shared_zone, zone_namespace
 from analysis.facts import (
     CloudNetworks,
     DatabasePodDns,
@@ -37,10 +38,18 @@ from analysis.facts import (
     QueryPurpose,
 )
 from analysis.formation.members import database_of
-from analysis.parsers.corefile import parse_corefile
 from analysis.parsers.images import image_tag
 from kube.cluster import Cluster, KubeObject
-from kube.errors import ApiError, ProbeError
+from kube.errors import ProbeError
+from probes.observers.dns.discovery import (
+    ClusterDns,
+    find_cluster_dns,
+    find_node_cache,
+    kube_dns_domain,
+    read_configuration,
+    read_mounted_configuration,
+    server_container,
+)
 from probes.observers.dns.service import DNS_PORT
 from probes.observers.formation.members import is_member
 from probes.observers.inventory import read_node
@@ -49,7 +58,6 @@ from probes.observers.underlay.nodes import public_nodes
 from probes.runtime.agent_client import run_operation
 from probes.runtime.deploy import ipv4_of, is_ready
 from probes.runtime.mesh import Mesh
-from probes.runtime.permissions import COREDNS_CONFIG, COREDNS_CUSTOM, DNS_NAMESPACE
 from probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 from probes.runtime.vantage_point import list_vantage_points, run_agent_at
 
@@ -65,15 +73,6 @@ EXEC_TIMEOUT = timedelta(seconds=12)
 LOG_LINES = 2000
 """With query logging, configuration errors soon scroll out of a shorter tail."""
 
-DNS_LABEL = ("k8s-app", "kube-dns")
-LOCAL_NAME = f"kubernetes.default.{SERVICE_DOMAIN}"
-K3S_OWNER_ANNOTATION = "objectset.rio.cattle.io/owner-gvk"
-"""Annotation with which k3s marks the objects of its packaged components."""
-
-RECONCILE_LABEL = ("addonmanager.kubernetes.io/mode", "Reconcile")
-"""Label of objects that the add-on manager (AKS, GKE) periodically resets to its own manifest."""
-
-K3S = "k3s"
 LOG_ERROR_MARKERS = ("[ERROR] Restart failed", "[ERROR] plugin/reload", "[FATAL]", "plugin/loop", "Corefile")
 """Substrings of CoreDNS log lines that report a rejected configuration or a forwarding loop."""
 
@@ -126,7 +125,9 @@ class DnsQuery:
 class DnsObjects:
     """The DNS and database objects read from one cluster's API."""
 
-    configuration: DnsConfiguration
+    dns: ClusterDns
+    configuration: DnsConfiguration | None
+    cache: DnsConfiguration | None
     servers: tuple[DnsServer, ...]
     frontends: tuple[DnsFrontend, ...]
     services: tuple[DatabaseService, ...]
@@ -155,16 +156,27 @@ def observe_dns(mesh: Mesh, probe_set: ProbeSet) -> Dns:
         namespaces, namespace_gaps = namespace_task.result()
         outside, outside_gaps = outside_task.result()
         resolved, member_gaps = member_task.result()
-    return Dns(
-        configurations=tuple(objects.configuration for objects in by_region.values()),
-        servers=tuple(server for objects in by_region.values() for server in objects.servers),
+    return replace(
+        merge_objects(by_region),
         responses=responses,
         members=resolved,
-        services=tuple(service for objects in by_region.values() for service in objects.services),
-        frontends=tuple(frontend for objects in by_region.values() for frontend in objects.frontends),
         namespaces=namespaces,
         outside=outside,
         gaps=(*gaps, *query_gaps, *namespace_gaps, *outside_gaps, *member_gaps),
+    )
+
+
+def merge_objects(by_region: Mapping[str, DnsObjects]) -> Dns:
+    """Return the facts that come from API objects alone."""
+    regions = by_region.values()
+    return Dns(
+        configurations=tuple(objects.configuration for objects in regions if objects.configuration),
+        caches=tuple(objects.cache for objects in regions if objects.cache),
+        servers=tuple(server for objects in regions for server in objects.servers),
+        members=tuple(member for objects in regions for member in objects.members),
+        services=tuple(service for objects in regions for service in objects.services),
+        frontends=tuple(frontend for objects in regions for frontend in objects.frontends),
+        gaps=tuple(gap for objects in regions for gap in objects.gaps),
     )
 
 
@@ -172,40 +184,45 @@ def observe_forwards(mesh: Mesh) -> tuple[tuple[DnsForward, ...], tuple[Gap, ...
     """Return the forwarded zones of every region, and a gap for each unreadable Corefile."""
     forwards: list[DnsForward] = []
     gaps: list[Gap] = []
-    for region, config in mesh.each_region(read_configuration):
+
+    def read(cluster: Cluster) -> DnsConfiguration:
+        return read_configuration(
+            cluster, find_cluster_dns(cluster, mesh.fleet.plan.region(cluster.region).dns_address)
+        )
+
+    for region, config in mesh.each_region(read):
         if isinstance(config, ProbeError):
-            gaps.append(Gap(region, "DNS configuration", str(config)))
+            gaps.append(Gap(region, "DNS configuration", str(config), ("dns_forwards",)))
         else:
-            rules = zone_forwards(parse_corefile(config.files))
+            rules = zone_forwards(load_configuration(config))
             forwards += (DnsForward(region, forward.zone, forward.forward.targets) for forward in rules)
     return tuple(forwards), tuple(gaps)
 
 
 def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
-    """Read a cluster's DNS and database objects. Raises ApiError if a request fails."""
+    """Read a cluster's DNS and database objects. Raises ApiError if they cannot be listed."""
     database = database_of(plan)
     namespace = database.namespace(cluster.region)
     services = cluster.items("/api/v1/services")
     pods = cluster.items("/api/v1/pods")
     nodes = cluster.items("/api/v1/nodes")
-    servers = [
-        pod
-        for pod in pods
-        if pod["metadata"]["namespace"] == DNS_NAMESPACE and DNS_LABEL in (pod["metadata"].get("labels") or {}).items()
-    ]
-    configuration = read_configuration(cluster)
-    reload_s = reload_interval(parse_corefile(configuration.files))
-    balancers = {each["metadata"]["name"]: balancer_addresses(each) for each in services if _serves_dns(each)}
-    logs = [_fetch_log_errors(cluster, pod["metadata"]["name"], reload_s) for pod in servers]
+    dns = find_cluster_dns(cluster, plan.region(cluster.region).dns_address)
+    servers, exposing = dns.pods, list(filter(dns.is_behind, services))
+    configuration, cache, gaps = _read_configurations(cluster, plan, dns, pods)
+    reload_s = reload_interval(load_configuration(configuration)) if configuration else RELOAD_S
+    balancers = {each["metadata"]["name"]: balancer_addresses(each) for each in exposing}
+    logs = [_fetch_log_errors(cluster, pod, reload_s) for pod in servers]
     return DnsObjects(
+        dns=dns,
         configuration=configuration,
+        cache=cache,
         servers=tuple(
             read_server(cluster.region, pod, log if isinstance(log, tuple) else ())
             for pod, log in zip(servers, logs, strict=True)
         ),
         frontends=tuple(
             read_frontends(
-                cluster.region, services, nodes, {name: addresses for name, (addresses, _) in balancers.items()}
+                cluster.region, exposing, nodes, {name: addresses for name, (addresses, _) in balancers.items()}
             )
         ),
         services=tuple(
@@ -221,6 +238,7 @@ def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
         ),
         nodes=tuple(read_node(cluster.region, node) for node in nodes),
         gaps=(
+            *gaps,
             *(
                 Gap(
                     cluster.region,
@@ -240,43 +258,32 @@ def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
     )
 
 
-def read_configuration(cluster: Cluster) -> DnsConfiguration:
-    """Read the ConfigMaps `coredns` and, if it exists, `coredns-custom`.
-
-    Raises:
-        ApiError: a ConfigMap could not be read.
-    """
-    path = f"/api/v1/namespaces/{DNS_NAMESPACE}/configmaps"
-    config_map = cluster.get(f"{path}/{COREDNS_CONFIG}")
-    data = config_map.get("data") or {}
-    owner = (config_map["metadata"].get("annotations") or {}).get(K3S_OWNER_ANNOTATION, "")
+def _read_configurations(
+    cluster: Cluster, plan: Plan, dns: ClusterDns, pods: Sequence[KubeObject]
+) -> tuple[DnsConfiguration | None, DnsConfiguration | None, list[Gap]]:
+    """Read the configuration of the servers and of NodeLocal DNSCache. One alone does not show a query's path."""
+    cache, region = find_node_cache(pods), plan.region(cluster.region)
+    if not dns.address and not dns.pods:
+        reason = f"no Service at {region.dns_address} selects pods; DNS servers outside the cluster are not supported"
+        return None, None, [Gap(region.name, "DNS servers", reason, ("configurations", "servers", "frontends"))]
     try:
-        custom = cluster.get(f"{path}/{COREDNS_CUSTOM}")
-    except ApiError as error:
-        if error.status != HTTPStatus.NOT_FOUND:
-            raise
-        custom = {}
-    files = [
-        ("coredns/Corefile", data.get("Corefile") or ""),
-        *((f"{COREDNS_CONFIG}/{key}", text) for key, text in sorted(data.items()) if key != "Corefile"),
-        *((f"{COREDNS_CUSTOM}/{key}", text) for key, text in sorted((custom.get("data") or {}).items())),
-    ]
-    reconciler = K3S if owner.startswith(f"{K3S}.") else _reconciler(config_map)
-    return DnsConfiguration(cluster.region, tuple(files), reconciler, _reconciler(custom))
+        if region.node_local_dns and not cache:
+            raise ProbeError(f"node_local_dns is {region.node_local_dns}, but no pod runs NodeLocal DNSCache")
+        return read_configuration(cluster, dns), read_mounted_configuration(cluster, cache) if cache else None, []
+    except ProbeError as error:
+        return None, None, [Gap(region.name, "DNS configuration", str(error), ("configurations",))]
 
 
-def _reconciler(config_map: KubeObject) -> str:
-    labels = config_map.get("metadata", {}).get("labels") or {}
-    return "the add-on manager" if RECONCILE_LABEL in labels.items() else ""
-
-
-def _fetch_log_errors(cluster: Cluster, pod: str, reload_s: float) -> tuple[str, ...] | ProbeError:
+def _fetch_log_errors(cluster: Cluster, pod: KubeObject, reload_s: float) -> tuple[str, ...] | ProbeError:
     """Return the current configuration errors in a CoreDNS pod's log, or the error from reading it."""
-    path = f"/api/v1/namespaces/{DNS_NAMESPACE}/pods/{pod}/log"
+    if kube_dns_domain(pod):
+        return ()
+    path = f"/api/v1/namespaces/{pod['metadata']['namespace']}/pods/{pod['metadata']['name']}/log"
+    container = server_container(pod)["name"]
     try:
-        errors = parse_log_errors(cluster.text(path, tailLines=str(LOG_LINES)).splitlines())
+        errors = parse_log_errors(cluster.text(path, container=container, tailLines=str(LOG_LINES)).splitlines())
         if any(PARSE_FAILURE in line for line in errors):
-            recent = cluster.text(path, sinceSeconds=str(round(2 * reload_s)))
+            recent = cluster.text(path, container=container, sinceSeconds=str(round(2 * reload_s)))
             errors = tuple(line for line in errors if PARSE_FAILURE not in line or PARSE_FAILURE in recent)
         return errors
     except ProbeError as error:
@@ -307,12 +314,8 @@ def read_server(region: str, pod: KubeObject, errors: tuple[str, ...]) -> DnsSer
         sum(state.get("restartCount", 0) for state in states),
         errors,
         next((image_tag(image) for image in images if "coredns" in image), ""),
+        kube_dns=bool(kube_dns_domain(pod)),
     )
-
-
-def _serves_dns(service: KubeObject) -> bool:
-    selected = DNS_LABEL in (service["spec"].get("selector") or {}).items()
-    return bool(service["metadata"]["namespace"] == DNS_NAMESPACE and selected)
 
 
 def read_frontends(
@@ -321,7 +324,7 @@ def read_frontends(
     nodes: Iterable[KubeObject],
     balancers: Mapping[str, Sequence[IPv4Address]],
 ) -> Iterator[DnsFrontend]:
-    """Yield the ClusterIPs, NodePorts and load balancers of the Services that select the DNS pods.
+    """Yield the ClusterIPs, NodePorts and load balancers of `services`, which select the DNS pods.
 
     `balancers` maps Service names to their load balancer addresses.
     """
@@ -331,10 +334,13 @@ def read_frontends(
         for item in node.get("status", {}).get("addresses") or []
         if item["type"] == "InternalIP" and (address := parse_ipv4(item["address"]))
     ]
-    for service in filter(_serves_dns, services):
+    for service in services:
         spec, name = service["spec"], service["metadata"]["name"]
         for port in spec.get("ports") or []:
-            if port.get("targetPort", port["port"]) not in (DNS_PORT, "dns", "dns-tcp") and port["port"] != DNS_PORT:
+            if (
+                port.get("targetPort", port["port"]) not in (DNS_PORT, "dns", "dns-tcp", "udp-53", "tcp-53")
+                and port["port"] != DNS_PORT
+            ):
                 continue
             protocol = ProbeProtocol(port.get("protocol", "TCP").lower())
             if cluster_ip := parse_ipv4(spec.get("clusterIP")):
@@ -433,67 +439,80 @@ def build_queries(
     plan: Plan, region: str, by_region: Mapping[str, DnsObjects], *, databases: bool
 ) -> Iterator[DnsQuery]:
     """Yield the queries to send from a region. Database names are included only if `databases` is set."""
-    resolver = plan.region(region).dns_address
+    client, facts = plan.region(region), merge_objects(by_region)
     nonce = secrets.token_hex(4)  # avoids negative caching
 
     def local(purpose: QueryPurpose, name: str, owner: str, **options: Any) -> DnsQuery:
-        return DnsQuery(resolver, DNS_PORT, region, False, purpose, name, owner, **options)
+        return DnsQuery(client.resolver, DNS_PORT, region, False, purpose, name, owner, **options)
 
-    yield local(QueryPurpose.LOCAL, LOCAL_NAME, region)
+    yield local(QueryPurpose.LOCAL, client.api_service_name, region)
     if plan.external_name:
         yield local(QueryPurpose.EXTERNAL, plan.external_name, "")
     for other in plan.regions:
-        zone = zone_of(plan, other.name)
+        zone = shared_zone(plan, other.name)
         if databases:
-            yield from _database_queries(plan, other.name, local)
+            yield from _database_queries(plan, facts, region, other.name, local)
         if other.name == region:
             continue
         # UDP and TCP share the cache, so each needs its own name.
         for protocol in (ProbeProtocol.UDP, ProbeProtocol.TCP):
             name = f"absent-{nonce}-{protocol.value}.{zone}"
             yield local(QueryPurpose.ABSENT, name, other.name, protocol=protocol)
-        dns_pod = (
-            next((server for server in by_region[other.name].servers if server.address), None)
-            if other.name in by_region
-            else None
-        )
-        if dns_pod:
-            host = str(dns_pod.address).replace(".", "-")
-            yield local(QueryPurpose.PRIVATE, f"{host}.kube-dns.{DNS_NAMESPACE}.{SERVICE_DOMAIN}", other.name)
-    if region in by_region:
-        yield from _direct_queries(plan, by_region[region], f"absent-{nonce}")
+        address = next((each.address for each in facts.servers if each.region == other.name and each.address), None)
+        if address and other.cluster_domain == client.cluster_domain:
+            yield local(
+                QueryPurpose.PRIVATE, by_region[other.name].dns.endpoint_name(address, other.cluster_domain), other.name
+            )
+    yield from _direct_queries(plan, facts, region, f"absent-{nonce}")
 
 
-def _database_queries(plan: Plan, owner: str, local: Callable[..., DnsQuery]) -> Iterator[DnsQuery]:
+def _database_queries(
+    plan: Plan, facts: Dns, client: str, owner: str, local: Callable[..., DnsQuery]
+) -> Iterator[DnsQuery]:
     database, zone = database_of(plan), zone_of(plan, owner)
+    headless = (each for each in facts.services if (each.region, each.name) == (owner, database.service))
+    port_name = next((name for service in headless for name, _ in service.ports if name), None)
     for protocol in (ProbeProtocol.UDP, ProbeProtocol.TCP):
         query = partial(local, owner=owner, protocol=protocol)
-        for number in range(database.replicas):
-            yield query(QueryPurpose.DATABASE_POD, f"{database.service}-{number}.{database.service}.{zone}")
-        yield query(QueryPurpose.DATABASE_MEMBERS, f"{database.service}.{zone}")
-        yield query(QueryPurpose.DATABASE_PORTS, f"_grpc._tcp.{database.service}.{zone}", kind="SRV")
-        yield query(QueryPurpose.DATABASE_PUBLIC, f"{database.public_service}.{zone}")
+        for pod in _pod_names(plan, owner, facts.members):
+            yield query(QueryPurpose.DATABASE_POD, database.pod_fqdn(owner, pod))
+        yield query(QueryPurpose.DATABASE_MEMBERS, headless_name(plan, owner))
+        if owner == client or not plan.uses_clusterset:
+            if port_name:
+                yield query(QueryPurpose.DATABASE_PORTS, f"_{port_name}._tcp.{database.service}.{zone}", kind="SRV")
+            yield query(QueryPurpose.DATABASE_PUBLIC, f"{database.public_service}.{zone}")
 
 
-def _direct_queries(plan: Plan, objects: DnsObjects, host: str) -> Iterator[DnsQuery]:
-    """Yield a UDP and a TCP query for each upstream of a planned zone."""
-    regions = {zone_of(plan, region.name): region.name for region in plan.regions}
-    seen: set[tuple[IPv4Address, int]] = set()
-    for rule in zone_forwards(parse_corefile(objects.configuration.files)):
-        if rule.zone not in regions:
-            continue
-        for address, port in rule.forward.targets:
-            if (address, port) in seen:
-                continue
-            seen.add((address, port))
-            region = regions[rule.zone]
-            for protocol in (ProbeProtocol.UDP, ProbeProtocol.TCP):
-                name = f"{host}.{rule.zone}"
-                yield DnsQuery(address, port, region, True, QueryPurpose.ABSENT, name, region, protocol=protocol)
+def _pod_names(plan: Plan, region: str, members: Iterable[DatabasePodDns]) -> list[str]:
+    """Return the names of a region's database pods, including missing ones if they are numbered as in a StatefulSet."""
+    database = database_of(plan)
+    numbered = [f"{database.service}-{number}" for number in range(database.replicas)]
+    observed = {member.pod for member in members if member.region == region}
+    return numbered if observed <= set(numbered) else sorted(observed)
+
+
+def _direct_queries(plan: Plan, facts: Dns, region: str, host: str) -> Iterator[DnsQuery]:
+    """Yield a UDP and a TCP query for each upstream of a remote zone, with the name that the forwarder would send."""
+    upstreams: dict[tuple[IPv4Address, int], tuple[str, str]] = {}
+    for other in plan.others(region):
+        if rule := remote_forward(plan, facts, region, other.name, host):
+            upstreams = dict.fromkeys(rule.forward.targets, (other.name, rule.hops[-1].name)) | upstreams
+    for (address, port), (owner, name) in upstreams.items():
+        for protocol in (ProbeProtocol.UDP, ProbeProtocol.TCP):
+            yield DnsQuery(address, port, owner, True, QueryPurpose.ABSENT, name, owner, protocol=protocol)
+
+
+def _foreign_owner(name: str, answers: Sequence[Sequence[Any]]) -> str:
+    """Return a record's name that is neither the queried one nor a CNAME target, or "". Resolvers discard those."""
+    valid = {name.lower(), *(value.lower() for _, kind, _, value in answers if kind == "CNAME")}
+    return next((owner for owner, *_ in answers if owner.lower() not in valid), "")
 
 
 def read_dns_response(pod: ProbePod, query: DnsQuery, result: Mapping[str, Any]) -> DnsResponse:
     """Convert the agent's result for a query."""
+    if owner := _foreign_owner(query.name, result.get("answers", ())):
+        detail = f"the record is for {owner}: a rewrite rule may lack `answer auto`"
+        result = {**result, "answers": (), "additional": (), "detail": detail}
     records = [*result.get("answers", ()), *(result.get("additional", ()) if query.kind == "SRV" else ())]
     addresses = [address for _, kind, _, value in records if kind == "A" and (address := parse_ipv4(value))]
     services = [value.split() for _, kind, _, value in result.get("answers", ()) if kind == "SRV"]
@@ -526,7 +545,7 @@ def _resolve_in_database_pods(
     if Capability.DATABASE_PODS not in mesh.fleet.capabilities:
         return (), ()
     plan = mesh.fleet.plan
-    names = join_list(plan)
+    names = join_list(plan, members)
 
     def run(cluster: Cluster, member: DatabasePodDns) -> str:
         command = ["/bin/sh", "-c", MEMBER_SCRIPT, "sh", *names]
@@ -549,13 +568,12 @@ def _resolve_in_database_pods(
     return tuple(resolved), tuple(gaps)
 
 
-def join_list(plan: Plan) -> list[str]:
-    """Return POD.SERVICE.NAMESPACE for every planned database pod, the form used in `cockroach start --join`."""
-    database = database_of(plan)
+def join_list(plan: Plan, members: Sequence[DatabasePodDns] = ()) -> list[str]:
+    """Return the name of every database pod in the form used in `cockroach start --join`."""
     return [
-        f"{database.service}-{number}.{database.service}.{namespace_of(plan, region.name)}"
+        database_of(plan).join_name(region.name, pod)
         for region in plan.regions
-        for number in range(database.replicas)
+        for pod in _pod_names(plan, region.name, members)
     ]
 
 
@@ -580,10 +598,8 @@ def _find_namespaces(
     """Return the planned or forwarded namespaces that exist in each cluster."""
     plan = mesh.fleet.plan
     names = {namespace_of(plan, region.name) for region in plan.regions}
-    for objects in by_region.values():
-        for rule in zone_forwards(parse_corefile(objects.configuration.files)):
-            if in_zone(rule.zone, SERVICE_DOMAIN) and rule.zone != SERVICE_DOMAIN:
-                names.add(rule.zone.removesuffix(f".{SERVICE_DOMAIN}").rpartition(".")[2])
+    for _, corefile in all_corefiles(merge_objects(by_region)):
+        names |= {zone_namespace(plan, rule.zone) for rule in zone_forwards(corefile)} - {""}
 
     def find_existing(cluster: Cluster) -> tuple[str, ...]:
         return tuple(name for name in sorted(names) if cluster.has_namespace(name))
@@ -602,14 +618,14 @@ InternetResults = tuple[tuple[str, IPv4Address, int, ProbeOutcome], ...]
 
 
 def _query_from_internet(mesh: Mesh, by_region: Mapping[str, DnsObjects]) -> tuple[InternetResults, tuple[Gap, ...]]:
-    """Query the nodes' public addresses from the first internet vantage point."""
+    """Query the public addresses of nodes and load balancers from the first internet vantage point."""
     vantages = list_vantage_points(mesh.fleet, VantageKind.INTERNET)[:1]
     if not vantages:
         return (), ()
     targets, gaps = outside_targets(mesh.networks(), by_region)
     queries = [
-        [str(address), port, LOCAL_NAME, "A", protocol.value]
-        for _, address, port in targets
+        [str(address), port, mesh.fleet.plan.region(region).api_service_name, "A", protocol.value]
+        for region, address, port in targets
         for protocol in (ProbeProtocol.UDP, ProbeProtocol.TCP)
     ]
     operation: dict[str, Any] = {
@@ -645,6 +661,10 @@ def outside_targets(
         for port in sorted(_public_ports(by_region[node.region]))
     ]
     known = {region for region, _, _ in targets}
+    frontends = merge_objects(by_region).frontends
+    targets += sorted(
+        {(each.region, each.address, each.port) for each in frontends if each.balancer and each.address.is_global}
+    )
     return targets, [replace(gap, parts=("outside",)) for gap in networks.gaps if gap.region not in known]
 
 

@@ -10,7 +10,7 @@ from analysis.core.plan import CLIENT, DATABASE, PolicyPlan, PolicyRole
 from analysis.facts import Gap, Participant, PeerKind, ProbeMode
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
-from probes.observers.dns.service import DNS_PORT, IDENTIFYING_NAME
+from probes.observers.dns.service import DNS_PORT
 from probes.observers.policy.flows import FlowEndpoint, FlowSpec
 from probes.observers.policy.pods import UNDECLARED_PORT, PolicyPod, PolicyPodSet
 from probes.runtime.deploy import OWNED, ipv4_of
@@ -71,7 +71,8 @@ class FlowMatrix:
                 ipv6 += [region] if has_ipv6 else []
         endpoints += [
             FlowEndpoint(
-                Participant(region.name, PeerKind.DNS, "cluster DNS", region.dns_address), identity=IDENTIFYING_NAME
+                Participant(region.name, PeerKind.DNS, "cluster DNS", region.dns_address),
+                identity=region.api_service_name,
             )
             for region in plan.regions
         ]

@@ -13,20 +13,15 @@ from analysis.core.plan import Plan
 from analysis.facts import EgressProbe, Gap, Paths, ProbeOutcome, ProbeProtocol, ServiceProbe
 from kube.cluster import Cluster
 from kube.errors import ProbeError
-from probes.observers.dns.service import DNS_PORT, IDENTIFYING_NAME
+from probes.observers.dns.discovery import find_cluster_dns
+from probes.observers.dns.service import DNS_PORT
 from probes.runtime.agent_client import AgentRun, Operation, column, run_agent
-from probes.runtime.deploy import ipv4_of, is_ready
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 TIMEOUT_S = 3.0
 TRIES = 3
 AGENT_TIMEOUT = timedelta(seconds=15)
-DNS_PODS = "k8s-app=kube-dns"
-DNS_NAMESPACE = "kube-system"
-ENDPOINT_NAME = "{}.kube-dns.kube-system.svc.cluster.local"
-"""The record of a kube-dns endpoint. It exists in one cluster only, so it identifies the responding cluster."""
-
 KINDS = {"dns-udp": ProbeProtocol.UDP, "dns-tcp": ProbeProtocol.TCP}
 
 
@@ -47,12 +42,12 @@ def observe_paths(mesh: Mesh, probe_set: ProbeSet) -> Paths:
     def is_dns_client(pod: ProbePod) -> bool:
         return dns_clients[pod.region] == pod.identity
 
-    endpoints = {region: result for region, result in mesh.each_region(dns_endpoint) if isinstance(result, IPv4Address)}
+    endpoints, names = _identifying_records(mesh)
     clients = [pod for pod in sources if is_dns_client(pod) or plan.egress]
     for pod, run in mesh.each(
         clients,
         lambda pod: pod.region,
-        lambda cluster, pod: _run(cluster, pod, build_operations(plan, endpoints if is_dns_client(pod) else None)),
+        lambda cluster, pod: _run(cluster, pod, build_operations(plan, names if is_dns_client(pod) else None)),
     ):
         if isinstance(run, ProbeError):
             gaps.append(Gap(pod.region, f"ClusterIPs and egress from {pod.name}", str(run)))
@@ -68,30 +63,26 @@ def observe_paths(mesh: Mesh, probe_set: ProbeSet) -> Paths:
     return Paths(tuple(services), tuple(egress), tuple(gaps))
 
 
-def dns_endpoint(cluster: Cluster) -> IPv4Address | None:
-    """Return the IP of a Ready DNS pod, if any. Raises ApiError if pods cannot be listed."""
-    pods = cluster.items("/api/v1/pods", labelSelector=DNS_PODS)
-    ready = [pod for pod in pods if pod["metadata"]["namespace"] == DNS_NAMESPACE and is_ready(pod)]
-    return next(filter(None, map(ipv4_of, ready)), None)
+def _identifying_records(mesh: Mesh) -> tuple[dict[str, IPv4Address], dict[str, str]]:
+    """Return by region a DNS pod's IP, if known, and a name whose record identifies the responding cluster."""
+    plan, endpoints = mesh.fleet.plan, {}
+    names = {region.name: region.api_service_name for region in plan.regions}
+    for region, dns in mesh.each_region(lambda each: find_cluster_dns(each, plan.region(each.region).dns_address)):
+        if not isinstance(dns, ProbeError) and (address := dns.endpoint):
+            endpoints[region], names[region] = address, dns.endpoint_name(address, plan.region(region).cluster_domain)
+    return endpoints, names
 
 
-def build_operations(plan: Plan, endpoints: Mapping[str, IPv4Address] | None) -> list[Operation]:
-    """Build the agent operations for one pod. `endpoints` maps regions to a DNS pod IP; None omits DNS queries."""
+def build_operations(plan: Plan, names: Mapping[str, str] | None) -> list[Operation]:
+    """Build the agent operations for one pod. `names` maps regions to the name to query; None omits DNS queries."""
     batches: list[dict[str, Any]] = []
-    if endpoints is not None:
-        servers = [
-            [str(region.dns_address), DNS_PORT, identifying_name(endpoints.get(region.name))] for region in plan.regions
-        ]
+    if names is not None:
+        servers = [[str(region.dns_address), DNS_PORT, names[region.name]] for region in plan.regions]
         batches += ({"kind": kind, "targets": servers, "timeout": TIMEOUT_S, "tries": TRIES} for kind in KINDS)
     if plan.egress:
         target = [str(plan.egress.address), plan.egress.port, ""]
         batches.append({"kind": "line", "targets": [target], "timeout": TIMEOUT_S})
     return [{"op": "probe", "batches": batches}]
-
-
-def identifying_name(endpoint: IPv4Address | None) -> str:
-    """Return a name whose record identifies the cluster of a DNS pod, or a generic name if there is no pod."""
-    return ENDPOINT_NAME.format(str(endpoint).replace(".", "-")) if endpoint else IDENTIFYING_NAME
 
 
 def _run(cluster: Cluster, pod: ProbePod, plan: list[Operation]) -> AgentRun:

@@ -8,6 +8,7 @@ import io
 import json
 import re
 import tempfile
+from dataclasses import replace
 from datetime import UTC, datetime
 from ipaddress import IPv4Address
 from pathlib import Path
@@ -18,12 +19,12 @@ import yaml
 from cryptography import x509
 
 from analysis.dns import coredns
-from analysis.facts import Database, DatabaseNode, DatabasePort, Dns, Gap, PresentedChain, ProbeEndpoint, Tls
+from analysis.facts import Database, DatabaseNode, DatabasePort, Gap, PresentedChain, ProbeEndpoint, Tls
 from analysis.policy import model
 from analysis.policy.decide import Evaluator
 from analysis.policy.read import ApiObject, world_from
 from meshproof.cli import main
-from probes.observers.dns.resolution import build_queries, list_dns, read_dns_response
+from probes.observers.dns.resolution import build_queries, list_dns, merge_objects, read_dns_response
 from probes.observers.formation.members import list_members
 from probes.observers.formation.workloads import observe_database_workloads
 from probes.observers.tls.certificates import describe_certificates
@@ -129,10 +130,8 @@ def dns(case, requirement):
     plan, mesh, clusters = fake_mesh(case)
     results = dict(mesh.each_region(lambda cluster: list_dns(cluster, plan)))
     by_region = {region: parsed for region, parsed in results.items() if not isinstance(parsed, Exception)}
-    facts = Dns(
-        configurations=tuple(parsed.configuration for parsed in by_region.values()),
-        servers=tuple(each for parsed in by_region.values() for each in parsed.servers),
-        frontends=tuple(each for parsed in by_region.values() for each in parsed.frontends),
+    facts = replace(
+        merge_objects(by_region),
         responses=tuple(dns_answers(plan, clusters, by_region)),
         namespaces=tuple((each.region, (each.namespace,)) for each in clusters),
         gaps=(

@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from analysis.core.fleet import Capability, Fleet
-from analysis.core.plan import Cni
+from analysis.core.plan import Cni, DnsPlan
 from meshproof import ROOT
 from meshproof.cli import main
 from probes.runtime.permissions import dns_rules, roles
@@ -111,4 +111,4 @@ def test_a_region_is_required_only_if_the_manifests_differ(capsys):
 
 
 def test_rule_formatting():
-    assert str(dns_rules()[0]) == "get configmaps/coredns in namespace kube-system"
+    assert str(dns_rules(DnsPlan())[0]) == "get configmaps/coredns in namespace kube-system"

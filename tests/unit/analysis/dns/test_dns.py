@@ -566,7 +566,7 @@ def test_wrong_fqdn(lab, plan, dns):
     assert resolution.judge_pod_fqdns(plan, unread).outcome is INCONCLUSIVE
 
 
-@pytest.mark.parametrize("requirement", ["NET-DNS-001", "NET-DNS-002", "NET-DNS-003", "NET-DNS-004"])
+@pytest.mark.parametrize("requirement", [f"NET-DNS-{number:03}" for number in (1, 2, 3, 4, 5, 11, 14, 16)])
 def test_unread_import_is_inconclusive(plan, dns, requirement):
     dns = rewrite(dns, plan.regions[0].name, lambda text: f"{text}\nimport /elsewhere/*.server\n")
     assert JUDGES[requirement](plan, dns).outcome is INCONCLUSIVE
@@ -589,3 +589,17 @@ def test_a_single_failed_query_is_a_gap(plan, dns, purpose, requirement):
     first = next(response for response in dns.responses if response.purpose is purpose)
     dns = change(dns, "responses", first.__eq__, outcome=ProbeOutcome.INCONCLUSIVE)
     assert JUDGES[requirement](plan, dns).outcome is INCONCLUSIVE
+
+
+def test_failed_tcp_probe_is_a_gap(plan, dns):
+    first = next(each for each in dns.responses if each.direct and each.protocol is ProbeProtocol.TCP)
+    dns = change(dns, "responses", first.__eq__, outcome=ProbeOutcome.INCONCLUSIVE)
+    assert resolution.judge_dns_over_tcp(plan, dns).outcome is INCONCLUSIVE
+
+
+@pytest.mark.parametrize(
+    ("upstream", "outcome"), [("fd00::a", INCONCLUSIVE), ("{$DNS}", INCONCLUSIVE), ("/etc/resolv.conf", VIOLATED)]
+)
+def test_upstream_without_ipv4_address(plan, dns, upstream, outcome):
+    dns = rewrite(dns, plan.regions[0].name, lambda text: text.replace("forward . 1", f"forward . {upstream} 1"))
+    assert config.judge_upstreams(plan, dns).outcome is outcome

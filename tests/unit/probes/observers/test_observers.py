@@ -18,10 +18,11 @@ from probes.observers.calico.addressing import observe_addressing, read_blocks, 
 from probes.observers.calico.configuration import observe_configuration, parse_asn, read_peering
 from probes.observers.calico.forwarding import observe_forwarding, read_sets
 from probes.observers.calico.routing import observe_routing, unsynchronized_peers
+from probes.observers.dns.discovery import find_cluster_dns
 from probes.observers.inventory import observe_inventory, read_service
 from probes.observers.mtu.path_mtu import observe_mtu, read_path, select_pmtu_targets
 from probes.observers.reachability.matrix import observe_reachability
-from probes.observers.reachability.paths import dns_endpoint, identifying_name, observe_paths, responding_region
+from probes.observers.reachability.paths import observe_paths, responding_region
 from probes.observers.reachability.performance import (
     PathMeasurement,
     combine_measurements,
@@ -582,7 +583,9 @@ def test_dns_query_name_is_cluster_specific(make_cluster):
     serving = api_pod("coredns-1", labels=labels, podIP="10.10.0.9")
     for pod in (starting, serving):
         pod["metadata"]["namespace"] = "kube-system"
-    cluster = make_cluster("eastus", {"/api/v1/pods": [api_pod("impostor", labels=labels), starting, serving]})
-    assert dns_endpoint(cluster) == IPv4Address("10.10.0.9")
-    assert identifying_name(IPv4Address("10.10.0.9")) == "10-10-0-9.kube-dns.kube-system.svc.cluster.local"
-    assert identifying_name(None) == "kubernetes.default.svc.cluster.local"
+    cluster = make_cluster(
+        "eastus", {"/api/v1/services": [], "/api/v1/pods": [api_pod("impostor", labels=labels), starting, serving]}
+    )
+    dns = find_cluster_dns(cluster)
+    assert dns.endpoint == IPv4Address("10.10.0.9")
+    assert dns.endpoint_name(dns.endpoint, "cluster.local") == "10-10-0-9.kube-dns.kube-system.svc.cluster.local"

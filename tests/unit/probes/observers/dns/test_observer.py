@@ -19,7 +19,6 @@ from probes.observers.dns.resolution import (
     outside_targets,
     parse_log_errors,
     query_with_retry,
-    read_frontends,
     read_member,
     read_service,
 )
@@ -138,10 +137,8 @@ def test_node_port_frontends(cilium):
 
 
 def test_ignores_unrelated_services(cilium):
-    services = FakeDnsCluster(cilium, cilium.regions[0]).items("/api/v1/services")
-    others = [each for each in services if not each["metadata"]["name"].startswith("kube-dns")]
-    assert others
-    assert not list(read_frontends("eastus", others, [], {}))
+    frontends = list_dns(FakeDnsCluster(cilium, cilium.regions[0]), cilium.plan).frontends
+    assert {each.service for each in frontends} == {"kube-dns", "kube-dns-lb"}
 
 
 def list_with_load_balancer(lab, **ingress):
@@ -233,3 +230,9 @@ def test_the_join_list_names_all_pods_of_all_regions(cilium):
     names = join_list(cilium.plan)
     assert len(names) == 9
     assert "cockroachdb-2.cockroachdb.northeurope" in names
+
+
+@pytest.mark.parametrize(("address", "queried"), [("192.88.99.1", True), ("10.1.1.200", False)])
+def test_public_load_balancer_is_an_internet_target(cilium, address, queried):
+    targets, _ = outside_targets(CloudNetworks(()), {"eastus": list_with_load_balancer(cilium, ip=address)})
+    assert (("eastus", IPv4Address(address), 53) in targets) is queried

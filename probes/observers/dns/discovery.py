@@ -1,0 +1,213 @@
+"""Find a cluster's DNS servers and their configuration: Service, selector, pods, mounted ConfigMaps. Read-only."""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from http import HTTPStatus
+from ipaddress import IPv4Address
+
+from analysis.core.cidr import parse_ipv4
+from analysis.core.plan import CLUSTER_DOMAIN, DnsPlan
+from analysis.facts import DnsConfiguration
+from analysis.parsers.corefile import normalize_dns_name
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ApiError, ProbeError
+from probes.observers.dns.service import DNS_PORT
+from probes.runtime.deploy import ipv4_of, is_ready
+
+DEFAULT_SELECTOR = {"k8s-app": "kube-dns"}
+
+K3S_OWNER_ANNOTATION = "objectset.rio.cattle.io/owner-gvk"
+"""Annotation with which k3s marks the objects of its packaged components."""
+
+RECONCILE_LABEL = ("addonmanager.kubernetes.io/mode", "Reconcile")
+"""Label of objects that the add-on manager (AKS, GKE) periodically resets to its own manifest."""
+
+_CONFIG_FLAGS = ("conf", "config-dir", "localip")
+"""A flag each of CoreDNS, kube-dns and NodeLocal DNSCache, which distinguishes them from sidecars."""
+
+
+@dataclass(frozen=True)
+class ClusterDns:
+    """A cluster's DNS Service and its pods, including terminating ones.
+
+    Attributes:
+        address: the ClusterIP; None if no Service was found, in which case the conventional names are assumed.
+    """
+
+    namespace: str
+    service: str
+    address: IPv4Address | None
+    selector: Mapping[str, str]
+    pods: tuple[KubeObject, ...]
+
+    def is_behind(self, service: KubeObject) -> bool:
+        """Return whether a Service selects the DNS pods."""
+        selector = (service["spec"].get("selector") or {}).items()
+        labels = (self.selector, *map(_labels, self.pods))
+        local = service["metadata"]["namespace"] == self.namespace
+        return bool(local and selector) and any(selector <= each.items() for each in labels)
+
+    @property
+    def endpoint(self) -> IPv4Address | None:
+        """The IP of a Ready pod that has a record named after it. kube-dns names endpoints by a hash instead."""
+        return next(
+            filter(None, (ipv4_of(pod) for pod in self.pods if is_ready(pod) and not kube_dns_domain(pod))), None
+        )
+
+    def endpoint_name(self, address: IPv4Address, domain: str) -> str:
+        """Return the name of an endpoint, which exists in this cluster only."""
+        return f"{str(address).replace('.', '-')}.{self.service}.{self.namespace}.svc.{domain}"
+
+
+def find_cluster_dns(cluster: Cluster, address: IPv4Address | None = None) -> ClusterDns:
+    """Find the Service on port 53 with this ClusterIP, or else the one marked as cluster DNS. Raises ApiError."""
+    services = [each for each in cluster.items("/api/v1/services") if _is_dns_service(each, address)]
+    services.sort(key=lambda each: (each["spec"]["clusterIP"] != str(address), each["metadata"]["name"] != "kube-dns"))
+    metadata, spec = (services[0]["metadata"], services[0]["spec"]) if services else ({}, {})
+    namespace, selector = metadata.get("namespace", DnsPlan.namespace), spec.get("selector", DEFAULT_SELECTOR)
+    pods = tuple(
+        pod
+        for pod in cluster.items("/api/v1/pods", labelSelector=",".join(map("=".join, selector.items())))
+        if pod["metadata"]["namespace"] == namespace and selector.items() <= _labels(pod).items()
+    )
+    return ClusterDns(namespace, metadata.get("name", "kube-dns"), parse_ipv4(spec.get("clusterIP")), selector, pods)
+
+
+def _is_dns_service(service: KubeObject, address: IPv4Address | None) -> bool:
+    spec = service["spec"]
+    if not spec.get("selector") or not (cluster_ip := parse_ipv4(spec.get("clusterIP"))):
+        return False
+    marked = service["metadata"]["name"] == "kube-dns" or "kubernetes.io/cluster-service" in _labels(service)
+    return (cluster_ip == address or marked) and any(port["port"] == DNS_PORT for port in spec.get("ports") or ())
+
+
+def find_node_cache(pods: Iterable[KubeObject]) -> KubeObject | None:
+    """Return a pod of NodeLocal DNSCache, if there is one. Its flag `localip` lists its addresses."""
+    return next((pod for pod in pods if server_flag(pod, "localip") and server_flag(pod, "conf")), None)
+
+
+def server_container(pod: KubeObject) -> KubeObject:
+    """Return the container that reads the DNS configuration; by default the first."""
+    containers = pod["spec"].get("containers") or [{}]
+    return next((each for each in containers if any(_flag(each, name) for name in _CONFIG_FLAGS)), containers[0])
+
+
+def server_flag(pod: KubeObject, name: str) -> str:
+    """Return the value of a command-line flag of the DNS server, or ""."""
+    return _flag(server_container(pod), name)
+
+
+def kube_dns_domain(pod: KubeObject) -> str:
+    """Return the cluster domain of a kube-dns pod, or "" for any other server."""
+    return normalize_dns_name(server_flag(pod, "domain") or CLUSTER_DOMAIN) if server_flag(pod, "config-dir") else ""
+
+
+def read_configuration(cluster: Cluster, servers: ClusterDns) -> DnsConfiguration:
+    """Read the configuration of the DNS servers; `coredns` and `coredns-custom` if no pod refers to one.
+
+    Raises:
+        ProbeError: it is unreadable or not in a ConfigMap, or the servers have different ones.
+    """
+    pods = {
+        str(list(_config_map_mounts(pod))): pod
+        for pod in servers.pods
+        if any(server_flag(pod, name) for name in _CONFIG_FLAGS) and not pod["metadata"].get("deletionTimestamp")
+    }
+    if len(pods) > 1:
+        names = " and ".join(pod["metadata"]["name"] for pod in pods.values())
+        raise ProbeError(f"the DNS pods {names} mount different ConfigMaps, which is not supported")
+    if pods:
+        return read_mounted_configuration(cluster, *pods.values())
+    main = _read_config_map(cluster, servers.namespace, {"name": "coredns"})
+    custom = _read_config_map(cluster, servers.namespace, {"name": "coredns-custom", "optional": True})
+    files = {"coredns/Corefile": ""} | _files({"coredns": main, "coredns-custom": custom})
+    return DnsConfiguration(cluster.region, tuple(files.items()), _reconciler(main), _reconciler(custom))
+
+
+def read_mounted_configuration(cluster: Cluster, pod: KubeObject) -> DnsConfiguration:
+    """Read the ConfigMaps that a DNS server or cache mounts. Raises ProbeError unless they hold its configuration."""
+    config_maps: dict[str, KubeObject] = {}
+    paths: dict[str, str] = {}
+    for mount, source in _config_map_mounts(pod):
+        config_map = config_maps[source["name"]] = _read_config_map(cluster, pod["metadata"]["namespace"], source)
+        paths |= _mounted_paths(mount, source, list(config_map.get("data") or ()))
+    domain, path = kube_dns_domain(pod), _config_path(pod, paths)
+    if path not in paths:
+        raise ProbeError(f"{path} of pod {pod['metadata']['name']} is not mounted from a ConfigMap")
+    main = paths[path]
+    mounted = (file for file in _files(config_maps).items() if file[0] in paths.values())
+    files = tuple(sorted(mounted, key=lambda file: file[0] != main))
+    reconcilers = {name: _reconciler(each) for name, each in config_maps.items()}
+    reconciler = reconcilers.pop(files[0][0].partition("/")[0]) if files else ""
+    mounts = tuple(({path: main} | paths).items())
+    return DnsConfiguration(cluster.region, files, reconciler, max(reconcilers.values(), default=""), mounts, domain)
+
+
+def _config_path(pod: KubeObject, paths: Mapping[str, str]) -> str:
+    template = server_flag(pod, "basecorefile") or "/etc/coredns/Corefile.base"
+    if server_flag(pod, "localip") and template in paths:  # NodeLocal DNSCache generates its Corefile from this
+        return template
+    return posixpath.normpath(server_flag(pod, "config-dir") or server_flag(pod, "conf"))
+
+
+def _config_map_mounts(pod: KubeObject) -> Iterator[tuple[KubeObject, KubeObject]]:
+    """Yield (volume mount, ConfigMap source), except for the ServiceAccount's CA certificate."""
+    volumes = {volume["name"]: volume for volume in pod["spec"].get("volumes") or ()}
+    for mount in server_container(pod).get("volumeMounts") or ():
+        volume = volumes.get(mount["name"], {})
+        sources = volume.get("projected", {}).get("sources") or [volume]
+        if not any("serviceAccountToken" in source for source in sources):
+            yield from ((mount, source["configMap"]) for source in sources if "configMap" in source)
+
+
+def _mounted_paths(mount: KubeObject, source: KubeObject, keys: Sequence[str]) -> dict[str, str]:
+    """Return the entries of `DnsConfiguration.mounts` for one volume mount."""
+    items = source.get("items") or [{"key": key, "path": key} for key in keys]
+    files = {item["path"]: f"{source['name']}/{item['key']}" for item in items if item["key"] in keys}
+    root = posixpath.normpath(mount["mountPath"])
+    if sub_path := mount.get("subPath"):
+        return {root: files[sub_path]} if sub_path in files else {}
+    return {root: ""} | {f"{root}/{path}": file for path, file in files.items()}
+
+
+def _read_config_map(cluster: Cluster, namespace: str, source: KubeObject) -> KubeObject:
+    try:
+        return cluster.get(f"/api/v1/namespaces/{namespace}/configmaps/{source['name']}")
+    except ApiError as error:
+        if error.status == HTTPStatus.NOT_FOUND and source.get("optional"):
+            return {}
+        if error.status == HTTPStatus.FORBIDDEN:
+            remedy = f"check that dns.namespace is {namespace} and dns.config_maps lists {source['name']}"
+            raise ProbeError(f"{error}; {remedy}, and apply the output of `meshproof rbac`") from error
+        raise
+
+
+def _files(config_maps: Mapping[str, KubeObject]) -> dict[str, str]:
+    return {
+        f"{name}/{key}": text
+        for name, each in config_maps.items()
+        for key, text in sorted((each.get("data") or {}).items())
+    }
+
+
+def _reconciler(config_map: KubeObject) -> str:
+    if (config_map.get("metadata", {}).get("annotations") or {}).get(K3S_OWNER_ANNOTATION, "").startswith("k3s."):
+        return "k3s"
+    return "the add-on manager" if RECONCILE_LABEL in _labels(config_map).items() else ""
+
+
+def _labels(item: KubeObject) -> Mapping[str, str]:
+    return item.get("metadata", {}).get("labels") or {}
+
+
+def _flag(container: KubeObject, name: str) -> str:
+    """Return the value of a Go flag, which has one or two dashes and an optional equals sign."""
+    words: list[str] = [*(container.get("command") or ()), *(container.get("args") or ())]
+    for word, following in zip(words, [*words[1:], ""], strict=False):
+        flag, equals, value = word.partition("=")
+        if flag in (f"-{name}", f"--{name}"):
+            return value if equals else following
+    return ""

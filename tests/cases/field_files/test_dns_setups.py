@@ -1,0 +1,199 @@
+"""Common DNS setups, each healthy and broken, as merge patches to base.yaml. Responses are stated, not observed."""
+
+from dataclasses import replace
+from ipaddress import IPv4Address
+from types import SimpleNamespace
+
+import pytest
+
+from analysis.facts import ProbeEndpoint
+from probes.observers.dns.resolution import build_queries, join_list, list_dns, merge_objects, read_dns_response
+from provision.addons.credentials import node_certificate
+from provision.addons.dns import alias_zone
+from provision.errors import ProvisionError
+from provision.pki import node_certificate_sans
+from tests.cases.field_files.fake_cluster import merged
+from tests.cases.field_files.test_field_files import BASE, dns, fake_mesh
+from tests.cases.harness import judge
+
+CONFIGURATION = (1, 2, 3, 4, 5, 11, 14, 16)
+
+
+def with_regions(**keys):
+    """One namespace name everywhere, and these keys in every region; {} is its name."""
+    regions = [
+        each | {key: text.format(each["name"]) for key, text in keys.items()} for each in BASE["environment"]["regions"]
+    ]
+    database = {"namespaces": {each["name"]: "sql" for each in regions}}
+    return merged(BASE, {"environment": {"regions": regions, "database": database}})
+
+
+def with_data(case, name, **data):
+    return merged(case, {"objects": {f"ConfigMap kube-system/{name}": {"data": data}}})
+
+
+def with_server(case, name, args, mounts):
+    container = {
+        "name": "dns",
+        "args": args.split(),
+        "volumeMounts": [{"name": path, "mountPath": path} for path in mounts],
+    }
+    pod = {
+        "containers": [{"name": "sidecar"}, container],
+        "volumes": [{"name": path, "configMap": each} for path, each in mounts.items()],
+    }
+    return merged(
+        case, {"objects": {f"Deployment kube-system/{name}": {"spec": {"replicas": 2, "template": {"spec": pod}}}}}
+    )
+
+
+def with_cache(case, zones="cluster.local"):
+    mounts = {
+        "/etc/coredns": {"name": "cache", "items": [{"key": "Corefile", "path": "Corefile.base"}]},
+        "/etc/kube-dns": {"name": "kube-dns", "optional": True},
+    }
+    text = (
+        zones
+        + " {\n cache 30\n forward . __PILLAR__CLUSTER__DNS__\n}\n. {\n forward . __PILLAR__UPSTREAM__SERVERS__\n}"
+    )
+    return with_data(
+        with_server(case, "cache", "-localip 169.254.20.10 -conf /etc/Corefile", mounts), "cache", Corefile=text
+    )
+
+
+def with_domains(rule, stubs):
+    text = f". {{\n {rule}\n kubernetes cluster.local\n forward . /etc/resolv.conf\n}}\n{stubs}"
+    return with_data(with_regions(cluster_domain="{}.mesh"), "coredns", Corefile=text)
+
+
+REWRITE = "rewrite continue {\n name regex (.*)[.]<region>[.]mesh {1}.cluster.local\n answer auto\n }"
+ZONES = "".join(
+    f"<{r}>.mesh sql.svc.<{r}>.mesh sql.pod.<{r}>.mesh {{\n forward . 172.2<{r}#>.0.10\n}}\n" for r in ("next", "last")
+)
+DOMAINS = with_domains(REWRITE, ZONES)
+STUBS = '{"<next>.svc.cluster.local": ["172.2<next#>.0.10"], "<last>.svc.cluster.local": ["172.2<last#>.0.10"]}'
+KUBE_DNS = with_server(
+    BASE, "coredns", "--domain=cluster.local. --config-dir=/config", {"/config": {"name": "kube-dns", "optional": True}}
+)
+GKE = with_data(KUBE_DNS, "kube-dns", stubDomains=STUBS)
+IMPORTING = with_server(
+    with_domains(REWRITE, "import ../zones/*.conf"),
+    "coredns",
+    "-conf /dns/Corefile",
+    {"/dns": {"name": "coredns"}, "/zones": {"name": "zones"}},
+)
+CLUSTERSET = with_regions(clusterset_id="{}")
+UNREADABLE = merged(BASE, {"objects": {"ConfigMap kube-system/coredns": None}})
+
+SETUPS = {
+    "domains": (DOMAINS, "met", CONFIGURATION),
+    "domains-are-shared-whole": (DOMAINS, "not applicable", [18]),
+    "domain-not-served": (with_domains("", ZONES), "violated", [2]),
+    "domain-misspelled": (with_domains(REWRITE, ZONES.replace("mesh", "msh")), "violated", [1]),
+    "domain-to-wrong-cluster": (with_domains(REWRITE, ZONES.replace("<last#>", "<next#>")), "violated", [5]),
+    "domain-undeclared": (
+        with_data(with_regions(), "coredns", Corefile=". {\n kubernetes cluster.local\n}"),
+        "inconclusive",
+        [1],
+    ),
+    "rewrite-unsupported": (with_domains("rewrite name suffix {$DOMAIN} cluster.local", ZONES), "inconclusive", [2]),
+    "rewrite-extends-ttl": (
+        with_domains(f"cache\n rewrite continue ttl regex .* 600\n{REWRITE}", ZONES),
+        "violated",
+        [11],
+    ),
+    "import": (with_data(IMPORTING, "zones", **{"a.conf": ZONES}), "met", CONFIGURATION),
+    "import-matches-nothing": (with_data(IMPORTING, "zones", **{"a.server": ZONES}), "violated", [1]),
+    "kube-dns": (GKE, "met", (*CONFIGURATION, 18)),
+    "kube-dns-without-stubs": (KUBE_DNS, "violated", [1]),
+    "kube-dns-invalid-json": (with_data(GKE, "kube-dns", stubDomains=STUBS[:-1]), "violated", [4]),
+    "kube-dns-stale-upstream": (with_data(GKE, "kube-dns", stubDomains=STUBS.replace(".10", ".11")), "violated", [5]),
+    "kube-dns-too-broad": (with_data(GKE, "kube-dns", stubDomains=STUBS.replace("<last>.", "")), "violated", [1, 18]),
+    "cache": (with_cache(BASE), "met", CONFIGURATION),
+    "cache-with-stub-domains": (with_cache(GKE), "met", CONFIGURATION),
+    "cache-with-domains": (with_cache(DOMAINS, "cluster.local mesh"), "met", CONFIGURATION),
+    "cache-bypasses-cluster-dns": (with_cache(DOMAINS), "violated", [1, 2]),
+    "clusterset": (CLUSTERSET, "met", [2, 4, 10, 13, 14, 18]),
+    "clusterset-forwards-nothing": (CLUSTERSET, "not applicable", [1, 3, 5, 11, 16]),
+    "unreadable-configuration": (UNREADABLE, "inconclusive", CONFIGURATION),
+    "unreadable-but-resolving": (UNREADABLE, "met", [9, 10, 13, 18]),
+}
+
+
+@pytest.mark.parametrize("name", SETUPS)
+def test_setup(name):
+    case, expected, numbers = SETUPS[name]
+    for number in numbers:
+        outcome, reason = dns(case, f"NET-DNS-{number:03}")
+        assert outcome.replace("-", " ").replace("_", " ") == expected, f"{number}: {reason}"
+
+
+@pytest.mark.parametrize(("missing", "outcome"), [("", "met"), ("west", "violated")])
+@pytest.mark.parametrize(
+    ("case", "pod_name", "service_name"),
+    [
+        (DOMAINS, "{0.pod}.cockroachdb.sql.svc.{0.region}.mesh", "cockroachdb.sql.svc.{0.region}.mesh"),
+        (CLUSTERSET, "{0.pod}.{0.region}.cockroachdb.sql.svc.clusterset.local", "cockroachdb.sql.svc.clusterset.local"),
+    ],
+)
+def test_records_of_pods_with_random_names(case, pod_name, service_name, missing, outcome):
+    plan, _, clusters = fake_mesh(case)
+    listed = {}
+    for index, cluster in enumerate(clusters):
+        objects = list_dns(cluster, plan)
+        pods = (
+            replace(each, pod=f"db-x{n}q", address=each.address + 256 * index) for n, each in enumerate(objects.members)
+        )
+        listed[cluster.region] = replace(objects, members=tuple(pods))
+    facts = merge_objects(listed)
+    assert join_list(plan, facts.members) == [pod_name.format(each) for each in facts.members]
+    records = [
+        [name.format(each), "A", 5, str(each.address)]
+        for each in facts.members
+        for name in (pod_name, service_name)
+        if each.region != missing
+    ]
+    responses = tuple(
+        read_dns_response(
+            SimpleNamespace(endpoint=ProbeEndpoint(region, "node-0", "probe", IPv4Address("192.168.0.200"))),
+            query,
+            {
+                "outcome": "open",
+                "code": "NOERROR",
+                "seconds": 0,
+                "detail": "",
+                "answers": [each for each in records if each[0] == query.name],
+            },
+        )
+        for region in listed
+        for query in build_queries(plan, region, listed, databases=True)
+        if query.purpose.value in ("database-pod", "database-members")
+    )
+    for requirement in ("NET-DNS-006", "NET-DNS-008"):
+        assert judge(requirement, plan, SimpleNamespace(dns=replace(facts, responses=responses)))[0] == outcome
+
+
+def test_queries_go_to_the_node_local_cache():
+    plan, *_ = fake_mesh(with_regions(node_local_dns="169.254.20.10"))
+    assert {str(query.server) for query in build_queries(plan, "east", {}, databases=True)} == {"169.254.20.10"}
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "message"),
+    [
+        ("dns_address", "169.254.20.10", "node_local_dns"),
+        ("cluster_domain", "a..b", "DNS domain"),
+        ("clusterset_id", "a", "not unique"),
+    ],
+)
+def test_invalid_region_key(key, value, message):
+    with pytest.raises(ProvisionError, match=message):
+        fake_mesh(with_regions(**{key: value}))
+
+
+def test_addons_follow_the_cluster_domain():
+    plan, *_ = fake_mesh(DOMAINS)
+    assert len({node_certificate(plan.database, region.name) for region in plan.regions}) == 3
+    assert "*.cockroachdb.sql.svc.west.mesh" in node_certificate_sans(plan.database, "west")
+    assert "kubernetes west.mesh" in alias_zone(". {\n kubernetes cluster.local\n}", plan.region("west"))
+    assert not alias_zone(". {\n kubernetes west.mesh\n}", plan.region("west"))
