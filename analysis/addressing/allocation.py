@@ -130,7 +130,8 @@ def judge_service_cidrs(plan: Plan, configuration: MeshConfiguration) -> Verdict
         examined=len(list(combinations(plan.regions, 2))),
         what="cluster pairs",
         violations=pairs if plan.services_routed else _forwards_to_services(plan, configuration),
-        gaps=gap_findings(configuration.gaps) + _identity_gaps(plan, configuration),
+        gaps=gap_findings(configuration.gaps + (() if plan.services_routed else configuration.dns_gaps))
+        + _identity_gaps(plan, configuration),
         warnings=() if plan.services_routed else [f"{pair.subject}: {pair.observed}" for pair in pairs],
     )
 

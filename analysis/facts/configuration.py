@@ -76,3 +76,5 @@ class MeshConfiguration:
     peerings: tuple[BgpPeering, ...] = ()
     dns_forwards: tuple[DnsForward, ...] = ()
     gaps: tuple[Gap, ...] = ()
+    dns_gaps: tuple[Gap, ...] = ()
+    """The gaps in `dns_forwards`, on which no routing verdict depends."""

@@ -81,7 +81,7 @@ def read_addressing(region: RegionPlan, nodes: Iterable[KubeObject], pods: Itera
 def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration:
     """Read the DNS forwarders. Clusters have no ASN or cluster id and advertise nothing."""
     forwards, gaps = observe_forwards(mesh)
-    return MeshConfiguration(tuple(map(ClusterIdentity, mesh.regions)), dns_forwards=forwards, gaps=tuple(gaps))
+    return MeshConfiguration(tuple(map(ClusterIdentity, mesh.regions)), dns_forwards=forwards, dns_gaps=gaps)
 
 
 def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:

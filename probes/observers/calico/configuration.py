@@ -32,7 +32,9 @@ def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration
         overrides += result.node_overrides
         peerings += result.peerings
     forwards, dns_gaps = observe_forwards(mesh)
-    return MeshConfiguration(tuple(identities), tuple(overrides), tuple(peerings), forwards, (*gaps, *dns_gaps))
+    return MeshConfiguration(
+        tuple(identities), tuple(overrides), tuple(peerings), forwards, tuple(gaps), dns_gaps=dns_gaps
+    )
 
 
 def _observe(cluster: Cluster) -> MeshConfiguration:

@@ -26,7 +26,7 @@ def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration
         else:
             identities += result
     forwards, dns_gaps = observe_forwards(mesh)
-    return MeshConfiguration(tuple(identities), dns_forwards=forwards, gaps=(*gaps, *dns_gaps))
+    return MeshConfiguration(tuple(identities), dns_forwards=forwards, gaps=tuple(gaps), dns_gaps=dns_gaps)
 
 
 def _identities(cluster: Cluster) -> list[ClusterIdentity]:

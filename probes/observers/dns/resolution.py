@@ -192,7 +192,7 @@ def observe_forwards(mesh: Mesh) -> tuple[tuple[DnsForward, ...], tuple[Gap, ...
 
     for region, config in mesh.each_region(read):
         if isinstance(config, ProbeError):
-            gaps.append(Gap(region, "DNS configuration", str(config), ("dns_forwards",)))
+            gaps.append(Gap(region, "DNS configuration", str(config)))
         else:
             rules = zone_forwards(load_configuration(config))
             forwards += (DnsForward(region, forward.zone, forward.forward.targets) for forward in rules)

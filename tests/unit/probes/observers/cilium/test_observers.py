@@ -236,6 +236,7 @@ def test_reports_configured_and_running_identity(cilium_mesh, make_cluster):
     collections = {
         CONFIG: {"data": {"cluster-id": "1", "cluster-name": "mesh-east"}},
         "/api/v1/pods": [cilium_pod()],
+        "/api/v1/services": [],
         "/api/v1/namespaces/kube-system/configmaps/coredns": {
             "metadata": {"name": "coredns"},
             "data": {"Corefile": ".:53 {\n forward . 10.9.9.9\n}\n"},
