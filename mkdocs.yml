@@ -31,6 +31,7 @@ nav:
       - guides/ci.md
       - guides/cloud-facts.md
       - guides/native-routing.md
+      - guides/cni-variants.md
       - guides/outages.md
       - guides/policy-lint.md
       - guides/provisioning.md

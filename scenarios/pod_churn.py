@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
 from analysis.core.formatting import format_list
 from analysis.core.layer import Layer
-from analysis.core.plan import Cni
+from analysis.core.plan import BgpTopology, Cni
 from analysis.facts import Addressing, Gap
 from analysis.routing.convergence import ConvergenceHistory, ExpectedChange, Sample, TimelineEntry, build_timeline
 from kube.labels import churn_prefix
@@ -340,7 +340,11 @@ class PodChurn:
         plan = self._mesh.fleet.plan
 
         def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
-            missing = set(prefixes) - forwarded(cluster, observer, plan)
+            if plan.vpc_routes_pods:  # nodes need no route per block
+                routes = routed_prefixes(cluster, observer, plan)
+                missing = {prefix for prefix in prefixes if not any(map(prefix.subnet_of, routes))}
+            else:
+                missing = set(prefixes) - forwarded(cluster, observer, plan)
             return not missing, f"no route to {format_list(sorted(missing))}" if missing else ""
 
         return condition
@@ -353,6 +357,8 @@ class PodChurn:
         from probes.observers.calico.routing import unsynchronized_peers
         from probes.observers.cilium.federation import unsynced_clusters
 
+        if self._mesh.fleet.plan.bgp is BgpTopology.NONE:
+            return lambda _cluster, _observer: (True, "")
         lost = self._for_cni(unsynchronized_peers, unsynced_clusters)
 
         def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:

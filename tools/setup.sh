@@ -16,6 +16,7 @@ TOOLS='ip:iproute2 nft:nftables bird:bird2 birdc:bird2 ping:iputils-ping dnsmasq
 REQUIREMENTS=requirements.txt
 [ "${1-}" = --dev ] && REQUIREMENTS="$REQUIREMENTS requirements-dev.txt"
 ENVIRONMENT=lab
+[ "${1-}" = --dev ] && TOOLS="$TOOLS wg:wireguard-tools wireguard-go:wireguard-go"
 [ "${1-}" = --env ] && ENVIRONMENT=$2
 
 # The system tools are in the sbin folders, which an ordinary user's PATH lacks on Debian.

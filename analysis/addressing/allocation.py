@@ -312,7 +312,8 @@ def judge_block_ownership(plan: Plan, addressing: Addressing) -> Verdict:
 def judge_block_sizes(plan: Plan, addressing: Addressing) -> Verdict:
     """Verify that IPAM blocks and enabled IP pools have the planned block size (NET-ADDR-011)."""
     sizes = {region.name: region.block_size for region in plan.regions}
-    blocks = [block for block in addressing.blocks if block.region in sizes]
+    additional = {block.cidr for block in addressing.blocks if block.pool not in ("", "default")}
+    blocks = [block for block in addressing.blocks if block.region in sizes and block.cidr not in additional]
     return conclude(
         expected="IPAM blocks are " + format_list((f"/{size} in {name}" for name, size in sizes.items()), limit=8),
         examined=len(blocks),
@@ -321,7 +322,7 @@ def judge_block_sizes(plan: Plan, addressing: Addressing) -> Verdict:
             *(
                 Finding(f"pool {pool.name} of {pool.region}", f"blocks of /{sizes[pool.region]}", f"/{pool.block_size}")
                 for pool in _enabled_pools(plan, addressing)
-                if pool.block_size != sizes[pool.region]
+                if pool.block_size != sizes[pool.region] and pool.cidr not in additional
             ),
             *(
                 Finding(

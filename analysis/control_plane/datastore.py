@@ -405,6 +405,8 @@ def _verification_cause(certificate: DatastoreCertificate) -> str | None:
         return "the configured host name is not among the certificate's SANs"
     if "expired" in certificate.problem:
         return f"the certificate has expired ({certificate.not_after})"
+    if "not valid before" in certificate.problem:
+        return "the certificate is not valid yet: check the clock of its issuer"
     return "the connecting cluster does not trust the issuing CA"
 
 

@@ -43,7 +43,11 @@ K3S_ARGUMENTS = "k3s.io/node-args"
 
 K3S_REQUIRED = (
     (re.compile(r'--flannel-backend(=|", ?")none"'), "Flannel is enabled", "--flannel-backend=none"),
-    (re.compile(r'--disable-network-policy"'), "the k3s policy controller is enabled", "--disable-network-policy"),
+    (
+        re.compile(r'--disable-network-policy(=true)?"(?!, ?"false")'),
+        "the k3s policy controller is enabled",
+        "--disable-network-policy",
+    ),
 )
 
 

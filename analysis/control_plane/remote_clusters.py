@@ -49,6 +49,11 @@ _CAUSES = (
 )
 
 
+def cilium_kubectl(plan: Plan) -> str:
+    """Return the start of a kubectl command for Cilium's namespace."""
+    return f"kubectl -n {plan.cni_namespace or 'kube-system'}"
+
+
 def judge_kvstore_redundancy(plan: Plan, components: Components) -> Verdict:
     """Verify that every cluster has two ready replicas of clustermesh-apiserver (NET-ROUTE-004).
 
@@ -97,7 +102,7 @@ def judge_kvstore_redundancy(plan: Plan, components: Components) -> Verdict:
                 if name in desired and desired[name] is None
             ),
         ],
-        remedy=f"kubectl -n kube-system scale deployment/{CLUSTERMESH_APISERVER} --replicas={RECOMMENDED_REPLICAS}",
+        remedy=f"{cilium_kubectl(plan)} scale deployment/{CLUSTERMESH_APISERVER} --replicas={RECOMMENDED_REPLICAS}",
     )
 
 
@@ -135,7 +140,7 @@ def judge_agents_healthy(plan: Plan, inventory: Inventory, components: Component
                 if (node.region, node.name) not in agents or agents[node.region, node.name].healthy is None
             ),
         ],
-        remedy="kubectl -n kube-system exec POD -c cilium-agent -- cilium-dbg status --verbose",
+        remedy=f"{cilium_kubectl(plan)} exec POD -c cilium-agent -- cilium-dbg status --verbose",
     )
 
 
@@ -205,7 +210,7 @@ def judge_agents_connected(plan: Plan, inventory: Inventory, federation: Federat
                 for region, remote in sorted(unobserved_caches)
             ),
         ],
-        remedy="kubectl -n kube-system exec POD -c cilium-agent -- cilium-dbg troubleshoot clustermesh",
+        remedy=f"{cilium_kubectl(plan)} exec POD -c cilium-agent -- cilium-dbg troubleshoot clustermesh",
     )
 
 
@@ -223,11 +228,11 @@ def judge_kvstore_endpoints(plan: Plan, inventory: Inventory, federation: Federa
     regions = regions_by_mesh_name(plan)
     violations: list[Finding] = []
     gaps = gap_findings(inventory.gaps) + gap_findings(federation.gaps, "settings", "connects")
-    settings = [setting for setting in federation.settings if setting.remote in regions]
+    settings = [
+        each for each in federation.settings if each.remote in regions and regions[each.remote].name != each.region
+    ]
     for setting in settings:
         remote = regions[setting.remote]
-        if remote.name == setting.region:
-            continue
         subject, expected = (
             f"{setting.region}: configuration for {setting.remote}",
             f"addresses of nodes of {remote.name}",
@@ -274,6 +279,7 @@ def judge_kvstore_endpoints(plan: Plan, inventory: Inventory, federation: Federa
         what="remote cluster endpoints",
         violations=violations,
         gaps=gaps + missing_region_gaps(plan, configured, "its remote cluster configurations"),
+        reference_gaps=gap_findings(inventory.gaps),
         remedy="set clustermesh.config.clusters[].ips and .port to those of the other cluster",
     )
 
@@ -425,9 +431,9 @@ class _AgentConnections:
         links = sorted(federation.remotes, key=lambda link: _problem(link) is not None)
         self._links = {(link.region, link.node, link.remote): link for link in links}
         self._reported = {(link.region, link.node) for link in federation.remotes}
-        unreported = [gap.subject for gap in federation.gaps if "remotes" in gap.parts]
+        unreported = [gap for gap in federation.gaps if "remotes" in gap.parts]
         others = {(known.region, known.node) for known in federation.nodes}
-        self._reported |= {key for key in others if not any(key[1] in subject for subject in unreported)}
+        self._reported |= {key for key in others if not any(gap.names_node(*key) for gap in unreported)}
 
     def has_reported(self, node: NodeKey) -> bool:
         """Return whether the node's agent reported its connections, even if there are none."""

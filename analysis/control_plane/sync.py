@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Network
 
+from analysis.control_plane.remote_clusters import cilium_kubectl
 from analysis.core.cidr import covers
 from analysis.core.formatting import NodeKey, format_list, group_by_location, qualify_name
 from analysis.core.plan import Plan, RegionPlan, mesh_name, regions_by_mesh_name
@@ -26,7 +27,8 @@ def judge_known_nodes(plan: Plan, inventory: Inventory, addressing: Addressing, 
     present = {(node.region, node.name): node for node in inventory.nodes}
     blocks: defaultdict[NodeKey, set[IPv4Network]] = defaultdict(set)
     for block in addressing.blocks:
-        if block.node is not None:
+        # The node list shows neither the CIDRs of multi-pool IPAM nor the addresses that a VPC allocates.
+        if block.node is not None and not block.pool and block.cidr.num_addresses > 1:
             blocks[block.region, block.node].add(block.cidr)
     lists = _node_lists(federation)
     deviations: list[tuple[NodeKey, tuple[str, str, str, str | None]]] = []
@@ -230,7 +232,7 @@ def judge_node_health(plan: Plan, inventory: Inventory, federation: Federation) 
                 for agents, targets in group_by_location(pending)
             ),
         ],
-        remedy="kubectl -n kube-system exec POD -c cilium-agent -- cilium-health status --probe",
+        remedy=f"{cilium_kubectl(plan)} exec POD -c cilium-agent -- cilium-health status --probe",
     )
 
 

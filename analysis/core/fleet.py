@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address
 
-from analysis.core.plan import Plan
+from analysis.core.plan import BgpTopology, Plan
 
 DEFAULT_FULL_MESH_LIMIT = 100_000
 """Ordered pod pairs, equivalent to 316 pods: about one minute of probing with two CPUs."""
@@ -19,10 +19,13 @@ class Capability(str, Enum):
     """Routes are exchanged by BGP; sessions and RIB can be read in the routing daemon."""
 
     TUNNEL_MAP = "tunnel-map"
-    """Agents program the data path from a tunnel map (Cilium)."""
+    """Cilium agents program the data path from BPF maps."""
 
     NATIVE_ROUTING = "native-routing"
     """The VPC routes pod addresses."""
+
+    ENCRYPTION = "encryption"
+    """The CNI encrypts pod traffic. Follows from the plan."""
 
     CLOUD_NETWORK = "cloud-network"
     """The VPC configuration is available from the cloud API, a file or the lab."""
@@ -65,11 +68,12 @@ class Capability(str, Enum):
 
 
 ABSENT_BY_DESIGN = {
-    Capability.BGP: "cni.kind is not calico-bgp",
+    Capability.BGP: "the design has no BGP (cni.kind, cni.bgp)",
     Capability.TUNNEL_MAP: "cni.kind is not cilium-clustermesh",
     Capability.FEDERATION: "the design has no federation (cni.federation)",
     Capability.CONTROL_PLANE: "the design has neither Typha (cni.typha) nor a clustermesh-apiserver",
-    Capability.NATIVE_ROUTING: "cni.kind is not native",
+    Capability.NATIVE_ROUTING: "the design has no native routing (cni.kind, cni.encapsulation)",
+    Capability.ENCRYPTION: "cni.encryption is none",
 }
 """Capabilities that describe the design. A check that lacks one is not applicable, for this reason."""
 
@@ -260,10 +264,13 @@ class Fleet:
         """The provider's capabilities and those that follow from them."""
         given = self.capabilities
         implied = {
+            Capability.NATIVE_ROUTING: self.plan.vpc_routes_pods,
+            Capability.ENCRYPTION: self.plan.encrypted,
             Capability.CONTROL_PLANE: Capability.TUNNEL_MAP in given or (Capability.BGP in given and self.plan.typha),
             Capability.DATABASE_WORKLOAD: Capability.DATABASE in given,
         }
-        return given | {capability for capability, holds in implied.items() if holds}
+        absent = {Capability.BGP} if self.plan.bgp is BgpTopology.NONE else set()
+        return (given - absent) | {capability for capability, holds in implied.items() if holds}
 
     def cluster(self, region: str) -> ClusterHandle:
         """Return the handle of a region's cluster. Raises KeyError if the region is unknown."""

@@ -44,6 +44,28 @@ class Encapsulation(str, Enum):
         return {Encapsulation.IPIP: 20, Encapsulation.VXLAN: 50, Encapsulation.GENEVE: 50, Encapsulation.NONE: 0}[self]
 
 
+class Encryption(str, Enum):
+    """The CNI's transparent encryption of pod traffic between nodes."""
+
+    NONE = "none"
+    WIREGUARD = "wireguard"
+    IPSEC = "ipsec"
+
+    @property
+    def overhead(self) -> int:
+        """Bytes added to a packet over IPv4. For IPsec, this is ESP in tunnel mode with AES-GCM (RFC 4106)."""
+        return {Encryption.NONE: 0, Encryption.WIREGUARD: 60, Encryption.IPSEC: 57}[self]
+
+
+class BgpTopology(str, Enum):
+    """How the Calico nodes of a cluster exchange routes."""
+
+    ROUTE_REFLECTORS = "route-reflectors"
+    FULL_MESH = "full-mesh"
+    NONE = "none"
+    """BIRD does not run: Felix programs the VXLAN routes."""
+
+
 @dataclass(frozen=True)
 class Budgets:
     """Thresholds from the `budgets` section of the environment file.
@@ -407,6 +429,10 @@ class Plan:
         cross_subnet: traffic within a subnet is not encapsulated (Calico's CrossSubnet mode).
         federation: Calico clusters are federated by RemoteClusterConfigurations.
         typha: False if Calico runs without Typha.
+        bgp: Calico's BGP topology; meaningless with other CNIs.
+        cni_namespace: the namespace of the CNI's agents, if declared.
+        custom_wireguard_port: the UDP port of WireGuard, if it is not the CNI's default.
+        custom_overhead: replaces the computed `overhead`.
         embedded_etcd: the clusters are k3s with embedded etcd; None means the profile's default.
         scope: the requirements that a run must verify to pass the gate.
     """
@@ -428,6 +454,11 @@ class Plan:
     cross_subnet: bool = False
     federation: bool = False
     typha: bool = True
+    bgp: BgpTopology = BgpTopology.ROUTE_REFLECTORS
+    cni_namespace: str | None = None
+    encryption: Encryption = Encryption.NONE
+    custom_wireguard_port: int | None = None
+    custom_overhead: int | None = None
     embedded_etcd: bool | None = None
     scope: GateScope = GateScope()
     waivers: tuple[Waiver, ...] = ()
@@ -441,6 +472,27 @@ class Plan:
     def uses_clusterset(self) -> bool:
         """Whether remote names come from the Multi-Cluster Services API instead of forwarded zones."""
         return any(region.clusterset_id for region in self.regions)
+
+    @property
+    def vpc_routes_pods(self) -> bool:
+        """Whether nodes leave remote pod CIDRs to the VPC's routes: `native`, or Cilium's native routing mode."""
+        return self.cni is Cni.NATIVE or (self.cni, self.encapsulation) == (Cni.CILIUM_CLUSTERMESH, Encapsulation.NONE)
+
+    @property
+    def encrypted(self) -> bool:
+        """Whether the CNI must encrypt pod traffic between clusters."""
+        return self.encryption is not Encryption.NONE
+
+    @property
+    def wireguard_port(self) -> int:
+        """The UDP port on which nodes receive WireGuard packets."""
+        return self.custom_wireguard_port or (51871 if self.cni is Cni.CILIUM_CLUSTERMESH else 51820)
+
+    @property
+    def overhead(self) -> int:
+        """Bytes that nodes add to a pod's packet. Calico uses WireGuard instead of its tunnel; Cilium nests the two."""
+        layers = (self.encapsulation.overhead, self.encryption.overhead)
+        return self.custom_overhead or (max(layers) if self.cni is Cni.CALICO_BGP else sum(layers))
 
     @property
     def has_embedded_etcd(self) -> bool:

@@ -217,7 +217,7 @@ class _RemoteRoutes:
 
     def __init__(self, plan: Plan, observed: MeshFacts) -> None:
         self._observed = observed
-        self._blocks = remote_blocks(plan, observed.inventory, observed.addressing)
+        self._blocks = {} if plan.vpc_routes_pods else remote_blocks(plan, observed.inventory, observed.addressing)
         tables: defaultdict[NodeKey, list[FibRoute]] = defaultdict(list)
         for route in observed.forwarding.routes:
             if route.prefix.prefixlen:  # the default route leads out of the mesh

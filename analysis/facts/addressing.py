@@ -31,13 +31,17 @@ class AddressPool:
 
 @dataclass(frozen=True)
 class IpamBlock:
-    """An IPAM block or per-node pod CIDR. `node` is None without an affinity; `addresses` are the allocated IPs."""
+    """An IPAM block or per-node pod CIDR. `node` is None without an affinity; `addresses` are the allocated IPs.
+
+    `pool` names its CiliumPodIPPool with multi-pool IPAM, and is empty otherwise.
+    """
 
     region: str
     cidr: IPv4Network
     node: str | None
     confirmed: bool = True
     addresses: tuple[IPv4Address, ...] = ()
+    pool: str = ""
 
 
 @dataclass(frozen=True)

@@ -122,6 +122,23 @@ class CraftedTunnelPacket:
 
 
 @dataclass(frozen=True)
+class EncryptionCapture:
+    """What the node of `sender` transmitted on the underlay during a marked exchange with a pod of another region.
+
+    Attributes:
+        answered: the exchange succeeded, so the sender's datagram did leave the node.
+        cleartext: the mark was readable in a transmitted packet.
+        ciphertext: the node sent packets with the planned encryption to the receiver's node (positive control).
+    """
+
+    sender: ProbeEndpoint
+    receiver: ProbeEndpoint
+    answered: bool
+    cleartext: bool
+    ciphertext: bool
+
+
+@dataclass(frozen=True)
 class EncapsulationFacts:
     """Tunnel devices, captures and crafted packets of all nodes.
 
@@ -135,4 +152,5 @@ class EncapsulationFacts:
     crafted: tuple[CraftedTunnelPacket, ...] = ()
     external_hosts: tuple[str, ...] = ()
     skip_reason: str = ""
+    encryption: tuple[EncryptionCapture, ...] = ()
     gaps: tuple[Gap, ...] = ()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable
 
 from analysis.core.formatting import NodeKey, describe_members, qualify_name
 from analysis.core.verdict import Finding
@@ -36,11 +36,9 @@ def gap_findings(gaps: Iterable[Gap], *parts: str) -> list[Finding]:
 
 def node_gap(node: Node, what: str, gaps: Iterable[Gap]) -> Finding:
     """Return the finding for an unobserved node, with the probe or API error if there is one."""
-    reasons: Mapping[bool, list[str]] = {
-        True: [gap.error for gap in gaps if node.name in gap.subject],
-        False: [gap.error for gap in gaps if gap.region == node.region and node.name not in gap.subject],
-    }
-    reason = next(iter(reasons[True] or reasons[False]), "nothing was observed")
+    regional = [gap for gap in gaps if gap.region == node.region]
+    own = [gap for gap in regional if gap.names_node(node.region, node.name)]
+    reason = next((gap.error for gap in own or regional), "nothing was observed")
     return Finding(qualify_name((node.region, node.name)), f"{what} to be observed", reason)
 
 

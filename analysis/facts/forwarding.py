@@ -10,6 +10,9 @@ from analysis.facts.gap import Gap
 FROM_CILIUM_MAPS = "cilium"
 """`FibRoute.protocol` of entries that come from Cilium's BPF maps instead of the kernel routing table."""
 
+CALICO_BPF_HOSTS = "cali_v4_routes"
+"""`FilterSet.name` of the remote hosts in the route map of Calico's eBPF data plane."""
+
 
 @dataclass(frozen=True)
 class FibRoute:

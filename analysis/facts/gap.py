@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 
 
@@ -19,6 +20,10 @@ class Gap:
     subject: str
     error: str
     parts: tuple[str, ...] = ()
+
+    def names_node(self, region: str, node: str) -> bool:
+        """Return whether the subject names this node, rather than one whose name contains it."""
+        return self.region == region and bool(re.search(rf"(?<![\w.-]){re.escape(node)}(?![\w.-])", self.subject))
 
     def concerns(self, *parts: str) -> bool:
         """Return whether the gap affects one of these fields, or any field if none is given."""

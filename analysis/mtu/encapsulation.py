@@ -38,6 +38,7 @@ FRAGMENTABLE = (Encapsulation.VXLAN, Encapsulation.GENEVE)
 
 PCAP_HEADER_BYTES = 24
 NO_ENCAPSULATION = "cni.encapsulation is none"
+ENCRYPTED = "cni.encryption hides the tunnel from the underlay; see NET-MTU-012"
 
 
 def judge_encapsulated(plan: Plan, inventory: Inventory, facts: EncapsulationFacts) -> Verdict:
@@ -45,6 +46,8 @@ def judge_encapsulated(plan: Plan, inventory: Inventory, facts: EncapsulationFac
     encapsulation = plan.encapsulation
     if encapsulation is Encapsulation.NONE:
         return not_applicable("packets between clusters are encapsulated", NO_ENCAPSULATION)
+    if plan.encrypted:
+        return not_applicable("packets between clusters are encapsulated", ENCRYPTED)
     nodes = {(node.region, node.name): node.internal_ip for node in inventory.nodes}
     devices: defaultdict[NodeKey, list[TunnelInterface]] = defaultdict(list)
     for device in facts.tunnels:
@@ -97,6 +100,8 @@ def judge_no_pod_address_leak(plan: Plan, addressing: Addressing, facts: Encapsu
     """Verify that no captured packet has a pod address in its outer header (NET-MTU-005)."""
     scope = "between subnets" if plan.cross_subnet else "on the underlay"
     expected = f"no packet {scope} has a pod address in its outer header"
+    if plan.encrypted:
+        return not_applicable(expected, ENCRYPTED)
     if plan.encapsulation is Encapsulation.NONE:
         return not_applicable(expected, NO_ENCAPSULATION)
     pod_cidrs = plan.pod_cidrs
@@ -206,7 +211,7 @@ def judge_tunnels_closed(plan: Plan, facts: EncapsulationFacts, underlay: Underl
     if len(probed) < len(external):  # missing control probes may have excluded these addresses
         gaps += gap_findings(underlay.gaps, "outside")
     if not probed and not gaps:
-        return not_tested(expected, "needs a node with a public address", opt_in=True)
+        return not_tested(expected, facts.skip_reason or "needs a node with a public address", opt_in=True)
     verified = {
         (packet.region, packet.node)
         for packet in facts.crafted
@@ -239,6 +244,8 @@ def judge_tunnels_closed(plan: Plan, facts: EncapsulationFacts, underlay: Underl
 def judge_tunnel_passes(plan: Plan, inventory: Inventory, facts: EncapsulationFacts) -> Verdict:
     """Verify that the underlay carries tunnel packets between any two nodes (NET-UNDR-010)."""
     expected = "the underlay carries tunnel packets between any two nodes"
+    if plan.encrypted:
+        return not_applicable(expected, ENCRYPTED)
     if plan.encapsulation is Encapsulation.NONE:
         return not_applicable(expected, NO_ENCAPSULATION)
     if facts.skip_reason:

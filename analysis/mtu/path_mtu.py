@@ -74,14 +74,15 @@ def pod_mtu_limit(plan: Plan, underlay: PathMtu | None) -> PodMtuLimit:
     if underlay is not None and underlay.largest is not None:
         limits.append((underlay.largest, f"between nodes: {_describe_pmtu(underlay)}"))
     pmtu, reason = min(limits, key=lambda limit: limit[0])
-    return PodMtuLimit(pmtu - plan.encapsulation.overhead, pmtu, reason)
+    return PodMtuLimit(pmtu - plan.overhead, pmtu, reason)
 
 
 def judge_mtu_headroom(plan: Plan, mtu: Mtu) -> Verdict:
     """Verify that the pod MTU plus the encapsulation overhead fits the underlay PMTU (NET-MTU-001)."""
     underlay = _NodePaths(plan, mtu)
     pod_paths = _cross_region_paths(plan, mtu, on_host=False)
-    overhead = plan.encapsulation.overhead
+    overhead = plan.overhead
+    protocols = plan.encapsulation.value + (f", {plan.encryption.value}" if plan.encrypted else "")
     deviations: dict[tuple[RegionPair, tuple[str, str, str]], set[ProbeEndpoint]] = defaultdict(set)
     gaps = [*gap_findings(mtu.gaps), *_unprobed_pairs(plan, pod_paths)]
     for path in pod_paths:
@@ -93,7 +94,7 @@ def judge_mtu_headroom(plan: Plan, mtu: Mtu) -> Verdict:
             expected = f"an MTU of at most {limit.pod_mtu} (underlay PMTU {limit.underlay_mtu}, overhead {overhead})"
             deviations[_pair(path), (expected, f"pod MTU {path.effective_mtu}", limit.reason)].add(path.source)
     return conclude(
-        expected=f"the pod MTU plus {overhead} bytes of overhead ({plan.encapsulation.value}) fits the underlay PMTU",
+        expected=f"the pod MTU plus {overhead} bytes of overhead ({protocols}) fits the underlay PMTU",
         examined=sum(path.effective_mtu is not None for path in pod_paths),
         what="cross-region pod paths",
         measured=f"largest pod MTU {max((path.effective_mtu or 0 for path in pod_paths), default=0)}, "
@@ -121,8 +122,8 @@ def judge_pod_pmtu(plan: Plan, mtu: Mtu) -> Verdict:
         if path.mss is not None and path.mss + TCP_HEADERS > path.largest:
             oversized_mss[path.mss, path.largest].add(_pair(path))
         node_path = underlay.between(path.source, path.target)
-        outer = path.effective_mtu + plan.encapsulation.overhead
-        problem = _pmtu_deviation(path, path.effective_mtu, node_path, plan.encapsulation.overhead)
+        outer = path.effective_mtu + plan.overhead
+        problem = _pmtu_deviation(path, path.effective_mtu, node_path, plan.overhead)
         if problem is not None:
             deviations[_pair(path), problem].add(path.source)
         elif node_path is not None and node_path.largest is not None and outer > node_path.largest:

@@ -1,4 +1,4 @@
-"""Parse the JSON and text output of `cilium-dbg` and `cilium-health`, versions 1.14 to 1.19.
+"""Parse the JSON and text output of `cilium-dbg` and `cilium-health`, versions 1.11 to 1.19.
 
 A missing JSON key means zero, false or empty (Go's `omitempty`). Fields that a version does not report are None. Text
 is matched by tokens, not by column positions. Every parser raises `CiliumParseError` for unrecognized output.
@@ -72,7 +72,7 @@ class AgentStatus:
         cluster_id: derived from the agent's identity range, as is `identity_bits`.
         routing: "tunnel" or "native"; None before 1.16.
         encapsulation: "vxlan" or "geneve"; None without tunnels and before 1.16.
-        masquerades: whether IPv4 SNAT is enabled.
+        masquerades: whether IPv4 SNAT is enabled; None with ip-masq-agent, whose exemptions are not reported.
         not_masqueraded: destination CIDRs that are exempt from SNAT.
         failing: failing controllers and stale status probes.
     """
@@ -189,7 +189,7 @@ def _status_json(status: Any) -> AgentStatus:
         cluster_id=cluster_id,
         routing=(routing.get("inter-host-routing-mode") or "").lower() or None,
         encapsulation=routing.get("tunnel-protocol") or None,
-        masquerades=None if masquerading is None else _masquerades(masquerading),
+        masquerades=None if masquerading is None or masquerading.get("ip-masq-agent") else _masquerades(masquerading),
         not_masqueraded=_networks([(masquerading or {}).get("snat-exclusion-cidr-v4") or ""]),
         remotes=tuple(_remote(remote) for remote in (status.get("cluster-mesh") or {}).get("clusters") or ()),
         failing=(*_failing_controllers(status.get("controllers") or ()), *_stale(status)),
@@ -349,10 +349,10 @@ def parse_tunnels(output: str) -> dict[IPv4Address, IPv4Address]:
 
     def read_json(entries: Any) -> dict[IPv4Address, IPv4Address]:
         pairs = ((key, values[0]) for key, values in (entries or {}).items() if values)
-        return dict(_tunnel(key, value) for key, value in pairs if ":" not in key.split("/")[0])
+        return dict(_tunnel(key, value) for key, value in pairs if "." in key)
 
     def read_text(text: str) -> dict[IPv4Address, IPv4Address]:
-        return dict(_tunnel(fields[0], fields[1]) for fields in _rows(text, "TUNNEL", "VALUE"))
+        return dict(_tunnel(fields[0], fields[1]) for fields in _rows(text, "TUNNEL", "VALUE") if "." in fields[0])
 
     return _parse("bpf tunnel list", output, read_json, read_text)
 
@@ -381,6 +381,8 @@ def _ipcache_entry(key: str, value: str) -> IpcacheEntry | None:
     if ":" in prefix:
         return None
     fields = dict(re.findall(r"(\w+)=([^\s,]+)", value))
+    if not fields:  # early versions print the values without names
+        fields = dict(zip(("identity", "encryptkey", "tunnelendpoint"), value.split(), strict=True))
     tunnel = IPv4Address(fields["tunnelendpoint"]) if "." in fields.get("tunnelendpoint", "") else NO_TUNNEL
     return IpcacheEntry(
         IPv4Network(prefix), int(fields["identity"]), None if tunnel == NO_TUNNEL else tunnel, int(cluster_id or 0)

@@ -3,18 +3,26 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from analysis.core.cidr import covers
 from analysis.core.formatting import format_list, group_by_location, missing_region_gaps, pluralize, qualify_name
-from analysis.core.plan import Plan
+from analysis.core.plan import BgpTopology, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import BgpPeering, BgpSession, Inventory, MeshConfiguration, Node, Routing
 from analysis.facts.findings import describe_nodes, gap_findings, node_gap
 from analysis.policy.selectors.parser import SelectorError, parse_selector
-from analysis.routing.expected import ExpectedSession, expected_ibgp_sessions, is_reflector, list_reflectors
+from analysis.routing.expected import (
+    ExpectedSession,
+    expected_ibgp_sessions,
+    is_reflector,
+    list_border_nodes,
+    list_reflectors,
+)
 
 RECOMMENDED_REFLECTORS = 2
+FULL_MESH = "cni.bgp is full-mesh"
 
 # (substring of BIRD's "Last error", likely cause), most specific first.
 _CAUSES = (
@@ -37,6 +45,8 @@ _CONNECTING_STATES = {"Active", "Connect", "OpenSent", "OpenConfirm"}
 
 def judge_full_mesh_disabled(plan: Plan, configuration: MeshConfiguration, routing: Routing) -> Verdict:
     """Verify that Calico's node-to-node mesh is disabled (NET-ROUTE-002)."""
+    if plan.bgp is BgpTopology.FULL_MESH:
+        return not_applicable("the node-to-node mesh is disabled", FULL_MESH)
     identities = {identity.region: identity for identity in configuration.identities}
     meshed = Counter((session.region, session.node) for session in routing.sessions if session.name.startswith("Mesh_"))
     return conclude(
@@ -72,6 +82,8 @@ def judge_full_mesh_disabled(plan: Plan, configuration: MeshConfiguration, routi
 
 def judge_reflectors(plan: Plan, inventory: Inventory, configuration: MeshConfiguration) -> Verdict:
     """Verify that every cluster has a route reflector with a unique cluster id (NET-ROUTE-003)."""
+    if plan.bgp is BgpTopology.FULL_MESH:
+        return not_applicable("every cluster has a route reflector", FULL_MESH)
     ids = {(override.region, override.node): override.reflector_cluster_id for override in configuration.node_overrides}
     violations: list[Finding] = []
     clusters_by_id: defaultdict[str, set[str]] = defaultdict(set)
@@ -130,6 +142,8 @@ def _shared_id_effect(clusters: set[str], configuration: MeshConfiguration) -> s
 
 def judge_reflector_redundancy(plan: Plan, inventory: Inventory) -> Verdict:
     """Verify that every cluster has at least two Ready route reflectors (NET-ROUTE-004)."""
+    if plan.bgp is BgpTopology.FULL_MESH:
+        return not_applicable("route reflectors are redundant", FULL_MESH)
     observed = [region for region in plan.regions if any(node.region == region.name for node in inventory.nodes)]
     violations = []
     for region in observed:
@@ -157,8 +171,9 @@ def judge_reflector_redundancy(plan: Plan, inventory: Inventory) -> Verdict:
 def judge_ibgp_sessions(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing
 ) -> Verdict:
-    """Verify the iBGP sessions between each node and its cluster's route reflectors (NET-ROUTE-005)."""
-    expected = "every client node has an Established iBGP session with each route reflector of its cluster"
+    """Verify the iBGP sessions of each node with its route reflectors, or in the full mesh (NET-ROUTE-005)."""
+    peer = "other node" if plan.bgp is BgpTopology.FULL_MESH else "route reflector"
+    expected = f"every node has an Established iBGP session with each {peer} of its cluster"
     if all(region.node_counts[-1] < 2 for region in plan.regions):
         return not_applicable(expected, "every cluster has a single node")
     index = _SessionIndex(routing, configuration)
@@ -189,47 +204,63 @@ def judge_ibgp_sessions(
 def judge_ebgp_sessions(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, routing: Routing
 ) -> Verdict:
-    """Verify that every route reflector has an eBGP session with each remote cluster (NET-ROUTE-006)."""
+    """Verify that every route reflector, or one node of a full mesh, peers with each remote cluster (NET-ROUTE-006)."""
     index = _SessionIndex(routing, configuration)
+    peerings = list(_cluster_peerings(plan, inventory, index))
     faults: list[_SessionFault] = []
-    examined = 0
     unobserved: list[Node] = []
-    for region in plan.regions:
-        for node in list_reflectors(plan, inventory, region.name):
-            if not index.is_observed(node):
-                unobserved.append(node)
-                continue
-            for remote in plan.others(region.name):
-                peers = list_reflectors(plan, inventory, remote.name)
-                if not peers:
-                    continue
-                examined += 1
-                errors = [index.check(ExpectedSession(node, peer, remote.as_number)) for peer in peers]
-                if all(errors):
-                    faults += filter(None, errors)
+    for sessions in peerings:
+        unread = [node for each in sessions for node in (each.node, each.peer) if not index.is_observed(node)]
+        errors = {each: index.check(each) for each in sessions if index.is_observed(each.node)}
+        up = [each for each, error in errors.items() if error is None]
+        if not up and len(errors) == len(sessions):
+            faults += filter(None, errors.values())
+            continue
+        # One end stays Established until its hold timer expires, so the other must confirm it.
+        reverse = [ExpectedSession(each.peer, each.node, plan.region(each.node.region).as_number) for each in up]
+        remote_errors = [index.check(each) for each in reverse if index.is_observed(each.node)]
+        if all(remote_errors):
+            unobserved += unread
+            faults += () if unread else filter(None, remote_errors)
+    speaker = "cluster" if plan.bgp is BgpTopology.FULL_MESH else "route reflector"
     return conclude(
-        expected="every route reflector has an Established eBGP session with each remote cluster's ASN: "
+        expected=f"every {speaker} has an Established BGP session with each remote cluster's ASN: "
         + format_list((f"{region.name} {region.as_number}" for region in plan.regions), limit=8),
-        examined=examined,
-        what="eBGP peerings of a route reflector with a remote cluster",
-        violations=_group_findings(faults, inventory),
+        examined=len(peerings),
+        what=f"BGP peerings of a {speaker} with a remote cluster",
+        violations=_group_findings(dict.fromkeys(faults), inventory),
         gaps=[
             *gap_findings(inventory.gaps),
-            *(node_gap(node, "BGP sessions", routing.gaps) for node in unobserved),
+            *(node_gap(node, "BGP sessions", routing.gaps) for node in dict.fromkeys(unobserved)),
             *_reflector_gaps(plan, inventory),
         ],
     )
 
 
+def _cluster_peerings(plan: Plan, inventory: Inventory, index: _SessionIndex) -> Iterator[list[ExpectedSession]]:
+    """Yield groups of cross-cluster sessions. One session of each group must be Established."""
+    for region, remote in plan.ordered_pairs():
+        nodes, peers = (list_border_nodes(plan, inventory, each.name) for each in (region, remote))
+        groups = [[ExpectedSession(node, peer, remote.as_number) for peer in peers] for node in nodes]
+        if plan.bgp is BgpTopology.FULL_MESH:
+            candidates = [session for group in groups for session in group]
+            groups = [
+                [each for each in candidates if index.find(each) or not index.is_observed(each.node)] or candidates
+            ]
+        yield from filter(None, groups)
+
+
 def judge_peer_addresses(plan: Plan, inventory: Inventory, configuration: MeshConfiguration) -> Verdict:
-    """Verify that external BGPPeers point to current route reflectors of all remote clusters (NET-ROUTE-007)."""
+    """Verify that cross-cluster BGPPeers point to current border nodes of all remote clusters (NET-ROUTE-007)."""
     owners = {node.internal_ip: node for node in inventory.nodes if node.internal_ip is not None}
     planned = {region.name: region for region in plan.regions}
     violations: list[Finding] = []
+    border = {node for name in planned for node in list_border_nodes(plan, inventory, name)}
+    role = "node" if plan.bgp is BgpTopology.FULL_MESH else "reflector"
     peered: defaultdict[str, set[str]] = defaultdict(set)
     examined = 0
     for peering in configuration.peerings:
-        if peering.region not in planned or not _is_external(peering, planned[peering.region].as_number):
+        if peering.region not in planned or not _is_cross_cluster(plan, peering):
             continue
         examined += 1
         owner = owners.get(peering.peer_ip) if peering.peer_ip else None
@@ -238,34 +269,31 @@ def judge_peer_addresses(plan: Plan, inventory: Inventory, configuration: MeshCo
             violations.append(
                 Finding(
                     subject,
-                    "the InternalIP of a remote route reflector",
+                    f"the InternalIP of a remote {role}",
                     f"peerIP {peering.peer_ip or 'is empty'}, which belongs to no node",
-                    "the route reflector was replaced, or peerIP was never set",
+                    f"the {role} was replaced, or peerIP was never set",
                 )
             )
-        elif owner.region == peering.region or not is_reflector(planned[owner.region], owner):
+        elif owner.region == peering.region or owner not in border:
             violations.append(
                 Finding(
                     subject,
-                    "the InternalIP of a remote route reflector",
-                    f"peerIP {peering.peer_ip} is node "
-                    f"{qualify_name((owner.region, owner.name))}, not a remote reflector",
+                    f"the InternalIP of a remote {role}",
+                    f"peerIP {peering.peer_ip} is node {qualify_name((owner.region, owner.name))}, not a remote {role}",
                 )
             )
         else:
             peered[peering.region].add(owner.region)
     observed = {node.region for node in inventory.nodes} & {identity.region for identity in configuration.identities}
     violations += [
-        Finding(
-            f"cluster {region.name}", f"a peering with {other.name}", f"no BGPPeer names a reflector of {other.name}"
-        )
+        Finding(f"cluster {region.name}", f"a peering with {other.name}", f"no BGPPeer names a {role} of {other.name}")
         for region, other in plan.ordered_pairs()
         if region.name in observed and other.name in observed and other.name not in peered[region.name]
     ]
     return conclude(
-        expected="every external BGPPeer has the current InternalIP of a remote route reflector as its peerIP",
+        expected=f"every cross-cluster BGPPeer has the current InternalIP of a remote {role} as its peerIP",
         examined=examined,
-        what="external BGPPeers",
+        what="cross-cluster BGPPeers",
         violations=violations,
         gaps=gap_findings(configuration.gaps) + _identity_gaps(plan, configuration),
         reference_gaps=gap_findings(inventory.gaps),
@@ -393,18 +421,19 @@ class _SessionIndex:
     def is_observed(self, node: Node) -> bool:
         """Return whether the node's sessions were read. A RIB without a gap shows that an empty list is genuine."""
         key = (node.region, node.name)
-        queried = key in self._with_routes and not any(node.name in gap.subject for gap in self._gaps)
+        queried = key in self._with_routes and not any(gap.names_node(*key) for gap in self._gaps)
         return key in self._sessions or queried
+
+    def find(self, planned: ExpectedSession) -> list[BgpSession]:
+        """Return the node's sessions with the peer, in any state."""
+        sessions, address = self._sessions.get((planned.node.region, planned.node.name), ()), planned.peer.internal_ip
+        return [session for session in sessions if address is not None and session.peer_address == address]
 
     def check(self, planned: ExpectedSession) -> _SessionFault | None:
         """Return the deviation at the session's local end; None if it is Established with the planned ASN."""
         node, peer = planned.node, planned.peer
         expected = "an Established session" + (f" with AS {planned.peer_as}" if planned.peer_as else "")
-        sessions = [
-            session
-            for session in self._sessions.get((node.region, node.name), ())
-            if peer.internal_ip is not None and session.peer_address == peer.internal_ip
-        ]
+        sessions = self.find(planned)
         if not sessions:
             return _SessionFault(
                 node, peer, expected, "session not configured", _missing_cause(node, peer, self._peerings)
@@ -485,9 +514,15 @@ def _selects(selector: str, node: Node) -> bool:
         return False
 
 
-def _is_external(peering: BgpPeering, local_asn: int | None) -> bool:
-    """Return whether a BGPPeer has no peerSelector, and an ASN that is foreign or unset."""
-    return peering.peer_selector is None and peering.as_number != local_asn
+def _is_cross_cluster(plan: Plan, peering: BgpPeering) -> bool:
+    """Return whether a BGPPeer has the address or the ASN of another cluster, unlike one for a ToR or cloud router."""
+    if peering.peer_ip is None:
+        return peering.peer_selector is None  # an unfinished BGPPeer
+    foreign_asn = peering.as_number != plan.region(peering.region).as_number
+    return any(
+        (foreign_asn and peering.as_number == other.as_number) or covers(other.node_cidrs, peering.peer_ip)
+        for other in plan.others(peering.region)
+    )
 
 
 def _identity_gaps(plan: Plan, configuration: MeshConfiguration) -> list[Finding]:
@@ -502,6 +537,8 @@ def _node_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:
 
 def _reflector_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:
     """Return gaps for clusters whose expected sessions are undefined. NET-ROUTE-003 reports the violation."""
+    if plan.bgp is BgpTopology.FULL_MESH:
+        return _node_gaps(plan, inventory)
     return [
         Finding(f"cluster {region.name}", "a route reflector", "none of its nodes is a route reflector")
         for region in plan.regions

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import defaultdict
 
 from analysis.core.formatting import format_list, missing_region_gaps, qualify_name
-from analysis.core.plan import Cni, Plan, RegionPlan, mesh_name
-from analysis.core.verdict import Finding, Verdict, conclude
+from analysis.core.plan import BgpTopology, Cni, Plan, RegionPlan, mesh_name
+from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import ClusterIdentity, MeshConfiguration
 from analysis.facts.findings import gap_findings
 
@@ -14,7 +14,9 @@ AS, NAME, ID = "AS", "cluster name", "cluster id"
 
 
 def judge_cluster_identities(plan: Plan, configuration: MeshConfiguration) -> Verdict:
-    """Verify that every cluster has its planned identifiers and shares none with another (NET-ROUTE-001)."""
+    """Verify that every cluster has its planned identifiers and shares only a planned ASN (NET-ROUTE-001)."""
+    if plan.bgp is BgpTopology.NONE:
+        return not_applicable("every cluster has its planned ASN", "cni.bgp is none")
     planned = {region.name: region for region in plan.regions}
     # A cluster can appear twice: with its agents' running values, and with those that apply after a restart.
     identities = [identity for identity in configuration.identities if identity.region in planned]
@@ -56,10 +58,10 @@ def judge_cluster_identities(plan: Plan, configuration: MeshConfiguration) -> Ve
             else "each cluster treats the other's nodes and security identities as local",
         )
         for identity, clusters in sorted(clusters_by_id.items())
-        if len(clusters) > 1
+        if len(clusters) > 1 and any(identity != f"{AS} {planned[name].as_number}" for name in clusters)
     ]
     return conclude(
-        expected="every cluster has unique identifiers: "
+        expected="every cluster has its planned identifiers: "
         + format_list((_describe_identity(plan, region) for region in plan.regions), limit=8),
         examined=len(observed),
         what="clusters",

@@ -9,7 +9,7 @@ from ipaddress import IPv4Address, IPv4Network
 from itertools import combinations, product
 
 from analysis.core.cidr import covers, parse_ipv4
-from analysis.core.plan import Cni, Plan, RegionPlan
+from analysis.core.plan import BgpTopology, Plan, RegionPlan
 from analysis.facts import Addressing, Inventory, Node
 
 TUNNEL_ADDRESS_ANNOTATIONS = (
@@ -60,13 +60,20 @@ def list_reflectors(plan: Plan, inventory: Inventory, region: str) -> tuple[Node
     return tuple(node for node in inventory.nodes if node.region == region and is_reflector(planned, node))
 
 
+def list_border_nodes(plan: Plan, inventory: Inventory, region: str) -> tuple[Node, ...]:
+    """Return the nodes that may peer with other clusters: the route reflectors, or all nodes of a full mesh."""
+    if plan.bgp is BgpTopology.FULL_MESH:
+        return tuple(node for node in inventory.nodes if node.region == region)
+    return list_reflectors(plan, inventory, region)
+
+
 def expected_ibgp_sessions(plan: Plan, inventory: Inventory) -> Iterator[ExpectedSession]:
     """Yield the iBGP session from each client to each route reflector of its cluster.
 
-    Where every node of a cluster is a reflector, they must be fully meshed instead (RFC 4456, section 6).
+    In a full mesh, or where every node is a reflector, all pairs of nodes need a session (RFC 4456, section 6).
     """
     for region in plan.regions:
-        local = list_reflectors(plan, inventory, region.name)
+        local = list_border_nodes(plan, inventory, region.name)
         clients = [node for node in inventory.nodes if node.region == region.name and node not in local]
         for node, reflector in product(clients, local) if clients else combinations(local, 2):
             yield ExpectedSession(node, reflector, region.as_number)
@@ -91,8 +98,8 @@ def remote_blocks(plan: Plan, inventory: Inventory, addressing: Addressing) -> d
 
 
 def natively_routed_cidrs(plan: Plan, region: RegionPlan) -> tuple[IPv4Network, ...]:
-    """Return the region's pod and service CIDRs that the VPCs must route; empty unless `cni.kind` is native."""
-    if plan.cni is not Cni.NATIVE:
+    """Return the region's pod and service CIDRs that the VPCs must route; empty without native routing."""
+    if not plan.vpc_routes_pods:
         return ()
     return (*region.pod_cidrs, region.service_cidr) if plan.services_routed else region.pod_cidrs
 

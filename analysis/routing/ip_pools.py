@@ -8,7 +8,7 @@ from ipaddress import IPv4Network, collapse_addresses
 from analysis.core.cidr import covers
 from analysis.core.formatting import NodeKey, format_list, group_by_location, missing_region_gaps, qualify_name
 from analysis.core.layer import Layer
-from analysis.core.plan import Cni, Encapsulation, Plan, RegionPlan
+from analysis.core.plan import BgpTopology, Cni, Encapsulation, Plan, RegionPlan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import (
     Addressing,
@@ -20,6 +20,7 @@ from analysis.facts import (
     ReachabilityMatrix,
 )
 from analysis.facts.findings import gap_findings, node_gap
+from analysis.facts.forwarding import CALICO_BPF_HOSTS
 from analysis.routing.expected import planned_nodes
 
 TUNNEL_SOURCE_SETS = {
@@ -87,6 +88,9 @@ def judge_outgoing_nat(plan: Plan, addressing: Addressing) -> Verdict:
     """Verify that only local IP pools have natOutgoing, and that remote pod CIDRs are exempt (NET-ROUTE-014)."""
     if plan.cni is Cni.NATIVE:
         return not_applicable("only local pools have natOutgoing", "cni.kind is native: there are no IP pools")
+    if plan.bgp is BgpTopology.NONE:
+        reason = "cni.bgp is none: remote CIDRs need no local IPPool; NET-POD-004 verifies source addresses"
+        return not_applicable("only local pools have natOutgoing", reason)
     pod_cidrs = {region.name: region.pod_cidrs for region in plan.regions}
     pools = [pool for pool in addressing.pools if pool.region in pod_cidrs]
     return conclude(
@@ -197,13 +201,16 @@ def judge_tunnel_sources(
     observed_nodes: set[NodeKey] = set()
     names = TUNNEL_SOURCE_SETS.get(plan.encapsulation, frozenset())
     by_deviation: defaultdict[tuple[str, str, str | None], list[NodeKey]] = defaultdict(list)
+    # The BPF route map lists every address of a node.
+    public = {IPv4Network(node.external_ip) for node in inventory.nodes if node.external_ip}
     for ip_set in forwarding.filter_sets:
-        if ip_set.name not in names or ip_set.region not in planned:
+        if ip_set.name not in (*names, CALICO_BPF_HOSTS) or ip_set.region not in planned:
             continue
         observed_nodes.add((ip_set.region, ip_set.node))
         subnets = {cidr: other.name for other in plan.others(ip_set.region) for cidr in other.node_cidrs}
         local_cidrs = planned[ip_set.region].node_cidrs
-        for finding in _source_deviations("", ip_set.members, subnets, local_cidrs=local_cidrs):
+        members = tuple(each for each in ip_set.members if ip_set.name != CALICO_BPF_HOSTS or each not in public)
+        for finding in _source_deviations("", members, subnets, local_cidrs=local_cidrs):
             by_deviation[finding.expected, finding.observed, finding.cause].append((ip_set.region, ip_set.node))
     violations += [
         Finding(f"the packet filter of {format_list(sorted(map(qualify_name, nodes)))}", expected, observed, cause)
@@ -252,6 +259,8 @@ def _encapsulation(plan: Plan, region: RegionPlan, addressing: Addressing) -> tu
     for pool in addressing.pools:
         if pool.region == region.name and pool.cidr in region.pod_cidrs and not pool.disabled:
             return pool.encapsulation, pool.encapsulation_mode
+    if plan.encapsulation is Encapsulation.NONE:
+        return "none", "never"
     return plan.encapsulation.value, "cross-subnet" if plan.cross_subnet else "always"
 
 
@@ -270,7 +279,7 @@ def _source_deviations(
             f"all tunnel packets from {name} are dropped on ingress",
         )
         for subnet, name in remote_cidrs.items()
-        if not any(subnet.subnet_of(source) for source in accepted)
+        if not any(subnet.subnet_of(source) for source in collapse_addresses(accepted))
     ]
     excess = [
         Finding(

@@ -1,4 +1,4 @@
-"""Verify node routes and hop counts for `cni.kind: native`, where VPC route tables deliver pod traffic."""
+"""Verify node routes and hop counts with native routing, where VPC route tables deliver pod traffic."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from ipaddress import IPv4Network
 
 from analysis.core.formatting import format_list, group_by_location, missing_region_gaps
-from analysis.core.plan import Plan
-from analysis.core.verdict import Finding, Verdict, conclude
+from analysis.core.plan import Cni, Plan
+from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import FibRoute, Forwarding, Inventory, ProbeProtocol, ProbeScope, ReachabilityMatrix, Underlay
 from analysis.facts.findings import describe_nodes, gap_findings, node_gap
 from analysis.reachability.matrix import DIRECT_PATH_TTL
@@ -59,8 +59,10 @@ def _not_forwarded(routes: list[FibRoute], cidr: IPv4Network) -> Iterator[str]:
             yield f"{prefix} is on-link at {devices}" if devices else f"{route.kind} {prefix}"
 
 
-def judge_hop_count(matrix: ReachabilityMatrix, underlay: Underlay) -> Verdict:
+def judge_hop_count(plan: Plan, matrix: ReachabilityMatrix, underlay: Underlay) -> Verdict:
     """Verify that cross-region pod traffic crosses only its two nodes and the underlay routers (NET-POD-007)."""
+    if plan.cni is Cni.CILIUM_CLUSTERMESH:
+        return not_applicable("pod traffic takes no extra hops", "Cilium's own hops depend on its host routing mode")
     expected: defaultdict[frozenset[str], set[int]] = defaultdict(set)
     for trace in underlay.traces:
         if trace.reached:

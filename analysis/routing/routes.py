@@ -42,7 +42,7 @@ def judge_remote_routes(
     plan: Plan, inventory: Inventory, addressing: Addressing, forwarding: Forwarding, routing: Routing
 ) -> Verdict:
     """Verify that every node has a unicast route for all addresses of every remote IPAM block (NET-ROUTE-008)."""
-    if plan.cni is Cni.NATIVE:
+    if plan.vpc_routes_pods:
         return judge_node_routes(plan, inventory, forwarding)
     fib = _Fib(plan, inventory, addressing, forwarding, routing)
     deviations = []
@@ -66,8 +66,10 @@ def judge_next_hops(
     plan: Plan, inventory: Inventory, addressing: Addressing, forwarding: Forwarding, routing: Routing
 ) -> Verdict:
     """Verify that remote pod routes point to the node that owns the block or hosts the address (NET-ROUTE-009)."""
-    if plan.cni is Cni.NATIVE:
-        return not_applicable("nodes route remote blocks to their owners", "cni.kind is native: the VPC routes them")
+    if plan.vpc_routes_pods:
+        return not_applicable("nodes route remote blocks to their owners", "with native routing, the VPC routes them")
+    if plan.cni is Cni.CALICO_BGP and plan.encrypted:
+        return not_applicable("nodes route remote blocks to their owners", "WireGuard routes have no next hop")
     fib = _Fib(plan, inventory, addressing, forwarding, routing)
     deviations: list[_Deviation] = []
     unknown: list[tuple[NodeKey, RemoteBlock]] = []
@@ -129,7 +131,7 @@ def judge_tunnel_devices(plan: Plan, inventory: Inventory, addressing: Addressin
             kind = kinds.get((*node, device))
             if kind is None:
                 unknown[(*node, device)] = None
-            elif kind != plan.encapsulation.value:
+            elif kind not in (plan.encapsulation.value, plan.encryption.value):
                 deviations.append((node, (block, f"output device {device} ({kind or 'not a tunnel'})")))
     return conclude(
         expected=expected,
@@ -156,7 +158,7 @@ def judge_service_routes(
     """Verify that nodes have routes to remote service CIDRs if and only if services are routed (NET-ROUTE-011)."""
     if not plan.services_routed:
         return _judge_no_service_routes(plan, inventory, configuration, forwarding)
-    if plan.cni is Cni.NATIVE:
+    if plan.vpc_routes_pods:
         return judge_node_routes(plan, inventory, forwarding, services=True)
     expected = "every cluster advertises its service CIDR, and every remote node has a route to it"
     advertised = {identity.region: identity.advertised_service_cidrs for identity in configuration.identities}
@@ -174,6 +176,13 @@ def judge_service_routes(
     fib = _Fib(plan, inventory, Addressing((), ()), forwarding, routing)
     deviations: list[tuple[NodeKey, tuple[str, str]]] = []
     gaps = gap_findings([*inventory.gaps, *configuration.gaps])
+    deviations += (
+        ((route.region, route.node), (other.name, f"{_describe_kind(route)} for {route.prefix}"))
+        for route in forwarding.routes
+        if route.kind != "unicast"
+        for other in plan.others(route.region)
+        if route.prefix != other.service_cidr and route.prefix.subnet_of(other.service_cidr)
+    )
     examined = 0
     for node in inventory.nodes:
         key = (node.region, node.name)
@@ -365,6 +374,7 @@ def judge_direct_paths(plan: Plan, inventory: Inventory, addressing: Addressing,
     owners = PrefixTable(
         (block.cidr, block.region) for blocks in remote_blocks(plan, inventory, addressing).values() for block in blocks
     )
+    asns = {region.name: region.as_number for region in plan.regions}
     services = {region.service_cidr: region.name for region in plan.regions}
     redistributed = _kernel_imports(routing)
     deviations: list[tuple[NodeKey, tuple[str, tuple[int, ...], IPv4Network]]] = []
@@ -376,7 +386,7 @@ def judge_direct_paths(plan: Plan, inventory: Inventory, addressing: Addressing,
         if owner is None or owner == route.region or (route.region, owner) not in direct:
             continue
         examined += 1
-        if len(route.as_path) != 1:
+        if len(route.as_path) != int(asns.get(route.region) != asns[owner]):
             deviations.append(((route.region, route.node), (owner, route.as_path, route.prefix)))
     violations = []
     for nodes, details in group_by_location(deviations):
@@ -386,7 +396,7 @@ def judge_direct_paths(plan: Plan, inventory: Inventory, addressing: Addressing,
         violations += [
             Finding(
                 f"{describe_nodes(nodes, inventory)} -> {format_list(sorted(prefixes))}, {owner}",
-                "an AS path of length 1",
+                "an AS path of length 1, or an empty one within an AS",
                 f"AS path {' '.join(map(str, path)) or 'empty'}",
                 "the direct session is Established, but its route is filtered or less preferred than the transit path",
                 Layer.FIB if redistributed.keys() >= set(prefixes) else None,
@@ -394,7 +404,7 @@ def judge_direct_paths(plan: Plan, inventory: Inventory, addressing: Addressing,
             for (owner, path), prefixes in by_path.items()
         ]
     return conclude(
-        expected="the best path to every remote prefix has an AS path of length 1",
+        expected="the best path to every remote prefix has no transit AS",
         examined=examined,
         what="best paths to remote prefixes",
         violations=violations,

@@ -39,7 +39,7 @@ from analysis.facts import (
     Underlay,
 )
 from analysis.facts.findings import OUTCOME_TEXT, describe_nodes, gap_findings, node_gap
-from analysis.routing.expected import list_reflectors, planned_nodes
+from analysis.routing.expected import list_border_nodes, planned_nodes
 from analysis.underlay.ports import PortProbeSpec, plan_port_probes
 
 IP_FORWARD = "net.ipv4.ip_forward"
@@ -162,7 +162,7 @@ def judge_reflector_ports(
         (session.region, session.node, session.peer_address) for session in routing.sessions if session.established
     }
     reflector_nodes = {
-        (node.region, node.name) for region in plan.regions for node in list_reflectors(plan, inventory, region.name)
+        (node.region, node.name) for region in plan.regions for node in list_border_nodes(plan, inventory, region.name)
     }
     non_peer_outcomes: defaultdict[tuple[str, IPv4Address], list[ProbeOutcome]] = defaultdict(list)
     for probe in underlay.port_probes:

@@ -10,11 +10,11 @@ from analysis.core.fleet import VantageKind
 from analysis.core.plan import Cni, Plan
 from analysis.core.verdict import Finding
 from analysis.facts import Inventory, Node, PortRole, ProbeEndpoint, Service
-from analysis.routing.expected import list_reflectors
+from analysis.routing.expected import list_border_nodes
 
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 TYPHA_LABEL = ("k8s-app", "calico-typha")
-CLUSTERMESH_SERVICE = ("kube-system", "clustermesh-apiserver")
+CLUSTERMESH_SERVICE = "clustermesh-apiserver"
 
 PORTS = {
     PortRole.SSH: (22,),
@@ -69,7 +69,7 @@ class PortPlan:
             Finding(
                 f"cluster {region}",
                 "a NodePort or load balancer for the mesh control plane",
-                f"no NodePort or load balancer found for Service {'/'.join(CLUSTERMESH_SERVICE)}",
+                f"no NodePort or load balancer found for Service {CLUSTERMESH_SERVICE}",
             )
             for region in self.unexposed_regions
         ]
@@ -101,7 +101,7 @@ def plan_port_probes(plan: Plan, inventory: Inventory) -> PortPlan:
     ]
     servers = _node_endpoints(endpoints, (node for node in inventory.nodes if node.label(CONTROL_PLANE) is not None))
     route_reflectors = {
-        region.name: _node_endpoints(endpoints, list_reflectors(plan, inventory, region.name))
+        region.name: _node_endpoints(endpoints, list_border_nodes(plan, inventory, region.name))
         for region in plan.regions
     }
     typha = {
@@ -110,7 +110,7 @@ def plan_port_probes(plan: Plan, inventory: Inventory) -> PortPlan:
     mesh_services = {
         service.region: service
         for service in inventory.services
-        if (service.namespace, service.name) == CLUSTERMESH_SERVICE and (service.node_ports or service.balancers)
+        if service.name == CLUSTERMESH_SERVICE and (service.node_ports or service.balancers)
     }
     specs: list[PortProbeSpec] = []
     calico, cilium = plan.cni is Cni.CALICO_BGP, plan.cni is Cni.CILIUM_CLUSTERMESH

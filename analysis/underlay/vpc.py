@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from ipaddress import IPv4Network, collapse_addresses
 
 from analysis.core.formatting import format_list, missing_region_gaps
-from analysis.core.plan import Cni, Plan, RegionPlan
+from analysis.core.plan import Plan, RegionPlan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import (
     Addressing,
@@ -375,7 +375,7 @@ def judge_source_dest_check(plan: Plan, networks: CloudNetworks, addressing: Add
             gaps.append(Finding(f"cluster {region.name}", "its pools to be observed", "nothing was observed"))
         unencapsulated = [pool for pool in pools if not _always_encapsulates(pool)]
         # Addresses that the VPC assigned to the instance's interfaces pass the check.
-        if checked and unencapsulated and not (plan.cni is Cni.NATIVE and region.allocates_per_pod):
+        if checked and unencapsulated and not (plan.vpc_routes_pods and region.allocates_per_pod):
             names = format_list(instance.node or str(instance.address) for instance in checked)
             violations.append(
                 Finding(

@@ -6,7 +6,7 @@ import click
 import yaml
 
 from analysis.core.fleet import Capability, Fleet
-from probes.runtime.permissions import CALICO_NAMESPACES, roles
+from probes.runtime.permissions import roles
 from probes.runtime.rbac import probe_namespace, rbac_objects
 from provision.environment.file import load_environment
 from provision.providers.attach import capabilities
@@ -22,14 +22,19 @@ from provision.providers.attach import capabilities
     help="Include `update` on all network policies, which the server-side dry runs of NET-POL-022 need.",
 )
 @click.option(
+    "--cni-namespace",
     "--calico-namespace",
-    type=click.Choice(CALICO_NAMESPACES),
-    default=CALICO_NAMESPACES[0],
-    help="Where calico-node runs: kube-system if Calico was installed from its manifest.",
+    metavar="NAME",
+    help="Where the CNI's agents run; overrides cni.namespace. Calico from manifests uses kube-system.",
 )
 @click.option("--no-namespace", is_flag=True, help="Omit the probe Namespace, because you manage it yourself.")
 def rbac(
-    file: Path, region: str | None, disruption: bool, policy_dry_run: bool, calico_namespace: str, no_namespace: bool
+    file: Path,
+    region: str | None,
+    disruption: bool,
+    policy_dry_run: bool,
+    cni_namespace: str | None,
+    no_namespace: bool,
 ) -> None:
     """Print the ServiceAccount, roles and bindings for the namespaces and features that FILE uses.
 
@@ -37,8 +42,7 @@ def rbac(
     """
     fleet = _planned_fleet(file, disruption)
     by_region = {
-        each.name: roles(fleet, each.name, calico_namespace, policy_dry_run=policy_dry_run)
-        for each in fleet.plan.regions
+        each.name: roles(fleet, each.name, cni_namespace, policy_dry_run=policy_dry_run) for each in fleet.plan.regions
     }
     choices = f"one of {', '.join(by_region)}"
     if region is None and len(set(by_region.values())) > 1:

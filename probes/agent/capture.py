@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 import struct
 import time
-from typing import Any
+from typing import Any, Callable
 
 from probes.agent.background import Daemon, start_daemon
 from probes.agent.netlink import lookup_route, parse_route
@@ -15,6 +15,9 @@ ETH_P_ALL = 3
 SOL_PACKET, PACKET_STATISTICS = 263, 6
 SO_ATTACH_FILTER, SO_TIMESTAMPNS = 26, 35
 PACKET_OUTGOING = 4
+MAX_SAMPLED = 200000
+"""Bounds the CPU time that sampling takes on a busy node."""
+REJECT_ALL = [[6, 0, 0, 0]]
 
 
 class PacketCapture(Daemon):
@@ -26,16 +29,21 @@ class PacketCapture(Daemon):
         self.packets: list[list[Any]] = []
         self.lost = 0
         self.toward = {address: egress_interface(address) for address in spec["toward"]}
-        self.sockets = [self.open(name, spec["filter"]) for name in sorted(set(self.toward.values()))]
+        self.destinations: set[str] = set()
+        self.sampled = 0
+        names, sample = sorted(set(self.toward.values())), spec.get("sample_filter")
+        self.sockets = [self.open(name, spec["filter"], self.read_packets) for name in names]
+        # Separate sockets, so that sampled production traffic cannot displace captured packets.
+        self.samplers = [self.open(name, sample, self.read_samples) for name in names if sample]
 
-    def open(self, interface: str, program: list[list[int]]) -> socket.socket:
+    def open(self, interface: str, program: list[list[int]], read: Callable[[socket.socket], None]) -> socket.socket:
         """Open a packet socket. It is bound last, so that it receives nothing before the filter is attached."""
         sock = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, 0)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
         sock.setsockopt(socket.SOL_SOCKET, SO_TIMESTAMPNS, 1)
         attach_filter(sock, program)
         sock.bind((interface, ETH_P_ALL))
-        self.watch(sock, lambda _mask: self.read_packets(sock))
+        self.watch(sock, lambda _mask: read(sock))
         return sock
 
     def read_packets(self, sock: socket.socket) -> None:
@@ -55,12 +63,35 @@ class PacketCapture(Daemon):
             outgoing = address[2] == PACKET_OUTGOING
             self.packets.append([seconds, address[0], outgoing, b2a_base64(data, newline=False).decode("ascii")])
 
+    def read_samples(self, sock: socket.socket) -> None:
+        """Record only the destination addresses of the queued outgoing packets."""
+        while True:
+            try:
+                data, address = sock.recvfrom(20)
+            except OSError:
+                return
+            self.sampled += 1
+            if self.sampled > MAX_SAMPLED:
+                attach_filter(sock, REJECT_ALL)
+            if address[2] == PACKET_OUTGOING and len(data) == 20:
+                self.destinations.add(socket.inet_ntoa(data[16:]))
+
     def state(self) -> dict[str, Any]:
-        """Return the `packets`, the interface `toward` each address and the number of packets `lost` to overflow."""
+        """Return the `packets`, the interface `toward` each address and the number of packets `lost` to overflow.
+
+        `destinations` are those of the outgoing packets that match `sample_filter`.
+        """
+        for sock in self.samplers:
+            self.read_samples(sock)
         for sock in self.sockets:
             self.read_packets(sock)
             self.lost += struct.unpack("II", sock.getsockopt(SOL_PACKET, PACKET_STATISTICS, 8))[1]
-        return {"toward": self.toward, "packets": self.packets, "lost": self.lost}
+        return {
+            "toward": self.toward,
+            "packets": self.packets,
+            "lost": self.lost,
+            "destinations": sorted(self.destinations),
+        }
 
 
 def attach_filter(sock: socket.socket, program: list[list[int]]) -> None:

@@ -10,13 +10,14 @@ from typing import Any
 
 from probes.agent.sockets import BUFFER
 
-RTM_GETLINK, RTM_GETADDR, RTM_GETROUTE, RTM_GETNEIGH = 18, 22, 26, 30
+RTM_GETLINK, RTM_GETADDR, RTM_GETROUTE, RTM_GETNEIGH, RTM_GETRULE = 18, 22, 26, 30, 34
 NLMSG_ERROR, NLMSG_DONE = 2, 3
 NLM_F_REQUEST_DUMP = 0x301
 NLA_TYPE_MASK = 0x3FFF
 AF_BRIDGE = 7
 RTNH_F_ONLINK = 4
 IFF_UP = 1
+FIB_RULE_INVERT = 2
 ROUTE_KINDS = {
     1: "unicast",
     2: "local",
@@ -30,7 +31,7 @@ ROUTE_KINDS = {
 
 
 def kernel(_operation: dict[str, Any], deadline: float) -> dict[str, Any]:
-    """Dump the IPv4 routes of all tables, links, addresses, neighbours and bridge FDB entries."""
+    """Dump the IPv4 routes of all tables, routing rules, links, addresses, neighbours and bridge FDB entries."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 0) as sock:
         sock.bind((0, 0))
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
@@ -38,6 +39,7 @@ def kernel(_operation: dict[str, Any], deadline: float) -> dict[str, Any]:
         route_header = struct.pack("=BBBBBBBBI", socket.AF_INET, 0, 0, 0, 0, 0, 0, 0, 0)
         return {
             "routes": [parse_route(body) for body in dump(sock, RTM_GETROUTE, route_header)],
+            "rules": [parse_rule(body) for body in dump(sock, RTM_GETRULE, route_header)],
             "links": [parse_link(body) for body in dump(sock, RTM_GETLINK, bytes(16))],
             "addresses": [
                 parse_address(body) for body in dump(sock, RTM_GETADDR, struct.pack("=BBBBI", 2, 0, 0, 0, 0))
@@ -126,6 +128,17 @@ def parse_route(body: bytes) -> dict[str, Any]:
         "metric": decode_u32(attrs.get(6)),
         "source": decode_ipv4(attrs.get(7)),
         "mtu": decode_u32(parse_attributes(attrs.get(8, b"")).get(2)),  # RTA_METRICS, RTAX_MTU
+    }
+
+
+def parse_rule(body: bytes) -> dict[str, Any]:
+    """Parse struct fib_rule_hdr into the table and the destinations that the rule can match."""
+    length, table, flags = struct.unpack_from("=xBxxBxxxI", body)
+    attrs = parse_attributes(body[12:])
+    destination = None if flags & FIB_RULE_INVERT else decode_ipv4(attrs.get(1))  # FRA_DST
+    return {
+        "table": decode_u32(attrs.get(15)) or table,  # FRA_TABLE
+        "prefix": "%s/%d" % (destination, length) if destination else "0.0.0.0/0",
     }
 
 

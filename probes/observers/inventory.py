@@ -151,7 +151,7 @@ def is_leftover(pod: KubeObject, run: str) -> bool:
     metadata = pod["metadata"]
     if metadata.get("deletionTimestamp"):
         return False
-    if metadata["name"].startswith(MANUAL_TEST_POD):
+    if metadata["name"].startswith(MANUAL_TEST_POD) and not metadata.get("ownerReferences"):
         return True
     labels = metadata.get("labels") or {}
     if labels.get(OWNED) != "true" or labels.get(RUN) == run:

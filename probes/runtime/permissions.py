@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from itertools import product
 
 from analysis.core.fleet import Capability, Fleet
-from analysis.core.plan import Cni, DnsPlan
+from analysis.core.plan import Cni, DnsPlan, Plan
 from analysis.formation.members import database_of
 
 CALICO_GROUPS = ("crd.projectcalico.org", "projectcalico.org")
@@ -139,19 +139,24 @@ class FeatureRole:
     account: str = "verifier"
 
 
+def planned_cni_namespace(plan: Plan) -> str:
+    """Return `cni.namespace`, or the CNI's default."""
+    return plan.cni_namespace or (CALICO_NAMESPACES[0] if plan.cni is Cni.CALICO_BGP else CILIUM_NAMESPACE)
+
+
 def roles(
-    fleet: Fleet, region: str, calico_namespace: str = CALICO_NAMESPACES[0], *, policy_dry_run: bool = False
+    fleet: Fleet, region: str, cni_namespace: str | None = None, *, policy_dry_run: bool = False
 ) -> tuple[FeatureRole, ...]:
     """Return the roles that the fleet's CNI and capabilities need in one region's cluster.
 
     Args:
         fleet: its clusters are not contacted.
         region: selects the database namespace.
-        calico_namespace: where calico-node runs; ignored for other CNIs.
+        cni_namespace: where the CNI's agents run; by default `planned_cni_namespace`.
         policy_dry_run: include `update` on all policies, because RBAC cannot allow only a dry run.
     """
     cni, enabled = fleet.plan.cni, fleet.effective_capabilities
-    cni_namespace = calico_namespace if cni is Cni.CALICO_BGP else CILIUM_NAMESPACE
+    cni_namespace = cni_namespace or planned_cni_namespace(fleet.plan)
     database = database_of(fleet.plan).namespace(region)
     needed = [
         FeatureRole("verifier", cluster_rules(cni)),

@@ -11,15 +11,16 @@ from analysis.core.plan import CLIENT, Cni
 from kube.cluster import Cluster
 from kube.errors import ApiError, ProbeError
 from probes.runtime.calico_api import calico_group, calico_namespace
+from probes.runtime.cilium_api import cilium_namespace
 from probes.runtime.deploy import namespaces
 from probes.runtime.errors import MissingPermissions
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import (
     CALICO_GROUPS,
-    CALICO_NAMESPACES,
     CILIUM_NAMESPACE,
     RbacRule,
     cluster_rules,
+    planned_cni_namespace,
     roles,
 )
 from probes.runtime.selectors import pod_selectors
@@ -59,8 +60,9 @@ def _remedy(mesh: Mesh, region: str) -> str:
     if Capability.DISRUPTION in mesh.fleet.capabilities:
         command += " --disruption"
     with suppress(ApiError):
-        if mesh.fleet.plan.cni is Cni.CALICO_BGP and calico_namespace(mesh.cluster(region)) == CALICO_NAMESPACES[1]:
-            command += f" --calico-namespace {CALICO_NAMESPACES[1]}"
+        namespace = agents_namespace(mesh.cluster(region), mesh.fleet.plan.cni)
+        if namespace != planned_cni_namespace(mesh.fleet.plan):
+            command += f" --cni-namespace {namespace}"
     return f"{command} | kubectl --context {mesh.fleet.cluster(region).context} apply -f -"
 
 
@@ -96,7 +98,7 @@ def _missing_permissions(mesh: Mesh, cluster: Cluster) -> list[RbacRule]:
 def agents_namespace(cluster: Cluster, cni: Cni, *, list_denied: bool = False) -> str:
     """Return the namespace of the CNI's agents; its default if `list pods` is denied. Raises ApiError."""
     if cni is not Cni.CALICO_BGP:
-        return CILIUM_NAMESPACE
+        return CILIUM_NAMESPACE if list_denied or cni is Cni.NATIVE else cilium_namespace(cluster)
     return (None if list_denied else calico_namespace(cluster)) or "calico-system"
 
 

@@ -15,7 +15,7 @@ from pydantic import TypeAdapter
 from analysis.core.cidr import covers
 from analysis.core.fleet import ClusterHandle
 from analysis.core.formatting import format_list
-from analysis.core.plan import Cni, DatabasePlan, Encapsulation, RegionPlan
+from analysis.core.plan import BgpTopology, Cni, DatabasePlan, Encapsulation, RegionPlan
 from analysis.formation.members import database_of
 from provision.addons import calico, cilium, cockroachdb, dns, network_sets, policy, storage
 from provision.addons.cluster import AddonCluster, ClusterNode, Installation
@@ -179,6 +179,16 @@ def _unsupported(environment: Environment) -> Iterator[tuple[Addon, str, str]]:
     database = database_of(plan)
     if plan.encapsulation not in (tunnels := _TUNNELS.get(plan.cni, ())):
         yield "cni", "cni.encapsulation", " or ".join(each.value for each in tunnels)
+    if plan.bgp is not BgpTopology.ROUTE_REFLECTORS:
+        yield "cni", "cni.bgp", BgpTopology.ROUTE_REFLECTORS.value
+    if plan.cni is Cni.CALICO_BGP and len({region.as_number for region in plan.regions}) < len(plan.regions):
+        yield "cni", "regions[].as_number", "a different ASN in each region"
+    if plan.encrypted:
+        yield "cni", "cni.encryption", "none"
+    if plan.cross_subnet:
+        yield "cni", "cni.cross_subnet", "false"
+    if plan.cni_namespace:
+        yield "cni", "cni.namespace", "the default"
     if plan.cni is Cni.CILIUM_CLUSTERMESH and plan.services_routed:
         yield "cni", "cni.services_routed", "false"
     if plan.uses_clusterset:

@@ -12,10 +12,11 @@ from urllib.parse import urlsplit
 
 from analysis.core.cidr import ADDRESS_BITS, covers, overlaps
 from analysis.core.formatting import format_list
-from analysis.core.plan import CLUSTERSET_DOMAIN, Cni, Encapsulation
+from analysis.core.plan import CLUSTERSET_DOMAIN, BgpTopology, Cni, Encapsulation
 from analysis.core.suggestions import closest_match
 from kube.config import Kubeconfig, read_kubeconfig
 from kube.errors import KubeconfigError
+from provision.environment.cni_checks import check_cni
 from provision.environment.database_checks import check_database
 from provision.environment.errors import Location, Problem, one_of
 from provision.environment.gate_checks import check_gate
@@ -28,11 +29,6 @@ from provision.environment.values import serialize_port_range
 RESERVED_ASNS = {0: "RFC 7607", 23456: "AS_TRANS, RFC 6793", 65535: "RFC 7300"}
 CILIUM_CLUSTER_IDS = range(1, 512)
 """Ids above 255 require `max-connected-clusters=511`."""
-ENCAPSULATIONS = {
-    Cni.CALICO_BGP: (Encapsulation.IPIP, Encapsulation.VXLAN, Encapsulation.NONE),
-    Cni.CILIUM_CLUSTERMESH: (Encapsulation.VXLAN, Encapsulation.GENEVE, Encapsulation.NONE),
-    Cni.NATIVE: (Encapsulation.NONE,),
-}
 MAX_PEERING_MTU = {"aws": 8500}
 """Largest MTU, in bytes, of inter-region VPC peering."""
 
@@ -43,7 +39,7 @@ PROFILE_CNIS = {"aws-calico": Cni.CALICO_BGP, "azure-cilium": Cni.CILIUM_CLUSTER
 def check_plan(environment: Environment) -> Iterator[Problem]:
     """Yield the inconsistencies between fields, without opening the files that they reference."""
     yield from _check_profile(environment)
-    yield from _check_encapsulation(environment)
+    yield from check_cni(environment)
     yield from _check_cloud(environment)
     yield from _check_administrators(environment)
     yield from _check_open_ports(environment)
@@ -61,7 +57,6 @@ def check_plan(environment: Environment) -> Iterator[Problem]:
     yield from check_database(environment)
     yield from check_policy(environment)
     yield from check_gate(environment)
-    yield from _check_calico_options(environment)
     yield from _check_capture(environment)
     yield from _check_lab(environment)
     yield from check_provider(environment)
@@ -175,26 +170,6 @@ def _check_profile(environment: Environment) -> Iterator[Problem]:
             f"{kind.value} as cni.kind, or a different profile",
             environment.profile,
         )
-
-
-def _check_calico_options(environment: Environment) -> Iterator[Problem]:
-    cni = environment.cni
-    for key, value in (("federation", cni.federation), ("typha", cni.typha)):
-        if value is not None and cni.kind is not Cni.CALICO_BGP:
-            yield Problem(("cni", key), "applies to calico-bgp only", f"no such key with {cni.kind.value}")
-
-
-def _check_encapsulation(environment: Environment) -> Iterator[Problem]:
-    kind = environment.cni.kind
-    if environment.encapsulation not in ENCAPSULATIONS[kind]:
-        yield Problem(
-            ("cni", "encapsulation"),
-            f"is not supported by {kind.value}",
-            f"one of {', '.join(known.value for known in ENCAPSULATIONS[kind])}",
-            environment.encapsulation.value,
-        )
-    if environment.cni.cross_subnet and (kind is not Cni.CALICO_BGP or environment.encapsulation is Encapsulation.NONE):
-        yield Problem(("cni", "cross_subnet"), "needs calico-bgp with an encapsulation", "false", "true")
 
 
 def _check_cloud(environment: Environment) -> Iterator[Problem]:
@@ -325,7 +300,7 @@ def _check_blocks(environment: Environment, region: Region, at: Location) -> Ite
 def _check_mesh_identity(environment: Environment, region: Region, at: Location) -> Iterator[Problem]:
     kind = environment.cni.kind
     if kind is Cni.CALICO_BGP:
-        if region.as_number is None:
+        if region.as_number is None and environment.bgp is not BgpTopology.NONE:
             yield Problem((*at, "as_number"), "is missing", "the cluster's ASN, like as_number: 64512")
         elif region.as_number in RESERVED_ASNS:
             yield Problem(
@@ -388,7 +363,6 @@ def _check_duplicates(environment: Environment) -> Iterator[Problem]:
     contexts = [f"{environment.kubeconfig_of(region)} {environment.context_of(region)}" for region in regions]
     display_values = [environment.context_of(region) for region in regions]
     yield from _check_unique("context", contexts, regions, "a unique context", display_values)
-    yield from _check_unique("as_number", [region.as_number for region in regions], regions, "a unique ASN")
     yield from _check_unique("cluster_id", [region.cluster_id for region in regions], regions, "a unique cluster id")
     declared = {region.cluster_name for region in regions}
     names = [region.cluster_name or (region.name if region.name in declared else None) for region in regions]

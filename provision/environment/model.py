@@ -15,6 +15,7 @@ from pydantic import Field, StrictBool
 from analysis.core.cidr import ADDRESS_BITS, overlaps
 from analysis.core.plan import (
     REFLECTOR_LABEL,
+    BgpTopology,
     Budgets,
     Cni,
     DnsPlan,
@@ -103,10 +104,17 @@ class Environment(Section):
         return self.cni.encapsulation or DEFAULT_ENCAPSULATION[self.cni.kind]
 
     @property
+    def bgp(self) -> BgpTopology:
+        """`cni.bgp`, or its default. Only Calico with VXLAN can do without BGP."""
+        overlay = self.cni.kind is Cni.CALICO_BGP and self.encapsulation is Encapsulation.VXLAN
+        without_bgp = overlay and all(region.as_number is None for region in self.regions)
+        return self.cni.bgp or (BgpTopology.NONE if without_bgp else BgpTopology.ROUTE_REFLECTORS)
+
+    @property
     def services_routed(self) -> bool:
-        """`cni.services_routed`; by default true for Calico only."""
+        """`cni.services_routed`; by default true for Calico with BGP."""
         if self.cni.services_routed is None:
-            return self.cni.kind is Cni.CALICO_BGP
+            return self.cni.kind is Cni.CALICO_BGP and self.bgp is not BgpTopology.NONE
         return self.cni.services_routed
 
     @property
@@ -170,6 +178,11 @@ class Environment(Section):
             bulk_bytes=self.bulk_bytes,
             federation=bool(self.cni.federation),
             typha=self.cni.typha is not False,
+            bgp=self.bgp,
+            cni_namespace=self.cni.namespace,
+            encryption=self.cni.encryption,
+            custom_wireguard_port=self.cni.wireguard_port,
+            custom_overhead=self.cni.overhead,
             embedded_etcd=self.embedded_etcd,
             scope=GateScope(self.scope.include, self.scope.exclude),
             waivers=tuple(Waiver(**waiver.model_dump()) for waiver in self.waivers),
@@ -177,7 +190,7 @@ class Environment(Section):
 
     def _region_plan(self, region: Region) -> RegionPlan:
         reflectors = region.route_reflectors
-        if reflectors is None and self.cni.kind is Cni.CALICO_BGP:
+        if reflectors is None and self.cni.kind is Cni.CALICO_BGP and self.bgp is BgpTopology.ROUTE_REFLECTORS:
             reflectors = RouteReflectors(label=f"{REFLECTOR_LABEL}=true")
         return RegionPlan(
             name=region.name,
@@ -218,6 +231,11 @@ class Environment(Section):
                 services_routed=plan.services_routed,
                 federation=True if plan.federation else None,
                 typha=None if plan.typha else False,
+                bgp=None if plan.bgp is BgpTopology.ROUTE_REFLECTORS else plan.bgp,
+                namespace=plan.cni_namespace,
+                encryption=plan.encryption,
+                wireguard_port=plan.custom_wireguard_port,
+                overhead=plan.custom_overhead,
             ),
             regions=tuple(
                 Region(

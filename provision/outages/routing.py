@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from analysis.core.fleet import Fleet
-from analysis.core.plan import Cni, RegionPlan
+from analysis.core.plan import BgpTopology, Cni, RegionPlan
 from kube.cluster import Cluster
 from provision.connection import connected
 from provision.outages import OutageError
@@ -16,12 +16,13 @@ def routing_pods(fleet: Fleet, region: str) -> TargetPods:
     """Return calico-node on the region's route reflectors, or its clustermesh-apiserver pods. Raises OutageError."""
     handle, cni = fleet.cluster(region), fleet.plan.cni
     with connected(handle, OutageError) as api:
-        namespaces = {
-            str(pod["metadata"]["namespace"]) for pod in api.items("/api/v1/pods", labelSelector=SELECTORS[cni])
-        }
+        pods = api.items("/api/v1/pods", labelSelector=SELECTORS[cni])
+        namespaces = {str(pod["metadata"]["namespace"]) for pod in pods}
         reflectors = _reflectors(api, fleet.plan.region(region)) if cni is Cni.CALICO_BGP else frozenset()
     if not namespaces:
         raise OutageError("the region has no mesh control plane pods", where=region, expected=SELECTORS[cni])
+    if fleet.plan.bgp is not BgpTopology.ROUTE_REFLECTORS:  # no node has a special role, so any one will do
+        reflectors = frozenset({max(pod["spec"].get("nodeName", "") for pod in pods)})
     return find_targets(
         handle,
         min(namespaces),

@@ -91,7 +91,7 @@ class ProbeMonitor:
         """Observe through these pods from the next `start` on."""
         self._pods = {pod.region: pod for pod in reversed(probe_set.on_pods())}
         # With native routing, the routes to other regions are in the VPC and not on the nodes.
-        hosts = () if self._mesh.fleet.plan.cni is Cni.NATIVE else probe_set.on_hosts()
+        hosts = () if self._mesh.fleet.plan.vpc_routes_pods else probe_set.on_hosts()
         self._hosts = {pod.region: pod for pod in reversed(hosts)}
 
     def start(self) -> MonitorSamples:

@@ -169,13 +169,13 @@ requirements:
     causes: [route-loss, NET-ROUTE-013]
 
   NET-ADDR-011:
-    title: Every IPAM block has the planned size.
+    title: IPAM blocks and enabled IP pools, except Cilium's additional pools, have the planned block size.
     severity: normal
     method:
       observation: >-
         Reads the blocks of every cluster: Calico's IPAMBlocks and BlockAffinities, the pod CIDRs of CiliumNodes or,
         with native routing, each node's `spec.podCIDRs` (each pod's address if `block_size` is 32). Also reads the
-        block size of every enabled IP pool.
+        block size of every enabled IP pool. With Cilium multi-pool IPAM, only the pool `default` is compared.
       met: The prefix length of every block and the block size of every enabled pool equal `regions[].block_size`.
       violated: A block or an enabled pool has another block size.
       inconclusive: A cluster's pools or blocks could not be read, or it has no block.

@@ -5,12 +5,13 @@ depends_on: [NET-UNDR-006, NET-POD-001]
 
 requirements:
   NET-MTU-001:
-    title: The pod MTU plus the encapsulation overhead fits the declared path MTU and every measured one.
+    title: The pod MTU plus tunnel and encryption overhead fits the declared path MTU and every measured one.
     severity: critical
     method:
       observation: >-
         Reads each probe pod's route or interface MTU towards other regions. With host-network probes, also measures the
-        path MTU (PMTU) between the nodes.
+        path MTU (PMTU) between the nodes. WireGuard adds 60 bytes and IPsec 57: instead of the tunnel overhead with
+        Calico, and on top of it with Cilium. `cni.overhead` overrides the total.
       met: >-
         The pod MTU plus the overhead is at most the lowest of `underlay.path_mtu`, the measured PMTU and the cloud's
         limit (8500 bytes on AWS, 1500 on Azure).
@@ -21,7 +22,7 @@ requirements:
     remedy: >-
       Check `underlay.path_mtu` and `cni.encapsulation` in the environment file. If the file is correct, set the CNI's
       MTU to the lowest underlay PMTU minus the overhead (20 bytes for IP-in-IP, 50 for VXLAN or Geneve), and restart
-      the pods.
+      the pods. For WireGuard with Cilium before 1.15, set `cni.overhead: 60` in the file.
     layer: mtu
     per_path: true
     causes: [database-outage]
@@ -82,7 +83,7 @@ requirements:
     method:
       observation: >-
         Sends marked UDP probes between pods of different regions, and captures them and their replies on the underlay
-        interfaces of both nodes. Large meshes are sampled.
+        interfaces of both nodes. Large meshes are sampled. Not applicable with `cni.encryption`.
       met: >-
         Every marked packet has the IP protocol of `cni.encapsulation`, the UDP port and VNI of the receiver's tunnel
         device, and both nodes' InternalIPs in its outer header. An outer DF bit on VXLAN or Geneve produces a remark.
@@ -106,7 +107,7 @@ requirements:
     method:
       observation: >-
         Captures packets with an outer address in any `regions[].pod_cidr` on the nodes' underlay interfaces while
-        marked probes run. Also reads the mode of every enabled IP pool.
+        marked probes run. Also reads the mode of every enabled IP pool. Not applicable with `cni.encryption`.
       met: No such packet is captured. With `cni.cross_subnet`, packets within one region are exempt.
       violated: Such a packet is captured, or a pool uses `CrossSubnet` although `cni.cross_subnet` is not set.
       inconclusive: >-
@@ -176,7 +177,8 @@ requirements:
     method:
       observation: >-
         Sends crafted tunnel packets for a probe pod from the `outside` host to each node's public and private address.
-        As a control, nodes send equivalent packets before and after. IP-in-IP needs `probes.capture`.
+        As a control, nodes send equivalent packets before and after. IP-in-IP needs `probes.capture`. Not tested with
+        `cni.encryption`.
       met: >-
         No external packet is delivered, control packets are, and at least one public address of each node responds to
         the administrator.
@@ -220,3 +222,27 @@ requirements:
       `--disable-network-policy`, then delete Flannel's DaemonSet, devices and node annotations.
     layer: encapsulation
     causes: [pod-traffic-loss]
+
+  NET-MTU-012:
+    title: Probes between pods of different clusters leave their nodes encrypted as planned.
+    severity: critical
+    cni: [calico, cilium]
+    needs: [encryption, node-probes, packet-capture]
+    method:
+      observation: >-
+        Sends UDP probes with a random mark between pods of different regions. Each node captures what it transmits on
+        the interfaces that lead to remote nodes. Of production traffic, only the destination addresses of WireGuard or
+        ESP packets are read. Large meshes are sampled. Ciphers and keys are not inspected.
+      met: >-
+        No captured packet contains a mark. As controls, every probe gets a reply, and both nodes send each other
+        packets of the protocol in `cni.encryption`.
+      violated: A mark is readable in a transmitted packet, with or without a tunnel header.
+      inconclusive: >-
+        A node was not probed, a capture failed or overflowed, a probe got no reply, no encrypted packet was captured,
+        or node addresses are themselves routed through the WireGuard device.
+    remedy: >-
+      Check `cni.encryption` in the environment file. If the file is correct, enable encryption in every cluster, with
+      `wireguardEnabled` in FelixConfiguration (Calico) or the Helm value `encryption.enabled` (Cilium).
+    layer: encapsulation
+    per_path: true
+    affects_service: false

@@ -125,7 +125,7 @@ requirements:
     method:
       observation: >-
         Reads the TTL of the ICMP echo replies between pods. With native routing, also uses the traceroutes between
-        nodes.
+        nodes. Not applicable to Cilium's native routing.
       met: >-
         With encapsulation, every cross-cluster reply has the most common intra-cluster TTL, or 62 if there is none.
         With native routing, replies take at most two hops more than the longest path between the regions' nodes.

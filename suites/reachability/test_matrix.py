@@ -50,5 +50,5 @@ def test_tunnel_has_no_extra_hops(plan, facts, require):
 
 @pytest.mark.needs("native-routing", "node-probes")
 @pytest.mark.requirement("NET-POD-007")
-def test_native_routing_has_no_extra_hops(facts, require):
-    require(judge_hop_count(facts.reachability, facts.underlay))
+def test_native_routing_has_no_extra_hops(plan, facts, require):
+    require(judge_hop_count(plan, facts.reachability, facts.underlay))

@@ -5,18 +5,18 @@ depends_on: [NET-UNDR-006]
 
 requirements:
   NET-ROUTE-001:
-    title: Every cluster has its planned ASN, or Cilium cluster name and id, and shares none with another cluster.
+    title: Every cluster has its planned ASN, or its planned and unique Cilium cluster name and id.
     severity: blocker
     cni: [calico, cilium]
     method:
       observation: >-
         Calico: reads `asNumber` in BGPConfiguration/default (64512 if unset) and the nodes'
         `projectcalico.org/ASNumber` annotations. Cilium: reads the cluster name and id, both as configured and as the
-        agents use them.
+        agents use them. Not applicable with `cni.bgp: none`.
       met: >-
         Each value equals `regions[].as_number`, `cluster_name` (by default the region name) or `cluster_id`, where
-        planned, and is unique in the mesh.
-      violated: A value differs from the plan, two clusters share one, or a node overrides the ASN with another value.
+        planned, and is unique in the mesh. Clusters may share an ASN if the plan gives them the same one.
+      violated: A value differs from the plan, is shared against the plan, or a node overrides the ASN.
       inconclusive: A cluster's CNI or DNS configuration could not be read.
     remedy: >-
       Check `regions[].as_number`, `cluster_id` and `cluster_name` in the environment file. If the file is correct, fix
@@ -30,13 +30,16 @@ requirements:
     cni: [calico]
     needs: [bgp]
     method:
-      observation: Reads `nodeToNodeMeshEnabled` in BGPConfiguration/default and lists BIRD's sessions on every node.
+      observation: >-
+        Reads `nodeToNodeMeshEnabled` in BGPConfiguration/default and lists BIRD's sessions on every node. Calico needs
+        this only with `cni.bgp: route-reflectors`.
       met: The setting is `false` in every cluster, and no session name starts with `Mesh_`.
       violated: The setting is `true` or unset, or a node has a mesh session in any state.
       inconclusive: A cluster's configuration could not be read, or a query to BIRD failed.
     remedy: >-
       Check `regions[].route_reflectors` in the environment file. If the file is correct, set `nodeToNodeMeshEnabled:
-      false` in BGPConfiguration/default once the route reflector sessions are Established.
+      false` in BGPConfiguration/default once the route reflector sessions are Established. If Calico has no route
+      reflectors by design, set `cni.bgp` in the file.
     layer: control
 
   NET-ROUTE-003:
@@ -47,7 +50,7 @@ requirements:
     method:
       observation: >-
         Selects nodes by `regions[].route_reflectors` and reads their `projectcalico.org/RouteReflectorClusterID`
-        annotation.
+        annotation. Calico needs this only with `cni.bgp: route-reflectors`.
       met: >-
         Every cluster has a selected node. Each has a cluster id that no other cluster uses and that equals
         `regions[].cluster_id`, if that is set.
@@ -56,7 +59,8 @@ requirements:
       inconclusive: A cluster's inventory or configuration could not be read.
     remedy: >-
       Check `regions[].route_reflectors` and `cluster_id` in the environment file. If the file is correct, label the
-      route reflector nodes and annotate them with the cluster id.
+      route reflector nodes and annotate them with the cluster id. If Calico has no route reflectors by design, set
+      `cni.bgp` in the file.
     layer: control
     causes: [session-loss]
 
@@ -68,7 +72,7 @@ requirements:
     method:
       observation: >-
         Calico: counts the Ready nodes that `regions[].route_reflectors` selects. Cilium: reads the desired and ready
-        replicas of clustermesh-apiserver.
+        replicas of clustermesh-apiserver. Calico needs this only with `cni.bgp: route-reflectors`.
       met: Every cluster has at least two. If the plan names more than two route reflectors, all are Ready.
       violated: >-
         A cluster has fewer. A waiver for a single route reflector or replica does not cover a cluster that has none.
@@ -76,18 +80,19 @@ requirements:
     remedy: >-
       With Calico, check `regions[].route_reflectors` in the environment file, then add a route reflector and its
       BGPPeers. With Cilium, scale clustermesh-apiserver to two replicas. Alternatively, accept the risk with a waiver.
+      If Calico has no route reflectors by design, set `cni.bgp` in the file.
     layer: control
     affects_service: false
 
   NET-ROUTE-005:
-    title: Every iBGP session from a client to its route reflectors is Established, or every Cilium agent is healthy.
+    title: Every iBGP session that the planned topology needs is Established, or every Cilium agent is healthy.
     severity: blocker
     cni: [calico, cilium]
     method:
       observation: >-
         Calico: runs `birdcl show protocols all` on every node. If all nodes of a cluster are route reflectors, a full
         mesh between them is expected. Not applicable if all Calico clusters have one node. Cilium: reads every agent's
-        status.
+        status. With `cni.bgp: full-mesh`, every pair of nodes in a cluster needs a session.
       met: >-
         Both ends of each session report Established with `regions[].as_number`, or every Cilium agent reports that it
         is healthy.
@@ -105,7 +110,7 @@ requirements:
     causes: [session-loss]
 
   NET-ROUTE-006:
-    title: Every route reflector or Cilium agent is connected to each remote cluster, with its planned ASN or id.
+    title: Every route reflector, full-mesh cluster or Cilium agent is connected to each remote cluster as planned.
     severity: blocker
     cni: [calico, cilium]
     method:
@@ -115,7 +120,8 @@ requirements:
       met: >-
         Every route reflector has an Established session, with the planned ASN, to at least one route reflector of each
         remote cluster. With Cilium, every connection is up, ready and synchronized, and reports no unplanned cluster
-        id.
+        id. Both ends must report a BGP session. With `cni.bgp: full-mesh`, one session between any two nodes of each
+        pair of clusters suffices.
       violated: A route reflector, agent or KVStoreMesh has no such connection to a remote cluster.
       inconclusive: >-
         The inventory or the status of a route reflector, agent or KVStoreMesh could not be read, or a Calico cluster
@@ -129,13 +135,15 @@ requirements:
     causes: [session-loss]
 
   NET-ROUTE-007:
-    title: Every cross-cluster peering uses current addresses of a remote route reflector or clustermesh-apiserver.
+    title: Every cross-cluster peering uses current addresses of a remote BGP speaker or clustermesh-apiserver.
     severity: critical
     cni: [calico, cilium]
     method:
       observation: >-
-        Calico: reads the BGPPeers that have neither a `peerSelector` nor the local ASN. Cilium: compares each
-        configured remote endpoint with that cluster's nodes and clustermesh-apiserver Service.
+        Calico: reads the IPv4 BGPPeers that have an address in a remote node CIDR or the distinct ASN of a remote
+        cluster. Others, such as ToR routers, are ignored. With `cni.bgp: full-mesh`, every node counts as a route
+        reflector. Cilium: compares each configured remote endpoint with that cluster's nodes and clustermesh-apiserver
+        Service.
       met: >-
         Calico: every `peerIP` is the InternalIP of a remote route reflector, and every remote cluster has such a
         BGPPeer. Cilium: the Service exposes the port, and every address is a node of that cluster or a non-node
@@ -156,8 +164,9 @@ requirements:
     needs: [node-probes]
     method:
       observation: >-
-        Reads the IPAM blocks and every node's kernel routes, plus Cilium's BPF maps. With `cni.kind: native`, each
-        remote pod CIDR is checked instead of its blocks, and only then does the default route count.
+        Reads the IPAM blocks and every node's kernel routes, plus Cilium's BPF maps. With native routing, each remote
+        pod CIDR is checked instead of its blocks, and only then does the default route count. Routing tables that no
+        `ip rule` selects are ignored.
       met: >-
         The longest matching route and all more specific routes are unicast routes. With native routing, they have a
         gateway.
@@ -178,7 +187,8 @@ requirements:
     method:
       observation: >-
         Resolves each route to a remote IPAM block to its tunnel endpoint or, without encapsulation, its BGP next hop.
-        With `cni.kind: native`, reads the VPC route tables instead, except in regions whose `block_size` is 32.
+        With native routing, reads the VPC route tables instead, except in regions whose `block_size` is 32. Not
+        applicable with Calico's WireGuard.
       met: >-
         Every next hop is the block's owner. A /32 for a pod or tunnel address points to the node that hosts it, because
         Calico can borrow addresses from another node's block.
@@ -207,7 +217,7 @@ requirements:
       observation: >-
         Reads the output device of every unicast route to all or part of a remote block. Not applicable if
         `cni.encapsulation` is `none`.
-      met: The type of every output device equals `cni.encapsulation`.
+      met: The type of every output device equals `cni.encapsulation` or `cni.encryption`.
       violated: A route uses a device of another type.
       inconclusive: >-
         A node's routes, or a cluster's inventory or IPAM blocks, could not be read, or a device is not in the node's
@@ -230,14 +240,15 @@ requirements:
     method:
       observation: >-
         Reads every node's routes and Calico's `serviceClusterIPs`. The default route counts only for routed services
-        with `cni.kind: native`.
+        with native routing.
       met: >-
         With `cni.services_routed`, each cluster advertises its service CIDR and every remote node routes it to a node
         of that cluster; with native routing, a route to a gateway suffices. Without it, nothing is advertised, no
         unicast route lies inside a remote service CIDR, and no tunnel route covers one.
       violated: >-
         A routed service CIDR is not advertised, has no unicast route or has a next hop outside its cluster; or an
-        unrouted one is advertised or has a route.
+        unrouted one is advertised or has a route. A more specific route that discards routed service traffic is also a
+        violation.
       inconclusive: >-
         A node's routes, or a cluster's inventory or configuration, could not be read, or a next hop is unknown.
     remedy: >-
@@ -290,7 +301,8 @@ requirements:
     method:
       observation: >-
         Reads the outgoing NAT setting of every IP pool, and each Cilium agent's masquerading settings. With Cilium or
-        native routing, listeners also report the source address of cross-cluster probes.
+        native routing, listeners also report the source address of cross-cluster probes. Not applicable with `cni.bgp:
+        none`.
       met: >-
         Only pools inside the local pod CIDR masquerade, and listeners see pod IPs. Where masquerading is enabled,
         remote pod CIDRs are exempt: through an IPPool with Calico, and through the tunnel or an excluded CIDR with
@@ -315,13 +327,13 @@ requirements:
       observation: >-
         Calico: reads Felix's `externalNodesList` (`FELIX_EXTERNALNODESCIDRLIST` takes precedence) and every node's IP
         set `cali40all-hosts-net` or `cali40all-vxlan-net`; not applicable without encapsulation. Cilium: reads every
-        agent's node list.
+        agent's node list. With Calico's eBPF data plane, the remote hosts in `calico-node -bpf routes dump` replace the
+        IP set.
       met: >-
         Every entry lies in a `regions[].node_cidr`. Each remote node subnet is fully allowed (Calico) or contains a
         listed node (Cilium).
       violated: A remote node subnet is not covered, or an entry extends beyond the planned node subnets.
-      inconclusive: >-
-        The inventory, the configuration, a node list or an IP set could not be read, as with Calico's eBPF data plane.
+      inconclusive: The inventory, the configuration, a node list or an IP set could not be read.
     remedy: >-
       Check `regions[].node_cidr` in the environment file. If the file is correct, set `externalNodesList` in
       FelixConfiguration/default to the remote node subnets (Calico), or compare `cilium-dbg node list` with the remote
@@ -331,7 +343,7 @@ requirements:
     causes: [pod-traffic-loss]
 
   NET-ROUTE-016:
-    title: BGP carries only planned pod and service prefixes, each originated by its own cluster.
+    title: BGP carries only planned pod and service prefixes, each originated in its own cluster's AS.
     severity: blocker
     cni: [calico]
     needs: [bgp]
@@ -379,7 +391,7 @@ requirements:
     depends_on: [NET-POD-001]
 
   NET-ROUTE-018:
-    title: Between clusters with an Established BGP session, the best paths are direct.
+    title: Between clusters with an Established BGP session, the best paths have no transit AS.
     severity: normal
     cni: [calico]
     needs: [bgp]
@@ -387,7 +399,7 @@ requirements:
       observation: >-
         Reads every node's best BGP paths to remote IPAM blocks and service CIDRs. Cluster pairs without an Established
         session are skipped, because a transit path is then the intended failover.
-      met: Every AS path has length 1.
+      met: Every AS path has length 1, or is empty between clusters that share an ASN.
       violated: An AS path has another length.
       inconclusive: >-
         A node's RIB, or a cluster's inventory or IPAM blocks, could not be read, or there is no path to examine.
@@ -399,12 +411,14 @@ requirements:
     causes: [wrong-path]
 
   NET-ROUTE-019:
-    title: Every Cilium agent lists every remote node with its current address and pod CIDRs.
+    title: Every Cilium agent lists every remote node with its current address and its `podCIDRs`, if any.
     severity: critical
     cni: [cilium]
     needs: [tunnel-map]
     method:
-      observation: Compares `cilium-dbg node list` on every node with the nodes and pod CIDRs of all clusters.
+      observation: >-
+        Compares `cilium-dbg node list` on every node with the nodes and pod CIDRs of all clusters. With multi-pool, ENI
+        or Azure IPAM, only names and addresses are compared.
       met: Every remote node is listed under its cluster name, with its InternalIP and all its pod CIDRs.
       violated: >-
         A node or pod CIDR is missing, an address differs, or an entry refers to a deleted node or an unplanned cluster.

@@ -158,7 +158,7 @@ requirements:
     symptom_of: [underlay-outage]
 
   NET-UNDR-009:
-    title: The BGP port is not filtered between route reflectors of different regions.
+    title: The BGP port is not filtered between route reflectors, or full-mesh nodes, of different regions.
     severity: blocker
     cni: [calico]
     needs: [bgp, node-probes]
@@ -166,7 +166,8 @@ requirements:
       observation: >-
         Connects from every node to TCP 179 of the remote route reflectors. TCP MD5 (RFC 2385) drops probes between
         peers, so with a BGP password the probes of the source region's other nodes decide or, if there are none, an
-        established session. With cloud facts, the security groups are also evaluated for remote node CIDRs.
+        established session. With cloud facts, the security groups are also evaluated for remote node CIDRs. With
+        `cni.bgp: full-mesh`, every node counts as a route reflector.
       met: >-
         Every connection between route reflectors, or its substitute under TCP MD5, is accepted or refused, and no
         evaluated security group denies it. A refusal produces a remark.
@@ -187,7 +188,9 @@ requirements:
       observation: >-
         Sends crafted tunnel packets from every node to a probe pod on every other node, in two rounds. IP-in-IP needs
         `probes.capture`. With cloud facts, the security groups are also evaluated for the tunnel protocol from all node
-        CIDRs. With native routing, only the security groups are evaluated, for TCP and UDP from all pod CIDRs.
+        CIDRs. With native routing, only the security groups are evaluated, for TCP and UDP from all pod CIDRs. With
+        `cni.encryption`, only the security groups are evaluated: for the WireGuard port, or for ESP and the tunnel
+        protocol.
       met: >-
         The packets reach the pod or are captured on its node, and no evaluated security group denies them. A drop on
         the receiving node produces a remark.
@@ -197,7 +200,8 @@ requirements:
         instance or security group is missing.
     remedy: >-
       Allow the tunnel protocol from all node CIDRs in security groups and host firewalls. The defaults are IP protocol
-      4 for IP-in-IP, UDP 4789 (Calico) or 8472 (Cilium) for VXLAN, and UDP 6081 for Geneve.
+      4 for IP-in-IP, UDP 4789 (Calico) or 8472 (Cilium) for VXLAN, and UDP 6081 for Geneve. WireGuard uses UDP 51820
+      (Calico) or 51871 (Cilium), and IPsec IP protocol 50.
     layer: underlay
     symptom_of: [underlay-outage]
     causes: [session-loss]

@@ -13,7 +13,7 @@ from itertools import chain
 
 from analysis.core.formatting import format_list
 from analysis.core.layer import Layer
-from analysis.core.plan import Cni, Encapsulation, Plan
+from analysis.core.plan import Cni, Encapsulation, Encryption, Plan
 from analysis.core.verdict import Finding
 from analysis.facts import CloudNetworks, Instance, PortRole, SecurityGroup, SecurityRule
 from analysis.facts.findings import gap_findings
@@ -21,6 +21,7 @@ from analysis.underlay.ports import INTERNAL_PORT_ROLES, PORTS, PortPlan
 from analysis.underlay.security_groups.flow_sets import (
     ANY_DETAIL,
     ANYWHERE,
+    ESP,
     ICMP,
     IPIP,
     NO_FLOWS,
@@ -200,6 +201,14 @@ def tunnel_ingress(plan: Plan) -> list[RequiredIngress]:
     return [
         RequiredIngress(region.name, f"the tunnel ({purpose})", flows(nodes, protocol, port)) for region in plan.regions
     ]
+
+
+def encryption_ingress(plan: Plan) -> list[RequiredIngress]:
+    """Require WireGuard or ESP from all node CIDRs. Before 1.18, Cilium sends ESP inside its tunnel, if it has one."""
+    nodes, port = plan.node_cidrs, plan.wireguard_port
+    if plan.encryption is Encryption.WIREGUARD:
+        return [RequiredIngress(region.name, "WireGuard", flows(nodes, UDP, (port, port))) for region in plan.regions]
+    return [RequiredIngress(region.name, "IPsec", flows(nodes, ESP)) for region in plan.regions] + tunnel_ingress(plan)
 
 
 def pod_ingress(plan: Plan) -> list[RequiredIngress]:

@@ -15,8 +15,8 @@ from typing import TypeAlias
 
 from analysis.core.formatting import format_list
 
-ICMP, IPIP, TCP, UDP = 1, 4, 6, 17
-PROTOCOL_NAMES = {ICMP: "ICMP", IPIP: "IP-in-IP (protocol 4)", TCP: "TCP", UDP: "UDP"}
+ICMP, IPIP, TCP, UDP, ESP = 1, 4, 6, 17, 50
+PROTOCOL_NAMES = {ICMP: "ICMP", IPIP: "IP-in-IP (protocol 4)", TCP: "TCP", UDP: "UDP", ESP: "ESP (protocol 50)"}
 WITH_PORTS = (TCP, UDP)
 ANYWHERE = IPv4Network("0.0.0.0/0")
 

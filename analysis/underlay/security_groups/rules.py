@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from analysis.core.formatting import format_list
-from analysis.core.plan import Cni, Encapsulation, Plan
+from analysis.core.plan import Encapsulation, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable, not_tested
 from analysis.facts import CloudNetworks, Inventory, PortRole, SecurityRule
 from analysis.facts.findings import gap_findings
@@ -21,6 +21,7 @@ from analysis.underlay.security_groups.evaluation import (
     AttachedGroups,
     RequiredIngress,
     blocked_flows,
+    encryption_ingress,
     exposed_flows,
     flows_of,
     group_attachments,
@@ -54,7 +55,9 @@ def judge_bgp_rules(plan: Plan, inventory: Inventory, networks: CloudNetworks) -
 
 def judge_tunnel_rules(plan: Plan, networks: CloudNetworks) -> Verdict:
     """Verify that security groups allow tunnel or natively routed pod traffic from all regions (NET-UNDR-010)."""
-    if plan.cni is Cni.NATIVE:
+    if plan.encrypted:
+        return _judge_ingress(plan, networks, encryption_ingress(plan), "encrypted traffic between any two nodes")
+    if plan.vpc_routes_pods:
         return _judge_ingress(plan, networks, pod_ingress(plan), "TCP and UDP from the pod CIDRs of all regions")
     if plan.encapsulation is Encapsulation.NONE:
         return not_applicable("security groups allow tunnel traffic", "cni.encapsulation is none")

@@ -24,7 +24,7 @@ def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration
     overrides: list[NodeOverride] = []
     peerings: list[BgpPeering] = []
     gaps: list[Gap] = []
-    for region, result in mesh.each_region(_observe):
+    for region, result in mesh.each_region(read_configuration):
         if isinstance(result, ProbeError):
             gaps.append(Gap(region, "mesh configuration", str(result)))
             continue
@@ -37,6 +37,14 @@ def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration
     )
 
 
+def read_configuration(cluster: Cluster) -> MeshConfiguration:
+    """Read one cluster's BGP and Felix settings and its IPv4 BGPPeers. Raises ProbeError."""
+    try:
+        return _observe(cluster)
+    except ValueError as error:
+        raise ProbeError(f"{cluster.region}: Calico's configuration has a malformed ASN or address: {error}") from error
+
+
 def _observe(cluster: Cluster) -> MeshConfiguration:
     group = calico_group(cluster)
     nodes = cluster.items("/api/v1/nodes")
@@ -47,7 +55,11 @@ def _observe(cluster: Cluster) -> MeshConfiguration:
         felix_environment(calico_node_pods(cluster)),
     )
     overrides = (override for node in nodes if (override := read_override(cluster.region, node)))
-    peerings = (read_peering(cluster.region, item) for item in calico_objects(cluster, group, "bgppeers"))
+    peerings = (
+        read_peering(cluster.region, item)
+        for item in calico_objects(cluster, group, "bgppeers")
+        if (item["spec"].get("peerIP") or "").count(":") <= 1 and not item["spec"].get("localWorkloadSelector")
+    )
     return MeshConfiguration((identity,), tuple(overrides), tuple(peerings))
 
 
@@ -59,6 +71,8 @@ def read_identity(region: str, bgp: KubeObject, felix: KubeObject, environment: 
     """
     override = environment.get(TUNNEL_SOURCES_VARIABLE)
     sources = override.split(",") if override else felix.get("externalNodesList") or []
+    if override and override.lower() == "none":  # Felix's notation for an empty value
+        sources = []
     services = [entry["cidr"] for entry in bgp.get("serviceClusterIPs") or ()]
     return ClusterIdentity(
         region=region,

@@ -11,6 +11,7 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from dataclasses import dataclass
 from datetime import timedelta
 from http import HTTPStatus
@@ -58,6 +59,7 @@ from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 API_SERVER_PORT = 6443
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
+NO_API_ADDRESS = "the cluster has no control plane node: the endpoint of a managed API server cannot be determined"
 TYPHA_SELECTOR = "k8s-app=calico-typha"
 FEDERATION_USER = "system:serviceaccount:kube-system:tigera-federation-remote-cluster"
 FEDERATION_GROUPS = ("system:serviceaccounts", "system:serviceaccounts:kube-system", "system:authenticated")
@@ -142,8 +144,9 @@ def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
         else:
             views[region] = result
     unread = {mesh_name(plan.region(gap.region)): gap.error for gap in gaps}
+    by_name = {mesh_name(plan.region(region)): view for region, view in views.items()}
+    unread |= {name: NO_API_ADDRESS for name, view in by_name.items() if not view.api_addresses}
     federates = any(view.names for view in views.values())
-    test_service = create_global_service(mesh, probe_set, FEDERATED) if federates else GlobalTestService(FEDERATED)
     remotes: list[RemoteCluster] = []
     settings: list[RemoteClusterConfig] = []
     for region, view in views.items():
@@ -152,7 +155,7 @@ def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
             if remote in unread:
                 gaps.append(Gap(region, f"the configuration for {remote}", unread[remote], ("settings",)))
             else:
-                settings += _infer_config(region, remote, name, view, views)
+                settings += _infer_config(region, remote, name, view, by_name)
             state = view.connections.get(name) if view.connections is not None else NO_TYPHA
             if state is None:
                 gaps.append(Gap(region, f"the connection to {name}", "no status in Typha's log", ("remotes",)))
@@ -160,7 +163,10 @@ def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
                 remotes.append(read_remote(region, remote, state))
     links = {(remote.region, remote.remote): remote for remote in remotes}
     endpoints = {region: _remote_api_servers(plan, region, views) for region in mesh.regions}
-    with ThreadPoolExecutor(max_workers=2) as executor:  # overlaps the timeouts if a region is unreachable
+    test_service = create_global_service(mesh, probe_set, FEDERATED) if federates else GlobalTestService(FEDERATED)
+    # The threads overlap the timeouts if a region is unreachable.
+    with ExitStack() as cleanup, ThreadPoolExecutor(max_workers=2) as executor:
+        cleanup.callback(delete_global_service, mesh, test_service)
         connect_future = executor.submit(probe_datastores, mesh, probe_set, endpoints)
         balance_future = executor.submit(
             probe_global_service, mesh, probe_set, test_service, probe_set.on_pods(), remotes
@@ -169,7 +175,6 @@ def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
         services, service_gaps = observe_services(mesh)
         connects, connect_gaps = connect_future.result()
         balance, balance_gaps = balance_future.result()
-    delete_global_service(mesh, test_service)
     return Federation(
         remotes=tuple(remotes),
         settings=tuple(settings),
@@ -197,11 +202,9 @@ def _observe(cluster: Cluster) -> _ClusterState:
         ),
         nodes={node["metadata"]["name"]: _internal_ip(node) for node in nodes},
         block_nodes=tuple(_block_nodes(calico_objects(cluster, group, "ipamblocks"))),
-        readable=bool(names) and all(_is_allowed(cluster, *permission) for permission in READ_PERMISSIONS),
+        readable=all(_is_allowed(cluster, *permission) for permission in READ_PERMISSIONS),
         writable=tuple(
-            f"{verb} {plural}"
-            for group, plural, verb in WRITE_PERMISSIONS
-            if names and _is_allowed(cluster, group, plural, verb)
+            f"{verb} {plural}" for group, plural, verb in WRITE_PERMISSIONS if _is_allowed(cluster, group, plural, verb)
         ),
     )
 

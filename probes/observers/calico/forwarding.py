@@ -10,6 +10,7 @@ from ipaddress import IPv4Address, IPv4Network, summarize_address_range
 from typing import Any
 
 from analysis.facts import FilterSet, Forwarding, Gap
+from analysis.facts.forwarding import CALICO_BPF_HOSTS
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
 from probes.observers.routing.kernel import observe_kernels
@@ -19,8 +20,9 @@ from probes.runtime.probe_pods import ProbeSet
 
 TIMEOUT = timedelta(seconds=20)
 SET_PREFIX = "cali40"
-SETS_COMMAND = ["/bin/sh", "-c", "ipset save 2>/dev/null; nft -j list sets 2>/dev/null; true"]
-"""Felix uses either ipset or nftables, depending on its mode, so one of the commands may fail."""
+_BPF_ROUTES = f'set -- /sys/fs/bpf/tc/globals/{CALICO_BPF_HOSTS}*; [ -e "$1" ] && calico-node -bpf routes dump'
+SETS_COMMAND = ["/bin/sh", "-c", f"exec 2>/dev/null; ipset save; nft -j list sets; {_BPF_ROUTES}; true"]
+"""Felix uses ipset, nftables or BPF maps, depending on its mode, so the other commands may fail."""
 
 
 def observe_forwarding(mesh: Mesh, probe_set: ProbeSet) -> Forwarding:
@@ -59,13 +61,13 @@ def _filter_sets(mesh: Mesh) -> tuple[list[FilterSet], list[Gap]]:
             gaps.append(Gap(region, subject, f"cannot parse the ipset or nft output: {error}"))
             continue
         if not node_sets:
-            gaps.append(Gap(region, subject, f"no set named {SET_PREFIX}… in ipset or nftables"))
+            gaps.append(Gap(region, subject, f"no set named {SET_PREFIX}… in ipset or nftables, and no BPF route map"))
         sets += node_sets
     return sets, gaps
 
 
 def read_sets(output: str) -> list[tuple[str, tuple[IPv4Network, ...]]]:
-    """Return (name, members) of Calico's IPv4 sets in the concatenated output of `ipset save` and `nft -j list sets`.
+    """Return (name, members) of Calico's IPv4 sets in the output of `SETS_COMMAND`.
 
     Raises:
         ValueError: an address or the JSON is malformed.
@@ -77,6 +79,8 @@ def read_sets(output: str) -> list[tuple[str, tuple[IPv4Network, ...]]]:
             members.setdefault(words[1], [])
         elif words[:1] == ["add"] and words[1] in members and "," not in words[2]:
             members[words[1]].append(IPv4Network(words[2]))
+        elif words[1:3] == ["remote", "host"] and not {"in-pool", "tunneled"} & set(words):  # not a tunnel address
+            members.setdefault(CALICO_BPF_HOSTS, []).append(IPv4Network(words[0].removesuffix(":")))
         elif line.startswith("{"):
             for item in json.loads(line).get("nftables", ()):
                 nft_set = item.get("set") or {}

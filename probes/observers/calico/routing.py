@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+from analysis.core.plan import BgpTopology
 from analysis.facts import BgpSession, Gap, RibRoute, Routing
 from analysis.parsers.bird import BirdParseError, parse_protocols, parse_routes
 from kube.cluster import Cluster, KubeObject
@@ -22,6 +23,8 @@ TIMEOUT = timedelta(seconds=20)
 
 def observe_routing(mesh: Mesh, _probe_set: ProbeSet) -> Routing:
     """Run birdcl on every node. A failed exec or unparsable output becomes a gap for that node."""
+    if mesh.fleet.plan.bgp is BgpTopology.NONE:
+        return Routing((), ())
     sessions: list[BgpSession] = []
     routes: list[RibRoute] = []
     gaps: list[Gap] = []

@@ -45,10 +45,9 @@ def observe_services(mesh: Mesh) -> tuple[list[GlobalService], list[Gap]]:
     owners: dict[IPv4Address, str] = {}
     for region, pods in mesh.each_region(lambda cluster: cluster.items("/api/v1/pods")):
         if isinstance(pods, ProbeError):
-            gaps.append(Gap(region, "pods behind federated services", str(pods), (PART,)))
-        else:
-            name = mesh_name(mesh.fleet.plan.region(region))
-            owners |= {address: name for pod in pods if (address := ipv4_of(pod)) and not _has_ended(pod)}
+            return [], [*gaps, Gap(region, "pods behind federated services", str(pods), (PART,))]
+        name = mesh_name(mesh.fleet.plan.region(region))
+        owners |= {address: name for pod in pods if (address := ipv4_of(pod)) and not _has_ended(pod)}
     observed = [
         GlobalService(region, *key, tuple(sorted(Counter(owners.get(backend, "") for backend in addresses).items())))
         for region, services in federated.items()

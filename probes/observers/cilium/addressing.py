@@ -1,10 +1,12 @@
-"""Read Cilium's cluster pool from cilium-config and the nodes' pod CIDRs from CiliumNode objects."""
+"""Read Cilium's IPAM mode and cluster pool from cilium-config, and the nodes' allocations from CiliumNode objects."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv4Network
 
 from analysis.core.cidr import parse_ipv4
+from analysis.core.plan import RegionPlan
 from analysis.facts import Addressing, AddressPool, Gap, IpamBlock
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
@@ -16,6 +18,10 @@ from probes.runtime.probe_pods import ProbeSet
 
 POOL_KEY, SIZE_KEY = "cluster-pool-ipv4-cidr", "cluster-pool-ipv4-mask-size"
 DEFAULT_BLOCK_SIZE = 24
+CLUSTER_POOL, MULTI_POOL = "cluster-pool", "multi-pool"
+POD_CIDR_MODES = (CLUSTER_POOL, "cluster-pool-v2beta", "kubernetes")
+PER_ADDRESS_MODES = ("eni", "azure", "alibabacloud", "crd")
+"""IPAM modes in which nodes get single addresses instead of CIDRs."""
 
 
 def observe_addressing(mesh: Mesh, _probe_set: ProbeSet) -> Addressing:
@@ -25,22 +31,29 @@ def observe_addressing(mesh: Mesh, _probe_set: ProbeSet) -> Addressing:
         (
             Addressing((), (), (Gap(region, "pools and blocks", str(result)),))
             if isinstance(result, ProbeError)
-            else result
-            for region, result in mesh.each_region(_observe)
+            else _require_block_size(mesh.fleet.plan.region(region), result)
+            for region, result in mesh.each_region(read_addressing)
         ),
     )
 
 
-def _observe(cluster: Cluster) -> Addressing:
+def _require_block_size(region: RegionPlan, facts: Addressing) -> Addressing:
+    """Return a gap if the plan expects pod CIDRs where the VPC allocates single addresses."""
+    if region.allocates_per_pod or {block.cidr.num_addresses for block in facts.blocks} != {1}:
+        return facts
+    reason = "Cilium's IPAM mode allocates single addresses; set block_size: 32"
+    return Addressing((), (), (*facts.gaps, Gap(region.name, "pools and blocks", reason)))
+
+
+def read_addressing(cluster: Cluster) -> Addressing:
+    """Read one cluster's pools and blocks. A failed request or an unsupported IPAM mode becomes a gap."""
     gaps: list[Gap] = []
-    pools: tuple[AddressPool, ...] = ()
+    config: dict[str, str] = {}
     objects: dict[str, list[KubeObject]] = {"ciliumnodes": [], "ciliumendpoints": []}
     try:
         config = config_map(cluster, CILIUM_CONFIG)
-        pools = read_pools(cluster.region, config)
-        if not pools:
-            reason = f"{CILIUM_CONFIG} has no {POOL_KEY}: the IPAM mode is {config.get('ipam')!r}"
-            gaps.append(Gap(cluster.region, "the pod CIDR", reason))
+        if ipam_mode(config) not in (*POD_CIDR_MODES, MULTI_POOL, *PER_ADDRESS_MODES):
+            gaps.append(Gap(cluster.region, "the pod CIDR", f"the IPAM mode {ipam_mode(config)} is not supported"))
     except ProbeError as error:
         gaps.append(Gap(cluster.region, CILIUM_CONFIG, str(error)))
     for plural in objects:
@@ -48,42 +61,53 @@ def _observe(cluster: Cluster) -> Addressing:
             objects[plural] = cilium_objects(cluster, plural)
         except ProbeError as error:
             gaps.append(Gap(cluster.region, plural, str(error)))
-    blocks = read_blocks(cluster.region, objects["ciliumnodes"], objects["ciliumendpoints"])
-    return Addressing(pools, blocks, tuple(gaps))
+    blocks = read_blocks(cluster.region, objects["ciliumnodes"], objects["ciliumendpoints"], ipam_mode(config))
+    return Addressing(read_pools(cluster.region, config, blocks), blocks, tuple(gaps))
 
 
-def read_pools(region: str, config: dict[str, str]) -> tuple[AddressPool, ...]:
-    """Return the IPv4 pools in cilium-config, which all share the cluster's encapsulation."""
+def ipam_mode(config: dict[str, str]) -> str:
+    """Return the IPAM mode in cilium-config."""
+    return config.get("ipam") or CLUSTER_POOL
+
+
+def read_pools(region: str, config: dict[str, str], blocks: Iterable[IpamBlock] = ()) -> tuple[AddressPool, ...]:
+    """Return the IPv4 cluster pools. Other IPAM modes name none in cilium-config, so each block is a pool."""
+    if ipam_mode(config).startswith(CLUSTER_POOL):
+        texts, size = config.get(POOL_KEY, "").replace(",", " ").split(), config.get(SIZE_KEY) or DEFAULT_BLOCK_SIZE
+        pools = [(POOL_KEY, IPv4Network(text), int(size)) for text in texts if ":" not in text]
+    else:
+        pools = [(block.pool or f"node/{block.node}", block.cidr, block.cidr.prefixlen) for block in blocks]
     encapsulation = encapsulation_of(config)
     return tuple(
         AddressPool(
             region=region,
-            name=POOL_KEY,
-            cidr=IPv4Network(text),
+            name=name,
+            cidr=cidr,
             disabled=False,
             nat_outgoing=config.get("enable-ipv4-masquerade", "true") == "true",
             encapsulation=encapsulation,
             encapsulation_mode="never" if encapsulation == "none" else "always",
-            block_size=int(config.get(SIZE_KEY) or DEFAULT_BLOCK_SIZE),
+            block_size=block_size,
         )
-        for text in config.get(POOL_KEY, "").replace(",", " ").split()
-        if ":" not in text
+        for name, cidr, block_size in pools
     )
 
 
 def encapsulation_of(config: dict[str, str]) -> str:
     """Return "vxlan", "geneve" or "none". Cilium 1.14 split `tunnel` into `routing-mode` and `tunnel-protocol`."""
-    if "tunnel" in config:
+    if config.get("tunnel"):
         return "none" if config["tunnel"] == "disabled" else config["tunnel"]
     return "none" if config.get("routing-mode", "tunnel") == "native" else config.get("tunnel-protocol") or "vxlan"
 
 
-def read_blocks(region: str, nodes: list[KubeObject], endpoints: list[KubeObject]) -> tuple[IpamBlock, ...]:
+def read_blocks(
+    region: str, nodes: list[KubeObject], endpoints: list[KubeObject], mode: str = CLUSTER_POOL
+) -> tuple[IpamBlock, ...]:
     """Return each node's IPv4 pod CIDRs with the pod, router and health addresses in use.
 
     A block is unconfirmed if cilium-operator reports an IPAM error for its node, such as exhaustion or a conflict.
     """
-    used = [address for endpoint in endpoints for address in _endpoint_addresses(endpoint)]
+    used = {address for endpoint in endpoints for address in _endpoint_addresses(endpoint)}
     blocks: list[IpamBlock] = []
     for node in nodes:
         spec, status = node.get("spec") or {}, node.get("status") or {}
@@ -92,13 +116,22 @@ def read_blocks(region: str, nodes: list[KubeObject], endpoints: list[KubeObject
             parse_ipv4(row.get("ip")) for row in spec.get("addresses") or () if "Cilium" in row.get("type", "")
         ]
         node_addresses.append(parse_ipv4((spec.get("health") or {}).get("ipv4")))
-        for text in (spec.get("ipam") or {}).get("podCIDRs") or ():
+        for pool, text in _allocations(spec.get("ipam") or {}, mode):
             if ":" in text:
                 continue
             cidr = IPv4Network(text)
-            inside = {address for address in (*node_addresses, *used) if address is not None and address in cidr}
-            blocks.append(IpamBlock(region, cidr, node["metadata"]["name"], not problem, tuple(sorted(inside))))
+            candidates = used & {cidr.network_address} if cidr.num_addresses == 1 else used
+            inside = {address for address in (*node_addresses, *candidates) if address is not None and address in cidr}
+            blocks.append(IpamBlock(region, cidr, node["metadata"]["name"], not problem, tuple(sorted(inside)), pool))
     return tuple(blocks)
+
+
+def _allocations(ipam: KubeObject, mode: str) -> list[tuple[str, str]]:
+    """Return (pool name or "", CIDR or address) from the field of a CiliumNode's `spec.ipam` that the mode uses."""
+    if mode == MULTI_POOL:
+        allocated = (ipam.get("pools") or {}).get("allocated") or ()
+        return [(entry["pool"], cidr) for entry in allocated for cidr in entry.get("cidrs") or ()]
+    return [("", text) for text in ipam.get("pool" if mode in PER_ADDRESS_MODES else "podCIDRs") or ()]
 
 
 def _endpoint_addresses(endpoint: KubeObject) -> list[IPv4Address | None]:

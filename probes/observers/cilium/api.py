@@ -15,10 +15,10 @@ from analysis.facts import Gap
 from analysis.parsers.cilium import CiliumParseError
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ExecFailed, PodGone, ProbeError, suppress_status
+from probes.runtime.cilium_api import AGENT_SELECTOR, cilium_namespace, namespace_of_agents
 from probes.runtime.mesh import Mesh
-from probes.runtime.permissions import CILIUM_GROUP, CILIUM_NAMESPACE
+from probes.runtime.permissions import CILIUM_GROUP
 
-AGENT_SELECTOR = "k8s-app=cilium"
 CONTAINER = "cilium-agent"
 EXEC_TIMEOUT = timedelta(seconds=30)
 
@@ -73,10 +73,12 @@ class AgentPod:
 def cilium_pods(cluster: Cluster, selector: str = AGENT_SELECTOR, node: str | None = None) -> list[KubeObject]:
     """List running Cilium pods, by default the agents, optionally on one node. Raises ApiError."""
     filters = {"fieldSelector": f"spec.nodeName={node}"} if node else {}
+    pods = cluster.items("/api/v1/pods", labelSelector=selector, **filters)
+    namespace = namespace_of_agents(pods) if selector == AGENT_SELECTOR else cilium_namespace(cluster)
     return [
         pod
-        for pod in cluster.items("/api/v1/pods", labelSelector=selector, **filters)
-        if pod["metadata"]["namespace"] == CILIUM_NAMESPACE
+        for pod in pods
+        if pod["metadata"]["namespace"] == namespace
         and pod.get("status", {}).get("phase") == "Running"
         and not pod["metadata"].get("deletionTimestamp")
     ]
@@ -121,7 +123,7 @@ def cilium_objects(cluster: Cluster, plural: str) -> list[KubeObject]:
 
 def config_map(cluster: Cluster, name: str) -> dict[str, str]:
     """Return the data of a ConfigMap in Cilium's namespace. Raises ApiError."""
-    return cluster.get(f"/api/v1/namespaces/{CILIUM_NAMESPACE}/configmaps/{name}").get("data") or {}
+    return cluster.get(f"/api/v1/namespaces/{cilium_namespace(cluster)}/configmaps/{name}").get("data") or {}
 
 
 def ipcache_command(awk_filter: str) -> str:

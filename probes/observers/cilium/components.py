@@ -15,8 +15,9 @@ from probes.observers.cilium.addressing import encapsulation_of
 from probes.observers.cilium.api import AgentPod, all_agents, config_map, query_agents
 from probes.observers.control_plane.workloads import observe_workload
 from probes.observers.routing.kernel import MAIN_TABLE, observe_kernels
+from probes.runtime.cilium_api import cilium_namespace
 from probes.runtime.mesh import Mesh
-from probes.runtime.permissions import CILIUM_CONFIG, CILIUM_DAEMON_SET, CILIUM_DEPLOYMENTS, CILIUM_NAMESPACE
+from probes.runtime.permissions import CILIUM_CONFIG, CILIUM_DAEMON_SET, CILIUM_DEPLOYMENTS
 from probes.runtime.probe_pods import ProbeSet
 
 STATUS = {"status": '"$cilium" status -o json'}
@@ -57,7 +58,8 @@ def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
 
 
 def _observe(cluster: Cluster) -> tuple[list[Component], dict[str, str]]:
-    workloads = [observe_workload(cluster, CILIUM_NAMESPACE, plural, name) for plural, name in WORKLOADS]
+    namespace = cilium_namespace(cluster)
+    workloads = [observe_workload(cluster, namespace, plural, name) for plural, name in WORKLOADS]
     return workloads, config_map(cluster, CILIUM_CONFIG)
 
 

@@ -34,6 +34,7 @@ from probes.observers.cilium.kvstoremesh import observe_kvstore_clients
 from probes.observers.cilium.services import GLOBAL, observe_services
 from probes.observers.cilium.settings import READ_SETTINGS, KvstoreConfig, read_files, read_settings
 from probes.observers.control_plane.global_service import (
+    GlobalTestService,
     create_global_service,
     delete_global_service,
     probe_global_service,
@@ -79,8 +80,15 @@ class _AgentFacts:
 
 def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
     """Query every agent, then test the kvstores and a global Service."""
-    plan, facts = mesh.fleet.plan, _AgentFacts()
     test_service = create_global_service(mesh, probe_set, GLOBAL)
+    try:
+        return _observe(mesh, probe_set, test_service)
+    finally:
+        delete_global_service(mesh, test_service)
+
+
+def _observe(mesh: Mesh, probe_set: ProbeSet, test_service: GlobalTestService) -> Federation:
+    plan, facts = mesh.fleet.plan, _AgentFacts()
     agents, agent_gaps = all_agents(mesh, "Cluster Mesh state")
     facts.gaps += agent_gaps
     responsive: list[AgentPod] = []
@@ -103,7 +111,6 @@ def observe_federation(mesh: Mesh, probe_set: ProbeSet) -> Federation:
         kvstores = observe_kvstores(mesh, probe_set, agent_by_region, clients.settings, facts.bits)
         services, service_gaps = observe_services(mesh, agent_by_region, facts.nodes)
         balance, balance_gaps = balance_future.result()
-    delete_global_service(mesh, test_service)
     missing = identity_future.result()
     return Federation(
         remotes=(*facts.remotes, *(remote_cluster(region, None, entry) for region, entry in clients.remotes)),

@@ -40,7 +40,7 @@ $1 ~ /\/32$/ {
   split($1, byte, /[.\/]/)
   block = int((((byte[1] * 256 + byte[2]) * 256 + byte[3]) * 256 + byte[4]) / %d)
 }
-match($0, /tunnelendpoint=[0-9.]+/) && !seen[block, substr($0, RSTART, RLENGTH)]++
+match($0, /(tunnelendpoint=| )[0-9]+[.][0-9.]+/) && !seen[block, substr($0, RSTART, RLENGTH)]++
 """
 """An awk filter that keeps one ipcache entry per block and tunnel endpoint. %d is the number of addresses per block."""
 
@@ -48,6 +48,8 @@ match($0, /tunnelendpoint=[0-9.]+/) && !seen[block, substr($0, RSTART, RLENGTH)]
 def observe_forwarding(mesh: Mesh, probe_set: ProbeSet) -> Forwarding:
     """Read the main routing tables from the host-network probe pods and the BPF maps from the agents."""
     kernels = observe_kernels(mesh, probe_set, table=MAIN_TABLE)
+    if mesh.fleet.plan.vpc_routes_pods:  # the maps play no part in native routing
+        return kernels
     agents, gaps = all_agents(mesh, "tunnel maps")
     kernel_routes: dict[tuple[str, str], list[FibRoute]] = {}
     for route in kernels.routes:

@@ -57,6 +57,7 @@ DENIALS = ("permission denied", "permissiondenied", "unauthenticated", "authenti
 """Lowercase substrings of etcd's authentication and authorization errors."""
 
 MISSING_KEY = "is not found"
+KEY_LEFT = "could not delete"
 TEST_KEY_PREFIX = "cilium/meshproof/"
 COUNTED_PREFIXES = {"state": "cilium/state/", "cache": "cilium/cache/", "config": "cilium/cluster-config/"}
 """The key prefixes to count. Since 1.16, only `state` is certain to be readable by remote clusters."""
@@ -207,7 +208,10 @@ def write_and_list_commands(setting: KvstoreConfig, key: str, *, counted: bool) 
     """Build the commands that write and delete `key` and, if `counted`, list the kvstore's entries."""
     write = _kvstore_command(f'"$0" kvstore set --key {key} --value meshproof', setting)
     delete = _kvstore_command(f'"$0" kvstore delete {key}', setting)
-    commands = {"write": f'sh -c {shlex.quote(f"{write} && {delete} >/dev/null")} "$cilium"'}
+    # The result is that of the write alone. A write that timed out (exit code 124) may have been applied.
+    cleanup = f"{delete} >/dev/null 2>&1 || echo {KEY_LEFT} {key}"
+    script = f"{write}; code=$?; case $code in 0|124) {cleanup};; esac; exit $code"
+    commands = {"write": f'sh -c {shlex.quote(script)} "$cilium"'}
     if counted:
         for name, prefix in COUNTED_PREFIXES.items():
             commands[name] = _kvstore_command(f'"$cilium" kvstore get --recursive {prefix} -o json', setting)
@@ -217,7 +221,7 @@ def write_and_list_commands(setting: KvstoreConfig, key: str, *, counted: bool) 
 def classify_access(output: CliOutput) -> tuple[bool | None, str]:
     """Return (allowed, detail). `allowed` is None if the command failed for a reason other than a denial."""
     if output.exit_code == 0:
-        return True, "succeeded"
+        return True, f"succeeded, but {output.text.strip()}" if KEY_LEFT in output.text else "succeeded"
     detail = output.summary
     if MISSING_KEY in detail:
         return True, detail

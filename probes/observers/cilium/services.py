@@ -9,10 +9,12 @@ from dataclasses import replace
 from ipaddress import IPv4Address
 
 from analysis.core.cidr import PrefixTable
+from analysis.core.plan import mesh_name
 from analysis.facts import Gap, GlobalService, KnownNode
 from analysis.parsers.cilium import ListedService, parse_services
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
+from probes.observers.cilium.addressing import POD_CIDR_MODES, ipam_mode
 from probes.observers.cilium.api import AgentPod, config_map, find_agent, query_agent
 from probes.observers.control_plane.global_service import GlobalServiceKind
 from probes.runtime.deploy import OWNED
@@ -47,8 +49,12 @@ def observe_services(
         if not declared or cluster.region not in agents:
             return []
         entries = query_agent(cluster, agents[cluster.region], SERVICES)["services"].read(parse_services)
-        has_ttl = re.search("[1-9]", config_map(cluster, CILIUM_CONFIG).get(CACHE_TTL, "0s"))
-        result = global_services(cluster.region, declared, entries, region_nodes[cluster.region])
+        config = config_map(cluster, CILIUM_CONFIG)
+        has_ttl = re.search("[1-9]", config.get(CACHE_TTL, "0s"))
+        owners = region_nodes[cluster.region]
+        if ipam_mode(config) not in POD_CIDR_MODES:  # the node list does not show where pods get their addresses
+            owners = [KnownNode("", "", mesh_name(each), "", None, each.pod_cidrs) for each in mesh.fleet.plan.regions]
+        result = global_services(cluster.region, declared, entries, owners)
         return [replace(service, keeps_stale_backends=not has_ttl) for service in result]
 
     for region, result in mesh.each_region(observe):

@@ -13,8 +13,9 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any, TypeAlias
 
+from analysis.core.plan import Encryption
 from analysis.facts import CapturedPacket
-from probes.observers.mtu.crafted_packets import DISCARD_PORT, IP_IN_IP, UDP
+from probes.observers.mtu.crafted_packets import DISCARD_PORT, ETHERTYPE_IPV4, IP_IN_IP, UDP
 
 BpfProgram: TypeAlias = list[list[int]]
 """Classic BPF instructions as [opcode, jt, jf, k]."""
@@ -23,12 +24,15 @@ SNAP_BYTES = 256
 """Snapshot length. It covers an encapsulated probe and the headers of any other packet."""
 
 GENEVE_PORT = 6081
+ESP = 50
+WIREGUARD_DATA = 0x04000000
+"""The first word of a WireGuard transport data message: type 4 and three reserved bytes."""
 LINKTYPE_IPV4 = 228
 _PCAP_MAGIC, _PCAP_VERSION = 0xA1B2C3D4, (2, 4)
 
 # Opcodes from linux/bpf_common.h.
 _LOAD_WORD, _LOAD_HALF, _LOAD_BYTE = 0x20, 0x28, 0x30  # A = packet[k]
-_LOAD_HALF_AT_X, _LOAD_BYTE_AT_X = 0x48, 0x50  # A = packet[X + k]
+_LOAD_WORD_AT_X, _LOAD_HALF_AT_X, _LOAD_BYTE_AT_X = 0x40, 0x48, 0x50  # A = packet[X + k]
 _X_IS_HEADER_LENGTH = 0xB1  # X = 4 * (packet[k] & 0xF)
 _AND, _SHIFT_LEFT, _ADD, _ADD_X, _TO_X, _FROM_X = 0x54, 0x64, 0x04, 0x0C, 0x07, 0x87
 _IF_EQUAL, _IF_ANY_BIT, _RETURN = 0x15, 0x45, 0x06
@@ -66,21 +70,21 @@ class _Assembler:
         ]
 
 
-def capture_filter(pods: Iterable[IPv4Network], ports: Iterable[int], *, crafted: bool = True) -> BpfProgram:
+def capture_filter(
+    pods: Iterable[IPv4Network], ports: Iterable[int], *, crafted: bool = True, plain: bool = False
+) -> BpfProgram:
     """Build a filter for packets that start at the IP header. An out-of-bounds load rejects the packet.
 
     Args:
         pods: accept packets with an outer address in these CIDRs.
         ports: accept encapsulated UDP datagrams from or to these ports.
         crafted: whether to include crafted packets, which have source port 9.
+        plain: also accept UDP datagrams from or to `ports` that are not encapsulated.
 
     Raises:
         ValueError: there are too many CIDRs for BPF's 8-bit jump offsets.
     """
-    code = _Assembler()
-    code.emit(_LOAD_BYTE, 0)
-    code.emit(_AND, 0xF0)
-    code.emit(_IF_EQUAL, 0x40, false=_REJECT)  # version 4
+    code, ports = _ipv4_only(), sorted(set(ports))
     for cidr in pods:
         for offset in (12, 16):  # outer source, outer destination
             code.emit(_LOAD_WORD, offset)
@@ -92,6 +96,8 @@ def capture_filter(pods: Iterable[IPv4Network], ports: Iterable[int], *, crafted
     code.emit(_IF_EQUAL, UDP, false=_REJECT)
     code.emit(_LOAD_HALF, 6)
     code.emit(_IF_ANY_BIT, 0x1FFF, true=_REJECT)  # non-initial fragments have no UDP header
+    if plain:
+        _accept_ports(code, ports, 0)
     code.emit(_LOAD_HALF_AT_X, 2)
     code.emit(_IF_EQUAL, GENEVE_PORT, false="frame")
     code.emit(_LOAD_BYTE_AT_X, 8)  # skip the Geneve options
@@ -111,14 +117,45 @@ def capture_filter(pods: Iterable[IPv4Network], ports: Iterable[int], *, crafted
     if not crafted:
         code.emit(_LOAD_HALF_AT_X, 20)
         code.emit(_IF_EQUAL, DISCARD_PORT, true=_REJECT)
-    for port in sorted(set(ports)):
-        for offset in (20, 22):  # inner source port, inner destination port
-            code.emit(_LOAD_HALF_AT_X, offset)
-            code.emit(_IF_EQUAL, port, true=_ACCEPT)
+    _accept_ports(code, ports, 20)
     program = code.program(SNAP_BYTES)
     if any(jump > 255 for _, *jumps, _ in program for jump in jumps):
         raise ValueError("too many pod CIDRs for a BPF capture filter")
     return program
+
+
+def ciphertext_filter(encryption: Encryption, wireguard_port: int) -> BpfProgram:
+    """Build a filter for the outer IP header of WireGuard data messages, or of ESP, also inside VXLAN or Geneve."""
+    code = _ipv4_only()
+    code.emit(_X_IS_HEADER_LENGTH, 0)
+    code.emit(_LOAD_BYTE, 9)
+    if encryption is Encryption.IPSEC:
+        code.emit(_IF_EQUAL, ESP, true=_ACCEPT)
+        fields = [(_LOAD_HALF_AT_X, 28, ETHERTYPE_IPV4), (_LOAD_BYTE_AT_X, 30, 0x45), (_LOAD_BYTE_AT_X, 39, ESP)]
+    else:
+        fields = [(_LOAD_HALF_AT_X, 2, wireguard_port), (_LOAD_WORD_AT_X, 8, WIREGUARD_DATA)]
+    code.emit(_IF_EQUAL, UDP, false=_REJECT)
+    for load, offset, value in fields:  # offsets from the UDP header
+        code.emit(load, offset)
+        code.emit(_IF_EQUAL, value, false=_REJECT)
+    code.emit(_RETURN, 20)
+    return code.program(20)
+
+
+def _ipv4_only() -> _Assembler:
+    code = _Assembler()
+    code.emit(_LOAD_BYTE, 0)
+    code.emit(_AND, 0xF0)
+    code.emit(_IF_EQUAL, 0x40, false=_REJECT)
+    return code
+
+
+def _accept_ports(code: _Assembler, ports: Sequence[int], header: int) -> None:
+    """Accept packets whose UDP header, at X + `header`, has one of the ports as source or destination."""
+    for offset in (header, header + 2):
+        code.emit(_LOAD_HALF_AT_X, offset)
+        for port in ports:
+            code.emit(_IF_EQUAL, port, true=_ACCEPT)
 
 
 def dissect(data: bytes) -> CapturedPacket:

@@ -23,8 +23,9 @@ from ipaddress import IPv4Address
 from itertools import combinations
 from typing import Any, TypeAlias
 
+from analysis.core.cidr import covers
 from analysis.core.fleet import Capability, VantageKind, VantagePoint
-from analysis.core.plan import Encapsulation
+from analysis.core.plan import Encapsulation, Encryption
 from analysis.facts import (
     Capture,
     CapturedPacket,
@@ -37,10 +38,11 @@ from analysis.facts import (
     ProbeOutcome,
     TunnelInterface,
 )
+from analysis.facts.encapsulation import EncryptionCapture
 from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.observers.inventory import read_node
-from probes.observers.mtu.capture import capture_filter, dissect, encode_pcap
+from probes.observers.mtu.capture import capture_filter, ciphertext_filter, dissect, encode_pcap
 from probes.observers.mtu.crafted_packets import IP_IN_IP, UDP, build_udp_packet, encapsulate
 from probes.observers.underlay.nodes import public_nodes
 from probes.runtime.agent_client import Operation, column, run_probe
@@ -66,10 +68,12 @@ DELIVERY_TIMEOUT_S = 2.0
 
 AGENT_TIMEOUT = timedelta(seconds=15)
 TUNNEL_KINDS = {Encapsulation.VXLAN: "vxlan", Encapsulation.GENEVE: "geneve", Encapsulation.IPIP: "ipip"}
+WIREGUARD_DEVICES = {"wireguard.cali", "cilium_wg0"}
 DEFAULT_PORTS = {Encapsulation.VXLAN: 4789, Encapsulation.GENEVE: 6081, Encapsulation.IPIP: None}
 """Used if the tunnel device reports no port."""
 
 NEEDS_RAW_SOCKET = "needs probes.capture: crafting IP-in-IP packets requires a raw socket"
+NEEDS_CLEARTEXT = "needs cni.encryption: none, because the control packets between nodes are not encrypted"
 MARK_PREFIX = b"mark "
 BEFORE, AFTER, EXTERNAL = "before", "after", "external"
 
@@ -106,6 +110,8 @@ class Injection:
 
 def observe_encapsulation(mesh: Mesh, probe_set: ProbeSet) -> EncapsulationFacts:
     """Capture marked probes and send crafted packets, as far as capabilities allow. Probe errors become gaps."""
+    if mesh.fleet.plan.encrypted:
+        return _EncryptionObserver(mesh, probe_set).observe()
     if mesh.fleet.plan.encapsulation is Encapsulation.NONE:
         return EncapsulationFacts()
     return _EncapsulationObserver(mesh, probe_set).observe()
@@ -495,6 +501,64 @@ class _EncapsulationObserver:
         if injection.host not in captured:
             return None
         return any(self._mark(injection, phase) in captured[injection.host].marks for phase in phases)
+
+
+class _EncryptionObserver(_EncapsulationObserver):
+    """Searches the packets that nodes transmit for marked probes and for ciphertext. Crafts no packets."""
+
+    def observe(self) -> EncapsulationFacts:
+        """Start the captures, send the probes and stop the captures."""
+        hosts = {(host.region, host.node): host for host in self.hosts if self.may_capture}
+        self.gaps += (replace(gap, parts=("encryption",)) for gap in self.probe_set.gaps)
+        started = self._results({host: self._capture_operations(host) for host in hosts.values()})
+        pairs = choose_pairs([self.pods[node] for node in hosts])
+        outcomes = list(self._outcomes(pairs, self._run(self._probe_operations(pairs))))
+        stopped = self._results({host: [{"op": "stop", "name": self._capture_name}] for host in started})
+        captures = (
+            EncryptionCapture(
+                sender.endpoint,
+                receiver.endpoint,
+                answered=outcome is ProbeOutcome.OPEN,
+                # Linux passes received IPsec packets to captures again after decryption, so only egress counts.
+                cleartext=any(outgoing and pair.mark in b64decode(data) for _, _, outgoing, data in result["packets"]),
+                ciphertext=self._sent_to(hosts[receiver.region, receiver.node], result["destinations"]),
+            )
+            for pair, outcome in outcomes
+            for sender, receiver in ((pair.source, pair.target), (pair.target, pair.source))
+            if (result := stopped.get(hosts[sender.region, sender.node]))
+        )
+        return EncapsulationFacts(encryption=tuple(captures), skip_reason=NEEDS_CLEARTEXT, gaps=tuple(self.gaps))
+
+    def _capture_operations(self, location: AgentHost) -> list[Operation]:
+        plan = self.mesh.fleet.plan
+        filters = {
+            "filter": capture_filter((), (pod.udp_port for pod in self.pods.values()), plain=True),
+            "sample_filter": ciphertext_filter(plan.encryption, plan.wireguard_port),
+        }
+        return [{**operation, **filters} for operation in super()._capture_operations(location)]
+
+    def _results(self, operations: Mapping[AgentHost, list[Operation]]) -> dict[AgentHost, dict[str, Any]]:
+        """Run one capture operation per host. Errors and dropped packets become gaps."""
+        results = {}
+        for host, response in self._run(operations).items():
+            result: dict[str, Any] = {"error": response} if isinstance(response, ProbeError) else response[0]
+            if "error" in result or result.get("lost"):
+                self._add_gap(host, "capture", result.get("error", "capture buffer full"), "encryption")
+            if tunnels := set(result.get("toward", {}).values()) & WIREGUARD_DEVICES:
+                self._add_gap(host, "capture", f"not supported: nodes are routed via {min(tunnels)}", "encryption")
+                result["packets"] = []  # captured before encryption
+            if "error" not in result:
+                results[host] = result
+        return results
+
+    def _sent_to(self, host: ProbePod, destinations: Iterable[str]) -> bool:
+        """Return whether a destination is this node. With native routing, Cilium sends ESP to the node's router IP."""
+        plan = self.mesh.fleet.plan
+        by_router_ip = plan.vpc_routes_pods and plan.encryption is Encryption.IPSEC
+        return any(
+            address == host.address or (by_router_ip and covers(plan.region(host.region).pod_cidrs, address))
+            for address in map(IPv4Address, destinations)
+        )
 
 
 @dataclass(frozen=True)

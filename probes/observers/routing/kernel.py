@@ -23,7 +23,7 @@ TUNNEL_KINDS = ("vxlan", "ipip")
 
 
 def observe_kernels(mesh: Mesh, probe_set: ProbeSet, table: int | None = None) -> Forwarding:
-    """Read all nodes' routes and devices. `table` selects one routing table; by default all but `local` are read."""
+    """Read all nodes' routes and devices. `table` selects one routing table; by default all that are in use."""
     routes: list[FibRoute] = []
     links: list[NetworkDevice] = []
     gaps: list[Gap] = list(probe_set.gaps)
@@ -62,6 +62,8 @@ def read_routes(region: str, node: str, tables: dict[str, Any], table_id: int | 
             continue
         if table_id is not None and route["table"] != table_id:
             continue
+        if route["table"] != MAIN_TABLE and not _is_selected(route, tables.get("rules", ())):
+            continue
         hops = [(_address(gateway), index, onlink) for gateway, index, onlink in route["hops"]]
         is_unicast = route["kind"] == "unicast"
         endpoints = [resolve(gateway, index) for gateway, index, _ in hops] if is_unicast else []
@@ -79,6 +81,12 @@ def read_routes(region: str, node: str, tables: dict[str, Any], table_id: int | 
             onlink=bool(hops) and all(onlink for _, _, onlink in hops),
             metric=route["metric"],
         )
+
+
+def _is_selected(route: dict[str, Any], rules: Iterable[dict[str, Any]]) -> bool:
+    """Return whether policy routing can use the route. A throw route only continues with the next rule."""
+    prefixes = (IPv4Network(rule["prefix"], strict=False) for rule in rules if rule["table"] == route["table"])
+    return route["kind"] != "throw" and any(map(IPv4Network(route["prefix"]).overlaps, prefixes))
 
 
 class TunnelResolver:

@@ -6,7 +6,15 @@ from typing import Annotated, Literal
 
 from pydantic import AliasChoices, Field, StrictBool
 
-from analysis.core.plan import CLUSTER_DOMAIN, REFLECTOR_LABEL, Cni, Encapsulation, UnderlayPlan
+from analysis.core.plan import (
+    CLUSTER_DOMAIN,
+    REFLECTOR_LABEL,
+    BgpTopology,
+    Cni,
+    Encapsulation,
+    Encryption,
+    UnderlayPlan,
+)
 from provision.environment.sections.section import Section
 from provision.environment.values import (
     Address,
@@ -87,10 +95,10 @@ class Region(Section):
     block_size: Annotated[int, IntRange(8, 32)] | None = Field(
         default=None,
         description="prefix length of the block of pod addresses that a node owns; "
-        "by default 26 with Calico and 24 otherwise; 32 where each pod gets an address from the VPC (native)",
+        "by default 26 with Calico and 24 otherwise; 32 where each pod gets an address from the VPC",
     )
     as_number: Annotated[int, IntRange(1, 4294967294)] | None = Field(
-        default=None, description="the cluster's ASN (calico-bgp)", examples=[64512]
+        default=None, description="the cluster's ASN, which clusters may share (calico-bgp)", examples=[64512]
     )
     cluster_id: ClusterId | None = Field(
         default=None,
@@ -123,7 +131,7 @@ class CniSettings(Section):
     )
     services_routed: StrictBool | None = Field(
         default=None,
-        description="whether service CIDRs are advertised between the clusters; by default yes with Calico only",
+        description="whether service CIDRs are advertised between the clusters; by default yes with Calico and BGP",
     )
     federation: StrictBool | None = Field(
         default=None,
@@ -131,6 +139,27 @@ class CniSettings(Section):
         "required where such objects exist",
     )
     typha: StrictBool | None = Field(default=None, description="whether Calico runs Typha; by default yes")
+    bgp: BgpTopology | None = Field(
+        default=None,
+        description="the BGP topology within a cluster (calico-bgp); by default route-reflectors, "
+        "or none with vxlan if no region has an as_number",
+    )
+    namespace: DnsLabel | None = Field(
+        default=None,
+        description="the namespace of the CNI's agents, for `meshproof rbac`; "
+        "by default calico-system (Calico) or kube-system (Cilium)",
+    )
+    encryption: Encryption = Field(
+        default=Encryption.NONE, description="the CNI's encryption of pod traffic between clusters"
+    )
+    wireguard_port: Annotated[int, IntRange(1, 65535)] | None = Field(
+        default=None, description="the UDP port of WireGuard; by default 51820 (Calico) or 51871 (Cilium)"
+    )
+    overhead: Annotated[int, IntRange(1, 500)] | None = Field(
+        default=None,
+        description="bytes that encapsulation and encryption add to a packet; computed by default. "
+        "Set 60 for WireGuard with Cilium before 1.15, which bypasses the tunnel",
+    )
 
 
 class Underlay(Section):

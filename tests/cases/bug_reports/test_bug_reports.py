@@ -47,7 +47,9 @@ class Recording:
         return recorded(getattr(FactCache, family).kind, facts_file(self.folder / "facts", family))
 
     def judge(self, requirement):
-        return judge(requirement, self.plan, self, without=["bgp" if "cilium" in self.folder.name else "tunnel-map"])
+        absent = ["bgp" if "cilium" in self.folder.name else "tunnel-map"]
+        absent += [] if self.plan.vpc_routes_pods else ["native-routing"]
+        return judge(requirement, self.plan, self, without=absent)
 
 
 def command_result(output):
@@ -113,8 +115,8 @@ def maps(case):
 
 def config(case):
     mesh = Recording("azure-cilium")
-    api = {"get": lambda path: {"data": case["cilium-config"]}, "items": lambda path: []}
-    observed = [addressing._observe(SimpleNamespace(region=region.name, **api)) for region in mesh.plan.regions]
+    api = {"get": lambda path: {"data": case["cilium-config"]}, "items": lambda path, **query: []}
+    observed = [addressing.read_addressing(SimpleNamespace(region=region.name, **api)) for region in mesh.plan.regions]
     pools, gaps = (tuple(item for entry in observed for item in getattr(entry, part)) for part in ("pools", "gaps"))
     mesh.addressing = replace(mesh.addressing, pools=pools, gaps=gaps)
     return mesh.judge

@@ -36,7 +36,7 @@ def recorded(profile):
     plan = from_json(Fleet, (folder / "fleet.json").read_bytes()).plan
     files = {path.name.partition(".")[0]: path for path in folder.glob("facts/*")}
     del files["enforcement"]
-    facts = {family: read_facts(path, getattr(FactCache, family)._kind) for family, path in files.items()}
+    facts = {family: read_facts(path, getattr(FactCache, family).kind) for family, path in files.items()}
     return plan, facts, {check: judge(check, plan, facts) for check in checks()}
 
 

@@ -43,6 +43,8 @@ def run_setup(checkout: Path, *arguments: str) -> tuple[int, list[str]]:
     # Stub the system tools, so that the test installs nothing on the host.
     tools = checkout / "bin"
     tools.mkdir(exist_ok=True)
+    for name in ("wg", "wireguard-go"):
+        (tools / name).touch(mode=0o755)
     for name in ("ip", "nft", "bird", "birdc", "ping", "dnsmasq", "pdns_recursor", "unshare", "nsenter", "setpriv"):
         (tools / name).touch(mode=0o755)
     for name in ("mmdebstrap", "ssh", "etcd", "etcdctl", "postgres"):

@@ -90,7 +90,7 @@ def test_security_groups_must_allow_pod_addresses():
 def test_hops_are_compared_with_a_traceroute_between_nodes(ttl, outcome):
     matrix = WORLD.edit("reachability", "probes", lambda probe: replace(probe, ttl=ttl)).reachability
     traces = tuple(Traceroute(a, b, (None, None, b.address), True) for a in matrix.endpoints for b in matrix.endpoints)
-    assert native.judge_hop_count(matrix, Underlay(traces)).outcome is outcome
+    assert native.judge_hop_count(PLAN, matrix, Underlay(traces)).outcome is outcome
 
 
 def node(*cidrs):

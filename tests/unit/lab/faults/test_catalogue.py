@@ -13,7 +13,7 @@ from lab.faults import CATALOGUES
 ROOT = Path(__file__).parents[4]
 CATALOGUE = {profile: faults() for profile, faults in CATALOGUES.items()}
 FAULTS = [pytest.param(fault, id=f"{profile}-{fault.name}") for profile in CATALOGUE for fault in CATALOGUE[profile]]
-MISSING_CAPABILITIES = {"aws-calico": {"tunnel-map"}, "azure-cilium": {"bgp"}}
+MISSING_CAPABILITIES = {"aws-calico": {"tunnel-map", "encryption"}, "azure-cilium": {"bgp", "encryption"}}
 COCKROACHDB_ONLY = {
     "DB-FORM-005",
     "DB-FORM-006",

@@ -4,6 +4,7 @@ import base64
 import json
 import os
 import secrets
+import subprocess
 from dataclasses import replace
 from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network
@@ -30,7 +31,7 @@ from probes.observers.cilium.api import AgentPod, CliOutput, find_agent, list_ag
 from probes.observers.cilium.components import read_datapath
 from probes.observers.cilium.federation import observe_federation, unsynced_clusters
 from probes.observers.cilium.forwarding import effective_routes, map_commands, read_tunnels
-from probes.observers.cilium.kvstore import classify_access, verify_kvstore_certificate
+from probes.observers.cilium.kvstore import classify_access, verify_kvstore_certificate, write_and_list_commands
 from probes.observers.cilium.services import GLOBAL, global_services, observe_services
 from probes.observers.cilium.settings import read_settings
 from probes.observers.control_plane import global_service
@@ -90,6 +91,18 @@ def cilium_mesh(make_mesh):
 # --- exec -------------------------------------------------------------------------------------------------------------
 
 
+def test_accepted_write_counts_even_if_the_key_cannot_be_deleted(tmp_path):
+    cli = tmp_path / "cilium"
+    cli.write_text('#!/bin/sh\n[ "$2" = set ]\n')
+    cli.chmod(0o755)
+    command = write_and_list_commands(SimpleNamespace(file="etcd.yaml"), "key", counted=False)["write"]
+    done = subprocess.run(["sh", "-c", f"cilium={cli}; {command}"], capture_output=True, text=True)
+    assert classify_access(command_output(done.stdout, done.returncode)) == (
+        True,
+        "succeeded, but could not delete key",
+    )
+
+
 def test_splits_batched_output():
     outputs = split_outputs(
         framed(a=command_output('{"x": 1}\n'), b=command_output(code=1, error="Error: no\nsuch thing"))
@@ -143,11 +156,11 @@ def test_failed_list_keeps_other_facts(cilium_mesh, make_cluster):
     assert [gap.subject for gap in facts.gaps] == ["ciliumnodes", "ciliumendpoints"]
 
 
-def test_missing_pool_reports_ipam_mode(cilium_mesh, make_cluster):
+def test_unsupported_ipam_mode_is_named(cilium_mesh, make_cluster):
     lists = {f"/apis/cilium.io/v2/{plural}": [] for plural in ("ciliumnodes", "ciliumendpoints")}
-    cluster = make_cluster(EAST, {CONFIG: {"data": {"ipam": "kubernetes"}}, **lists})
+    cluster = make_cluster(EAST, {CONFIG: {"data": {"ipam": "delegated-plugin"}}, **lists})
     (gap,) = observe("addressing", cilium_mesh(cluster), NO_PROBES).gaps
-    assert gap.error == "cilium-config has no cluster-pool-ipv4-cidr: the IPAM mode is 'kubernetes'"
+    assert gap.error == "the IPAM mode delegated-plugin is not supported"
 
 
 # --- forwarding -------------------------------------------------------------------------------------------------------

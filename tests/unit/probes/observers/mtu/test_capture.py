@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from analysis.core.plan import Encapsulation
+from analysis.core.plan import Encapsulation, Encryption
 from probes.agent.capture import attach_filter
-from probes.observers.mtu.capture import SNAP_BYTES, capture_filter, dissect, encode_pcap
+from probes.observers.mtu.capture import SNAP_BYTES, capture_filter, ciphertext_filter, dissect, encode_pcap
 from probes.observers.mtu.crafted_packets import IP_IN_IP, UDP, build_udp_packet, encapsulate, internet_checksum
 
 PODS = (IPv4Network("192.168.0.0/18"), IPv4Network("192.168.64.0/18"))
@@ -84,6 +84,28 @@ def test_can_exclude_crafted_packets(apply_filter):
     probe[20:22] = struct.pack("!H", 40000)
     assert not apply_filter(encapsulated(Encapsulation.VXLAN))
     assert apply_filter(encapsulated(Encapsulation.VXLAN, packet=bytes(probe)))
+
+
+@pytest.mark.parametrize("program", [capture_filter((), [PORT], plain=True)])
+def test_cleartext_filter_matches_only_probes(apply_filter):
+    assert apply_filter(INNER)
+    assert apply_filter(encapsulated(Encapsulation.VXLAN))
+    assert not apply_filter(outer(6, bytes(40), source=POD))
+
+
+@pytest.mark.parametrize("program", [ciphertext_filter(Encryption.IPSEC, 0)])
+def test_ipsec_filter_keeps_only_the_ip_header(apply_filter):
+    esp = outer(50, bytes(64))
+    assert apply_filter(esp) == esp[:20]
+    assert len(apply_filter(encapsulated(Encapsulation.VXLAN, packet=esp))) == 20
+    assert not apply_filter(encapsulated(Encapsulation.VXLAN))
+
+
+@pytest.mark.parametrize("program", [ciphertext_filter(Encryption.WIREGUARD, 51871)])
+def test_wireguard_filter_ignores_handshakes_and_other_ports(apply_filter):
+    assert len(apply_filter(over_udp(51871, b"\4" + bytes(79)))) == 20
+    assert not apply_filter(over_udp(51871, b"\1" + bytes(147)))
+    assert not apply_filter(over_udp(53, b"\4" + bytes(79)))
 
 
 def test_captures_replies(apply_filter):

@@ -1,0 +1,81 @@
+"""NET-MTU-012 against real WireGuard, which carries the lab's VXLAN packets as it does Cilium's.
+
+The userspace implementation needs no kernel module.
+"""
+
+import subprocess
+from contextlib import ExitStack, closing
+from dataclasses import replace
+
+import pytest
+
+from analysis.core.fleet import VantageKind
+from analysis.core.plan import Encryption
+from analysis.core.verdict import Outcome
+from analysis.mtu.encryption import judge_encrypted
+from probes.observers import observe
+from probes.runtime import deploy
+from probes.runtime.mesh import Mesh
+from probes.runtime.vantage_point import list_vantage_points
+from provision.environment.file import load_environment
+from provision.progress import NoProgress
+from provision.provider import provider_for
+
+RULE = "preference 5 ipproto udp dport 8472 lookup 77"
+
+
+def shell(node, script):
+    command = [*node.command, "sh", "-ec", script]
+    return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, timeout=30).stdout.strip()
+
+
+@pytest.fixture
+def mesh(cilium_lab):
+    environment = load_environment(cilium_lab.folder.environment)
+    fleet = provider_for(environment).up(environment, folder=cilium_lab.folder.path, progress=NoProgress())
+    with closing(Mesh(replace(fleet, plan=replace(fleet.plan, encryption=Encryption.WIREGUARD)), "wireguard")) as mesh:
+        yield mesh
+
+
+@pytest.fixture
+def nodes(mesh):
+    """The nodes, each with WireGuard peers in the other region and routes to them in table 77."""
+    devices = {node: f"wg{i}" for i, node in enumerate(list_vantage_points(mesh.fleet, VantageKind.NODE))}
+    keys = {}
+    with ExitStack() as cleanup:
+        for node, device in devices.items():
+            shell(node, f"wireguard-go {device} >/dev/null")
+            cleanup.callback(shell, node, f"ip link del {device}; ip rule del {RULE}")  # wireguard-go then exits
+            keys[node] = shell(
+                node,
+                f"ip rule add {RULE}; wg genkey | wg set {device} listen-port 51871 private-key /dev/stdin;"
+                f"ip address add {node.address}/32 dev {device}; ip link set {device} up;"
+                f"echo 2 >/proc/sys/net/ipv4/conf/{device}/rp_filter; wg show {device} public-key",
+            )
+        for node, device in devices.items():
+            for peer in (peer for peer in devices if peer.region != node.region):
+                shell(
+                    node, f"wg set {device} peer {keys[peer]} endpoint {peer.address}:51871 allowed-ips {peer.address}"
+                )
+                shell(node, f"ip route add {peer.address} dev {device} table 77")
+        yield list(devices)
+
+
+def test_detects_the_one_node_that_sends_cleartext(mesh, nodes, request):
+    probes = deploy.deploy(mesh)
+    request.addfinalizer(lambda: deploy.remove(mesh, probes))
+
+    def verify():
+        return judge_encrypted(
+            mesh.fleet.plan, *(observe(name, mesh, probes) for name in ("inventory", "encapsulation"))
+        )
+
+    healthy = verify()
+    assert (healthy.outcome, healthy.examined) == (Outcome.MET, 8), healthy.findings
+
+    shell(nodes[0], "ip route flush table 77")
+    broken = verify()
+    assert broken.outcome is Outcome.VIOLATED
+    assert [finding.subject.partition(" -> ")[0] for finding in broken.findings] == [
+        f"{nodes[0].region}/{nodes[0].name}"
+    ]
