@@ -172,7 +172,8 @@ class DnsOutage:
         *,
         timeout: timedelta = timedelta(0),
     ) -> Condition:
-        from probes.observers.dns.resolution import DNS_PORT, DnsQuery, send_queries
+        from probes.observers.dns.resolution import DnsQuery, send_queries
+        from probes.observers.dns.service import DNS_PORT
 
         plan = self._mesh.fleet.plan
 
