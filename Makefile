@@ -42,7 +42,7 @@ verify-all: ## Verify a lab of every profile; SHOULD requirements count too
 
 test: ## Run the project's tests, then inject a sample of faults and verify that they are detected
 	@tools/setup.sh --dev
-	@$(PYTEST) $(TESTS) -n auto $(ARGS)
+	@$(PYTEST) $(TESTS) -n auto --dist worksteal $(ARGS)
 	@$(if $(ARGS),,$(PYTHON_BIN) tools/prove.py --sample 12 --narrow --reports reports/sample)
 	@$(if $(ARGS),,$(PYTHON_BIN) -m tools.sweep $(SWEEP_SAMPLE) --reports reports/sample)
 

@@ -139,7 +139,7 @@ with listen("node", 80):
     assert tcp_connects("local", "10.0.10.1", 80)
 """,
         _pod(),
-        to_own_node=FilterAction.DROP,
+        to_host=FilterAction.DROP,
     )
 
 
