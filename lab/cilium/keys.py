@@ -295,8 +295,8 @@ def ready_backends(slices: Iterable[Mapping[str, Any]], namespace: str, name: st
                 continue
             for address in endpoint.get("addresses") or ():
                 for port in obj.get("ports") or ():
-                    name, protocol = port.get("name") or "", port.get("protocol") or "TCP"
-                    backends.add(Backend(IPv4Address(address), int(port["port"]), cluster, name, protocol))
+                    port_name, protocol = port.get("name") or "", port.get("protocol") or "TCP"
+                    backends.add(Backend(IPv4Address(address), int(port["port"]), cluster, port_name, protocol))
     return tuple(sorted(backends, key=lambda backend: (backend.address, backend.port, backend.name)))
 
 

@@ -417,10 +417,10 @@ class AgentInstance:
             async with asyncio.timeout(API_TIMEOUT_S):
                 await self._tcp_connect(self._context.control_plane.address, API_SERVER_PORT)
                 version = await self._context.watch.client.request("GET", "/version")
-        except OSError as error:
-            return "", f"dial tcp {endpoint}: connect: {os.strerror(error.errno or 0).lower()}"
         except TimeoutError:
             return "", f"dial tcp {endpoint}: i/o timeout"
+        except OSError as error:
+            return "", f"dial tcp {endpoint}: connect: {os.strerror(error.errno or 0).lower()}"
         except ApiError as error:
             return "", str(error)
         return f"{version.get('major', '')}.{version.get('minor', '')} ({version.get('gitVersion', '')})", ""

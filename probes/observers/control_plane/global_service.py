@@ -144,7 +144,9 @@ def probe_global_service(
     """
     plan = mesh.fleet.plan
     names = {region: mesh_name(plan.region(region)) for region in service.objects}
-    clusters = {pod.address: names[pod.region] for pod in probe_set.on_pods() if pod.region in names}
+    # A region in which the Service could not be created has a gap, and no connection is expected to reach it.
+    backends = [pod for pod in probe_set.on_pods() if pod.region in names]
+    clusters = {pod.address: names[pod.region] for pod in backends}
 
     def connect(cluster: Cluster, pod: ProbePod) -> LoadBalancingTrial:
         expected = set(names.values()) & {names[pod.region], *ready_remotes(remotes, pod.region, pod.node)}
@@ -167,7 +169,7 @@ def probe_global_service(
             )
         # Connection timeouts can make the first sample outlast the deadline, so allow a second one.
         return poll(
-            partial(_connect, cluster, pod, service, probe_set.on_pods(), known),
+            partial(_connect, cluster, pod, service, backends, known),
             until=reaches_all,
             within=DATAPATH_TIMEOUT,
             wait=POLL_BACKOFF,

@@ -575,6 +575,19 @@ def test_resamples_until_datapath_is_ready(cilium_mesh, probe_cluster, monkeypat
     assert probe_global_service(mesh, probe_set, service, [pod], ()) == ([later], [])
 
 
+def test_skips_region_where_service_was_not_created(cilium_mesh, probe_cluster, monkeypatch):
+    cluster, pod = probe_cluster
+    mesh = cilium_mesh(cluster)
+    kind = replace(GLOBAL, backends=lambda *_: [pod.address])
+    service = create_global_service(mesh, replace(NO_PROBES, pods=(pod,)), kind)
+    spec = service.objects[EAST][0]["spec"]
+    spec["clusterIP"], spec["ports"][0]["port"] = str(pod.address), pod.tcp_port
+    targets, connect = [], global_service._connect
+    monkeypatch.setattr(global_service, "_connect", lambda *args: targets.append(args[3]) or connect(*args))
+    probe_global_service(mesh, replace(NO_PROBES, pods=(pod, replace(pod, region="other"))), service, [pod], ())
+    assert targets == [[pod]]
+
+
 def test_scenario_detects_backend_and_failures(cilium_mesh, probe_cluster):
     cluster, pod = probe_cluster
     churn = SimpleNamespace(run="run-churn-1", probe_pods=lambda **_where: ())
