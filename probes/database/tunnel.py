@@ -62,7 +62,8 @@ class Tunnels:
             OSError: the declared address cannot be resolved.
         """
         if port == self._sql_port and region in self._addresses:
-            for host_region, (declared_host, declared_port) in self._addresses.items():
+            for host_region in (region, *self._addresses):  # a zone that regions have in common resolves locally
+                declared_host, declared_port = self._addresses[host_region]
                 if host.endswith(f".{zone_of(self._mesh.fleet.plan, host_region)}"):
                     return socket.gethostbyname(declared_host), declared_port
         with self._lock:
