@@ -1,14 +1,16 @@
-"""IPv4 utilities: address parsing, longest-prefix match and CIDR overlap detection."""
+"""IP utilities: address parsing, longest-prefix match and CIDR overlap detection."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from ipaddress import AddressValueError, IPv4Address, IPv4Network
-from typing import Generic, TypeVar
+from collections.abc import Iterable, Mapping, Sequence
+from ipaddress import AddressValueError, IPv4Address, IPv4Network, IPv6Address
+from typing import Any, Generic, TypeAlias, TypeVar
 
 T = TypeVar("T")
 
 ADDRESS_BITS = 32
+
+IpAddress: TypeAlias = IPv4Address | IPv6Address
 
 
 def parse_ipv4(text: str | None) -> IPv4Address | None:
@@ -29,6 +31,11 @@ def covers(cidrs: Iterable[IPv4Network], part: IPv4Network | IPv4Address | None)
 def overlaps(cidrs: Iterable[IPv4Network], *others: IPv4Network) -> bool:
     """Return whether one of the CIDRs shares an address with one of the others."""
     return any(cidr.overlaps(other) for cidr in cidrs for other in others)
+
+
+def cluster_ipv4(spec: Mapping[str, Any]) -> IPv4Address | None:
+    """Return the IPv4 ClusterIP in a Service's `spec`, even if its primary family is IPv6; None if it has none."""
+    return next(filter(None, map(parse_ipv4, [spec.get("clusterIP"), *(spec.get("clusterIPs") or ())])), None)
 
 
 class PrefixTable(Generic[T]):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from datetime import date, timedelta
 from enum import Enum
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address, IPv4Network, IPv6Network
 
 REFLECTOR_LABEL = "route-reflector"
 """The node label that is "true" on route reflectors, unless the plan names another."""
@@ -112,6 +112,7 @@ class RegionPlan:
         as_number: the cluster's ASN (Calico only).
         cluster_id: the Cilium cluster ID, or the Calico route reflector cluster ID.
         cluster_name: the Cluster Mesh name (Cilium only).
+        ipv6_pod_cidr: the IPv6 pod CIDR of a dual-stack cluster.
         route_reflector_selector: the label selector ("key=value") of the route reflector nodes.
         route_reflector_nodes: their names, as an alternative to the selector.
         cluster_domain: the DNS domain of the cluster's Services: the kubelet's, or an alias that its DNS also serves.
@@ -132,6 +133,7 @@ class RegionPlan:
     cluster_name: str | None = None
     route_reflector_selector: str | None = None
     route_reflector_nodes: tuple[str, ...] = ()
+    ipv6_pod_cidr: IPv6Network | None = None
     cluster_domain: str = CLUSTER_DOMAIN
     clusterset_id: str | None = None
     node_local_dns: IPv4Address | None = None
@@ -513,6 +515,11 @@ class Plan:
     def underlay_cidrs(self) -> tuple[IPv4Network, ...]:
         """The VPC or node CIDRs of all regions."""
         return tuple(cidr for region in self.regions for cidr in region.underlay_cidrs)
+
+    @property
+    def dual_stack(self) -> bool:
+        """Whether pod reachability and network policy must hold over IPv6 too."""
+        return any(region.ipv6_pod_cidr for region in self.regions)
 
     def region(self, name: str) -> RegionPlan:
         """Return the region with this name. Raises KeyError if it is unknown."""

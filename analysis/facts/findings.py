@@ -45,4 +45,4 @@ def node_gap(node: Node, what: str, gaps: Iterable[Gap]) -> Finding:
 def describe_endpoint(endpoint: ProbeEndpoint) -> str:
     """Describe a probe endpoint: "pod on us-east-1-node-2 (192.168.0.130)"."""
     node = qualify_name((endpoint.region, endpoint.node))
-    return f"{'node' if endpoint.on_host else 'pod'} on {node} ({endpoint.address})"
+    return f"{'node' if endpoint.on_host else 'pod'} on {node} ({endpoint.ip})"

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address, IPv4Network, IPv6Address
 
+from analysis.core.cidr import IpAddress
 from analysis.facts.gap import Gap
 from analysis.facts.reachability import ProbeOutcome
 
@@ -49,6 +50,7 @@ class PolicyEndpoint:
     service_account: str = ""
     ports: tuple[tuple[str, str, int], ...] = ()
     template_labels: LabelPairs | None = None
+    ipv6_address: IPv6Address | None = None
 
 
 @dataclass(frozen=True)
@@ -146,7 +148,7 @@ class Policies:
     settings: tuple[tuple[str, str, str], ...] = ()
     services: tuple[PolicyService, ...] = ()
     gaps: tuple[Gap, ...] = ()
-    transient: tuple[IPv4Address, ...] = ()
+    transient: tuple[IpAddress, ...] = ()
 
 
 class ProbeMode(str, Enum):
@@ -210,6 +212,7 @@ class Participant:
         role: its role in the policy intent, or "".
         listening: (protocol, port) of each test listener.
         healthy: its loopback self-check passed before and after probing. If False, a timeout proves nothing.
+        family: the IP version of its probes. With dual stack, a pod is a participant once per family.
     """
 
     region: str
@@ -221,6 +224,13 @@ class Participant:
     namespace: str = ""
     listening: tuple[tuple[str, int], ...] = ()
     healthy: bool = True
+    ipv6_address: IPv6Address | None = None
+    family: int = 4
+
+    @property
+    def ip(self) -> IpAddress:
+        """The address in `family`."""
+        return self.ipv6_address if self.family == 6 and self.ipv6_address else self.address
 
 
 @dataclass(frozen=True, slots=True)
@@ -295,7 +305,7 @@ class Enforcement:
     """The results of probing policy enforcement with test pods.
 
     Attributes:
-        ipv6: regions whose pods have IPv6 addresses, which are not probed; None if unknown.
+        ipv6: regions whose pods have IPv6 addresses; None if unknown. They are probed only if the plan is dual-stack.
     """
 
     participants: tuple[Participant, ...]

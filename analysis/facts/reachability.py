@@ -7,10 +7,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields
 from enum import Enum
 from functools import cached_property
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv6Address
 from operator import attrgetter
 from typing import TypeVar
 
+from analysis.core.cidr import IpAddress
 from analysis.facts.gap import Gap
 
 Value = TypeVar("Value")
@@ -52,13 +53,22 @@ class ProbeScope(str, Enum):
 
 @dataclass(frozen=True)
 class ProbeEndpoint:
-    """The source or target of a probe: a probe pod or, with `on_host`, a node's host network."""
+    """The source or target of a probe: a probe pod or, with `on_host`, a node's host network.
+
+    `ipv6_address` is set only in an IPv6 matrix.
+    """
 
     region: str
     node: str
     name: str
     address: IPv4Address
     on_host: bool = False
+    ipv6_address: IPv6Address | None = None
+
+    @property
+    def ip(self) -> IpAddress:
+        """The address that was probed."""
+        return self.ipv6_address or self.address
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +90,7 @@ class Probe:
     port: int
     outcome: ProbeOutcome
     rtt: float | None = None
-    seen_source: IPv4Address | None = None
+    seen_source: IpAddress | None = None
     ttl: int | None = None
     detail: str = ""
 
@@ -95,7 +105,7 @@ class ProbeColumns:
     port: Sequence[int]
     outcome: Sequence[ProbeOutcome]
     rtt: Sequence[float | None]
-    seen_source: Sequence[IPv4Address | None]
+    seen_source: Sequence[IpAddress | None]
     ttl: Sequence[int | None]
     detail: Sequence[str]
 
@@ -138,7 +148,7 @@ class ProbeSelection:
         return self._pick(self._columns.outcome)
 
     @cached_property
-    def seen_source(self) -> Sequence[IPv4Address | None]:
+    def seen_source(self) -> Sequence[IpAddress | None]:
         """The `Probe.seen_source` column."""
         return self._pick(self._columns.seen_source)
 
@@ -206,7 +216,7 @@ class ReachabilityMatrix:
     """Probe results for every ordered pair of endpoints and every protocol.
 
     Probes run from pod to pod and, if node probes are enabled, from node to node. With `sampling`, only some pod pairs
-    were probed, but they cover every ordered pair of nodes.
+    were probed, but they cover every ordered pair of nodes. `ipv6` is the pods' matrix over IPv6, with dual stack.
     """
 
     endpoints: tuple[ProbeEndpoint, ...]
@@ -215,6 +225,7 @@ class ReachabilityMatrix:
     probes_per_second: float | None = None
     gaps: tuple[Gap, ...] = ()
     sampling: Sampling | None = None
+    ipv6: ReachabilityMatrix | None = None
 
     def select(self, scope: ProbeScope, protocol: ProbeProtocol) -> ProbeSelection:
         """Return the probes of a scope and protocol."""
@@ -226,10 +237,10 @@ class ReachabilityMatrix:
         return ProbeColumns.of(self.probes)
 
     @cached_property
-    def observed_sources(self) -> Mapping[tuple[int, str, IPv4Address], int]:
+    def observed_sources(self) -> Mapping[tuple[int, str, IpAddress], int]:
         """Counts of successful cross-cluster probes by (source index, target region, observed source address)."""
         regions = [endpoint.region for endpoint in self.endpoints]
-        counts: Counter[tuple[int, str, IPv4Address]] = Counter()
+        counts: Counter[tuple[int, str, IpAddress]] = Counter()
         for protocol in ProbeProtocol:
             probes = self.select(ProbeScope.BETWEEN_CLUSTERS, protocol)
             rows = zip(probes.source, probes.target, probes.seen_source, probes.outcome, strict=True)

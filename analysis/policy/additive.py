@@ -9,15 +9,15 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from functools import lru_cache
-from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_network
+from ipaddress import IPv4Network, IPv6Network
 from typing import TypeAlias
 
+from analysis.core.cidr import IpAddress
 from analysis.policy.identity import Identities
 from analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, Policy, Protocol
 from analysis.policy.selectors.label_selector import LabelOperator, Selector, matches
+from analysis.policy.sets.ports import LAST_PORT
 
-LAST_PORT = 65535
 PORT_PROTOCOLS = (Protocol.TCP, Protocol.UDP, Protocol.SCTP)
 
 
@@ -28,7 +28,7 @@ class IpBlock:
     cidr: IPv4Network | IPv6Network
     exceptions: tuple[IPv4Network | IPv6Network, ...] = ()
 
-    def contains(self, address: IPv4Address) -> bool:
+    def contains(self, address: IpAddress) -> bool:
         """Return whether the address is in the CIDR and in no exception."""
         return address in self.cidr and not any(address in each for each in self.exceptions)
 
@@ -63,7 +63,8 @@ class PortMatch:
             return False
         if self.name:
             return (self.name, flow.protocol, flow.port) in flow.target.ports
-        return self.first <= (flow.icmp_type if flow.protocol is Protocol.ICMP else flow.port) <= self.last
+        number = flow.icmp_type if flow.protocol in (Protocol.ICMP, Protocol.ICMPV6) else flow.port
+        return self.first <= number <= self.last
 
 
 @dataclass(frozen=True)
@@ -76,6 +77,7 @@ class AdditiveRule:
         ports: None matches any port and protocol, including ICMP.
         layer_7: allowed traffic is also subject to L7 rules.
         empty_reason: the `DeadRule.reason` if the rule is syntactically empty, else "".
+        passes: a Pass rule of the Admin or Baseline tier, which neither allows nor denies.
     """
 
     path: str
@@ -85,6 +87,7 @@ class AdditiveRule:
     ports: tuple[PortMatch, ...] | None
     layer_7: bool = False
     empty_reason: str = ""
+    passes: bool = False
 
 
 @dataclass(frozen=True)
@@ -95,6 +98,7 @@ class ParsedSpec:
         path: identifier, such as "knp/web/allow-front".
         subject: the pod selector, including the implicit cluster and namespace requirements.
         isolates: the directions in which the selected pods are in default deny.
+        tier: "Admin" or "Baseline" for the kinds that are ordered by `priority`, else "".
     """
 
     policy: Policy
@@ -102,6 +106,8 @@ class ParsedSpec:
     subject: Selector
     rules: tuple[AdditiveRule, ...]
     isolates: frozenset[Direction]
+    tier: str = ""
+    priority: int = 0
 
 
 @dataclass(frozen=True)
@@ -169,11 +175,11 @@ class RuleMatcher:
     def first_match(self, rules: Iterable[AdditiveRule], flow: Flow, direction: Direction) -> AdditiveRule | None:
         """Return the first rule that matches the flow."""
         peer, subject = (flow.source, flow.target) if direction is Direction.INGRESS else (flow.target, flow.source)
-        labels = self.identities.peer_labels(peer, subject)
+        labels = self.identities.peer_labels(peer, subject, flow.family)
         for rule in rules:
             if rule.ports is not None and not _covers(rule.ports, flow):
                 continue
-            if rule.peers is None or self._matches_peer(rule.peers, peer, labels):
+            if rule.peers is None or self._matches_peer(rule.peers, flow, peer, labels):
                 return rule
         return None
 
@@ -185,10 +191,10 @@ class RuleMatcher:
         unresolved = (rule for rule in rules if rule.peers is not None and rule.peers.unresolved)
         return next((rule for rule in unresolved if rule.ports is None or _covers(rule.ports, flow)), None)
 
-    def _matches_peer(self, peers: RulePeers, peer: Endpoint, labels: Mapping[str, str]) -> bool:
+    def _matches_peer(self, peers: RulePeers, flow: Flow, peer: Endpoint, labels: Mapping[str, str]) -> bool:
         if any(matches(selector, labels) for selector in peers.selectors):
             return True
-        return self._cidrs_apply(peer) and any(block.contains(peer.address) for block in peers.blocks)
+        return self._cidrs_apply(peer) and any(block.contains(flow.address_of(peer)) for block in peers.blocks)
 
     def _cidrs_apply(self, peer: Endpoint) -> bool:
         if peer.kind is EndpointKind.POD:
@@ -214,12 +220,6 @@ def parse_specs(
         except (ValueError, TypeError, AttributeError) as error:
             invalid.append((policy, str(error)))
     return tuple(specs), tuple(invalid)
-
-
-@lru_cache(maxsize=4096)
-def parse_rule_cidr(text: str) -> IPv4Network | IPv6Network:
-    """Parse a CIDR or an IP address, ignoring host bits as the engines do."""
-    return ip_network(text, strict=False)
 
 
 def parse_port(protocol: Protocol, port: object, end: object = None) -> PortMatch:

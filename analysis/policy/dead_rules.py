@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
-from ipaddress import IPv6Network
 
 from analysis.policy.additive import AdditiveRule, IpBlock, ParsedSpec, PortMatch, RulePeers
 from analysis.policy.cilium.evaluation import parse_cilium_policies
 from analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED, Identities, PodIndex
+from analysis.policy.kubernetes.admin_network_policy import ADMIN
 from analysis.policy.kubernetes.network_policy import KubernetesEngine
 from analysis.policy.model import DeadRule, Engine, Protocol, World
 from analysis.policy.selectors.label_selector import LabelOperator, LabelRequirement, Selector, find_conflict, implies
-from analysis.policy.sets.cidrs import ipv4_set
+from analysis.policy.sets.cidrs import dual_stack_set, ipv4_set
 from analysis.policy.sets.intervals import IntervalSet
 
 _EMPTY_EXPLANATIONS = {
@@ -38,8 +38,10 @@ class _DeadRuleFinder:
         self._pods = PodIndex(world.endpoints, identities)
         self._clusters_with_pods = {endpoint.cluster for endpoint in world.endpoints}
         self._managed = ipv4_set(world.options.pod_cidrs) if world.engine is Engine.CILIUM else IntervalSet()
+        self._tiered: list[ParsedSpec] = []
         if world.engine is Engine.KUBERNETES:
             engine = KubernetesEngine(world)
+            self._tiered = engine.cluster_policies.specs
             self._specs, self._invalid = engine.index.specs, engine.invalid_policies
         else:
             self._specs, self._invalid = parse_cilium_policies(world, identities)
@@ -53,7 +55,7 @@ class _DeadRuleFinder:
     def find(self) -> Iterator[DeadRule]:
         for policy, reason in self._invalid:
             yield DeadRule(policy.path, "invalid", explanation=f"invalid policy: {reason}", cluster=policy.cluster)
-        for spec in self._specs:
+        for spec in (*self._tiered, *self._specs):
             dead = self._dead_spec(spec)
             for each in (dead,) if dead else map(partial(self._dead_rule, spec), spec.rules):
                 if each is not None:
@@ -88,6 +90,8 @@ class _DeadRuleFinder:
             return DeadRule(rule.path, "named-port-undefined", explanation=reason)
         if not rule.deny and (by := self._covering_deny_rule(spec, rule)):
             return DeadRule(rule.path, "covered-by-deny", by=by, explanation=f"fully overridden by {by}")
+        if by := self._shadowing_rule(spec, rule):
+            return DeadRule(rule.path, "shadowed", by=by, explanation=f"shadowed by {by}")
         if peers is not None and self._has_pods(spec) and self._matches_nothing(peers):
             no_pod = f"no existing pod matches {_format_selectors(peers.selectors)}"
             reason = no_pod if peers.selectors else "the referenced Service does not exist or has no backends"
@@ -96,7 +100,7 @@ class _DeadRuleFinder:
 
     def _contradiction(self, rule: AdditiveRule, peers: RulePeers) -> DeadRule | None:
         conflicts = [find_conflict(selector) for selector in peers.selectors]
-        empty = [block for block in peers.blocks if not _is_ipv6(block) and not _block_addresses(block)]
+        empty = [block for block in peers.blocks if not _block_addresses(block)]
         if not all(conflicts) or len(empty) < len(peers.blocks):
             return None
         if conflicts:
@@ -120,6 +124,21 @@ class _DeadRuleFinder:
             return ""
         names = " or ".join(f'"{name}"' for name in dict.fromkeys(port.name for port in rule.ports))
         return f"no destination pod has a port named {names}"
+
+    def _shadowing_rule(self, spec: ParsedSpec, rule: AdditiveRule) -> str:
+        """Return an earlier rule of the Admin or Baseline tier that matches all of a rule's traffic, or ""."""
+        for other in self._tiered:
+            same_tier = other.tier == spec.tier
+            precedes = other is spec or (other.priority < spec.priority if same_tier else other.tier == ADMIN)
+            if not precedes or find_conflict((*spec.subject, *other.subject)):
+                continue
+            for earlier in (each for each in other.rules if each.direction is rule.direction):
+                if earlier is rule or (earlier.passes and not same_tier):
+                    return ""
+                covers = _within_ports(rule.ports, earlier.ports) and _within_peers(rule.peers, earlier.peers)
+                if covers and implies(spec.subject, other.subject):
+                    return earlier.path
+        return ""
 
     def _covering_deny_rule(self, spec: ParsedSpec, rule: AdditiveRule) -> str:
         return next(
@@ -158,18 +177,11 @@ class _DeadRuleFinder:
         return self._match_cache[selector]
 
 
-def _is_ipv6(block: IpBlock) -> bool:
-    return isinstance(block.cidr, IPv6Network)
-
-
 def _block_addresses(block: IpBlock) -> IntervalSet:
-    return ipv4_set([str(block.cidr)]) - ipv4_set([str(each) for each in block.exceptions])
+    return dual_stack_set([block.cidr]) - dual_stack_set(block.exceptions)
 
 
 def _union(blocks: tuple[IpBlock, ...]) -> IntervalSet:
-    """Return the union of the blocks, or the entire IPv4 space if any block is IPv6."""
-    if any(map(_is_ipv6, blocks)):
-        return ipv4_set(["0.0.0.0/0"])
     union = IntervalSet()
     for block in blocks:
         union = union | _block_addresses(block)
@@ -184,7 +196,7 @@ def _within_peers(inner: RulePeers | None, outer: RulePeers | None) -> bool:
         return True
     if inner is None or inner.unresolved:
         return False
-    if inner.blocks and (any(map(_is_ipv6, inner.blocks)) or not _union(inner.blocks) <= _union(outer.blocks)):
+    if inner.blocks and not _union(inner.blocks) <= _union(outer.blocks):
         return False
     return all(any(implies(narrow, wide) for wide in outer.selectors) for narrow in inner.selectors)
 

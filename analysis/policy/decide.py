@@ -10,7 +10,7 @@ from analysis.policy.cilium.evaluation import CiliumEngine
 from analysis.policy.dead_rules import find_dead_additive_rules
 from analysis.policy.kubernetes.network_policy import KubernetesEngine
 from analysis.policy.model import DeadRule, Decision, Direction, DirectionDecision, Engine, Flow, World
-from analysis.policy.unmodelled import unmodelled_kinds
+from analysis.policy.unmodelled import unmodelled_policies
 
 
 class Evaluator:
@@ -29,14 +29,14 @@ class Evaluator:
     def decide_direction(self, flow: Flow, direction: Direction) -> DirectionDecision:
         """Evaluate one direction. The result is unresolved if a policy of an unmodelled kind may apply."""
         decision = self.engine.decide_direction(flow, direction)
-        pod = flow.target if direction is Direction.INGRESS else flow.source
-        unmodelled = next(unmodelled_kinds(self.world, pod, direction), "")
-        return replace(decision, unresolved=unmodelled) if unmodelled else decision
+        unmodelled = next(unmodelled_policies(self.world, flow.subject(direction), direction), None)
+        return replace(decision, unresolved=str(unmodelled)) if unmodelled else decision
 
 
 def dead_rules(world: World) -> tuple[DeadRule, ...]:
     """Return the rules that never match, each with the reason."""
-    return find_dead_calico_rules(world) if world.engine is Engine.CALICO else find_dead_additive_rules(world)
+    find = find_dead_calico_rules if world.engine is Engine.CALICO else find_dead_additive_rules
+    return (*find(world), *world.ignored)
 
 
 def _create_engine(world: World) -> CalicoEngine | CiliumEngine | KubernetesEngine:

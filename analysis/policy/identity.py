@@ -35,7 +35,7 @@ ENTITIES = (
 
 _HOST_LABELS = {HOST: ""}
 _REMOTE_NODE_LABELS = {REMOTE_NODE: ""}
-_WORLD_LABELS = {WORLD: "", RESERVED + "world-ipv4": ""}
+_WORLD_LABELS = {family: {WORLD: "", f"{WORLD}-ipv{family}": ""} for family in (4, 6)}
 
 
 class Identities:
@@ -45,11 +45,11 @@ class Identities:
         self._world = world
         self._pods: dict[int, tuple[Endpoint, Mapping[str, str]]] = {}
 
-    def peer_labels(self, endpoint: Endpoint, subject: Endpoint) -> Mapping[str, str]:
+    def peer_labels(self, endpoint: Endpoint, subject: Endpoint, family: int = 4) -> Mapping[str, str]:
         """Return the labels of an endpoint as seen from the node of `subject`."""
         if endpoint.kind is EndpointKind.POD:
             return self.pod_labels(endpoint)
-        reserved = _WORLD_LABELS
+        reserved = _WORLD_LABELS[family]
         if endpoint.kind is not EndpointKind.EXTERNAL:
             reserved = _HOST_LABELS if same_node(endpoint, subject) else _REMOTE_NODE_LABELS
         return {**reserved, API_SERVER: ""} if API_SERVER in endpoint.labels else reserved

@@ -9,8 +9,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv6Address
 from typing import Any
+
+from analysis.core.cidr import IpAddress
 
 
 class Engine(str, Enum):
@@ -29,8 +31,16 @@ class PolicyKind(str, Enum):
     STAGED_GLOBAL_NETWORK_POLICY = "sgnp"
     KUBERNETES_NETWORK_POLICY = "knp"
     CLUSTER_NETWORK_POLICY = "kcnp"
+    ADMIN_NETWORK_POLICY = "anp"
+    BASELINE_ADMIN_NETWORK_POLICY = "banp"
     CILIUM_NETWORK_POLICY = "cilium"
     CILIUM_CLUSTERWIDE_NETWORK_POLICY = "ccnp"
+
+
+TIERED_KINDS = frozenset(
+    {PolicyKind.CLUSTER_NETWORK_POLICY, PolicyKind.ADMIN_NETWORK_POLICY, PolicyKind.BASELINE_ADMIN_NETWORK_POLICY}
+)
+"""The kinds of policy.networking.k8s.io, which form the Admin and Baseline tiers around NetworkPolicy."""
 
 
 class Direction(str, Enum):
@@ -107,6 +117,12 @@ class Endpoint:
     service_account: str = ""
     labels: Mapping[str, str] = field(default_factory=dict)
     ports: tuple[tuple[str, Protocol, int], ...] = ()
+    ipv6_address: IPv6Address | None = None
+
+    @property
+    def addresses(self) -> tuple[IpAddress, ...]:
+        """Its address in each IP family."""
+        return (self.address, self.ipv6_address) if self.ipv6_address else (self.address,)
 
 
 @dataclass(frozen=True)
@@ -134,13 +150,17 @@ class Policy:
 
 @dataclass(frozen=True)
 class UnmodelledPolicy:
-    """A policy of a kind that the engine may enforce and the evaluator does not model, such as AdminNetworkPolicy."""
+    """A policy that the engine may enforce and the evaluator does not model. `reason` follows its kind and name."""
 
     cluster: str
     kind: str
     name: str
     spec: Mapping[str, Any]
     namespace: str = ""
+    reason: str = "is of a kind that is not modelled"
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.name}"
 
 
 @dataclass(frozen=True)
@@ -178,7 +198,7 @@ class HostEndpoint:
     name: str
     node: str
     interface: str = ""
-    addresses: tuple[IPv4Address, ...] = ()
+    addresses: tuple[IpAddress, ...] = ()
     labels: Mapping[str, str] = field(default_factory=dict)
     profiles: tuple[str, ...] = ()
     ports: tuple[tuple[str, Protocol, int], ...] = ()
@@ -222,6 +242,7 @@ class EngineOptions:
         allow_localhost: Cilium's `allow-localhost`: auto, always or policy.
         cidr_match_mode: Cilium's `policy-cidr-match-mode`: "" or nodes.
         cluster_names: Cluster Mesh names by `Endpoint.cluster`, where they differ.
+        cluster_network_policy: Cilium's `enable-k8s-cluster-network-policy`.
     """
 
     federation: bool = False
@@ -232,6 +253,7 @@ class EngineOptions:
     cidr_match_mode: str = ""
     pod_cidrs: tuple[str, ...] = ()
     cluster_names: Mapping[str, str] = field(default_factory=dict)
+    cluster_network_policy: bool = False
 
 
 @dataclass(frozen=True)
@@ -243,6 +265,7 @@ class World:
         service_accounts: labels by (cluster, namespace, name).
         options: the default engine settings.
         options_by_cluster: overrides; clusters can differ during an upgrade.
+        ignored: the policies that their cluster's CNI does not enforce. They are not in `policies`.
     """
 
     engine: Engine
@@ -258,6 +281,7 @@ class World:
     options: EngineOptions = field(default_factory=EngineOptions)
     options_by_cluster: Mapping[str, EngineOptions] = field(default_factory=dict)
     unmodelled: tuple[UnmodelledPolicy, ...] = ()
+    ignored: tuple[DeadRule, ...] = ()
 
     def options_of(self, cluster: str) -> EngineOptions:
         """Return the engine settings of a cluster."""
@@ -272,6 +296,7 @@ class Flow:
         port: the destination port; 0 for ICMP.
         source_port: defaults to an ephemeral port.
         icmp_type: defaults to echo request.
+        family: the IP version.
     """
 
     source: Endpoint
@@ -281,6 +306,18 @@ class Flow:
     source_port: int = 49152
     icmp_type: int = 8
     icmp_code: int = 0
+    family: int = 4
+
+    def address_of(self, endpoint: Endpoint) -> IpAddress:
+        """Return the address of an endpoint in the flow's family. Raises ValueError if it has none."""
+        address = endpoint.ipv6_address if self.family == 6 else endpoint.address
+        if address is None:
+            raise ValueError(f"{endpoint.name} has no IPv6 address")
+        return address
+
+    def subject(self, direction: Direction) -> Endpoint:
+        """Return the endpoint whose policies decide a direction."""
+        return self.target if direction is Direction.INGRESS else self.source
 
 
 @dataclass(frozen=True)

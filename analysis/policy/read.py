@@ -9,13 +9,16 @@ import json
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
-from ipaddress import IPv4Address, IPv6Address, ip_address
+from ipaddress import IPv4Address, ip_address
 from typing import Any
 
 from analysis.core.plan import Cni, Plan
 from analysis.facts import Policies, PolicyEndpoint, PolicyService
+from analysis.policy.kubernetes.support import CILIUM_FLAG, unsupported_by_calico, why_ignored
 from analysis.policy.model import (
+    TIERED_KINDS,
     CidrGroup,
+    DeadRule,
     Endpoint,
     EndpointKind,
     Engine,
@@ -48,6 +51,8 @@ POLICY_KINDS: Mapping[tuple[str, str], PolicyKind] = {
     },
     (KUBERNETES_GROUP, "NetworkPolicy"): PolicyKind.KUBERNETES_NETWORK_POLICY,
     (CLUSTER_POLICY_GROUP, "ClusterNetworkPolicy"): PolicyKind.CLUSTER_NETWORK_POLICY,
+    (CLUSTER_POLICY_GROUP, "AdminNetworkPolicy"): PolicyKind.ADMIN_NETWORK_POLICY,
+    (CLUSTER_POLICY_GROUP, "BaselineAdminNetworkPolicy"): PolicyKind.BASELINE_ADMIN_NETWORK_POLICY,
     (CILIUM_GROUP, "CiliumNetworkPolicy"): PolicyKind.CILIUM_NETWORK_POLICY,
     (CILIUM_GROUP, "CiliumClusterwideNetworkPolicy"): PolicyKind.CILIUM_CLUSTERWIDE_NETWORK_POLICY,
 }
@@ -56,10 +61,10 @@ POLICY_KINDS: Mapping[tuple[str, str], PolicyKind] = {
 _CLUSTERWIDE = {
     PolicyKind.GLOBAL_NETWORK_POLICY,
     PolicyKind.STAGED_GLOBAL_NETWORK_POLICY,
-    PolicyKind.CLUSTER_NETWORK_POLICY,
+    *TIERED_KINDS,
     PolicyKind.CILIUM_CLUSTERWIDE_NETWORK_POLICY,
 }
-_BUILT_IN = {PolicyKind.KUBERNETES_NETWORK_POLICY, PolicyKind.CLUSTER_NETWORK_POLICY}
+_BUILT_IN = {PolicyKind.KUBERNETES_NETWORK_POLICY, *TIERED_KINDS}
 ENFORCED: Mapping[Engine, frozenset[PolicyKind]] = {
     Engine.CALICO: frozenset(
         _BUILT_IN
@@ -70,7 +75,7 @@ ENFORCED: Mapping[Engine, frozenset[PolicyKind]] = {
     ),
     Engine.KUBERNETES: frozenset(_BUILT_IN),
 }
-"""The kinds that each engine enforces."""
+"""The kinds that are read for each engine. `why_ignored` has the exceptions among the `TIERED_KINDS`."""
 
 _ENGINES = {Cni.CALICO_BGP: Engine.CALICO, Cni.CILIUM_CLUSTERMESH: Engine.CILIUM, Cni.NATIVE: Engine.KUBERNETES}
 
@@ -135,7 +140,7 @@ def world_of(policies: Policies, plan: Plan) -> World:
     engine = _ENGINES[plan.cni]
     objects = [ApiObject(each.region, json.loads(each.document)) for each in policies.objects]
     options = _options(policies, plan)
-    return world_from(
+    world = world_from(
         engine,
         objects,
         endpoints=tuple(_endpoint(each, each.address) for each in policies.endpoints if each.address is not None),
@@ -144,6 +149,27 @@ def world_of(policies: Policies, plan: Plan) -> World:
         services=tuple(_services(policies)),
         options=options,
         options_by_cluster=_options_by_cluster(policies, options),
+    )
+    return _without_ignored(world)
+
+
+def _without_ignored(world: World) -> World:
+    """Move the policies that their cluster's CNI does not enforce to `World.ignored`."""
+    reasons = [(policy, why_ignored(world, policy)) for policy in world.policies]
+    kinds = {(policy.cluster, policy.kind) for policy, reason in reasons if reason}
+    return replace(
+        world,
+        policies=tuple(policy for policy, reason in reasons if not reason),
+        unmodelled=tuple(
+            each
+            for each in world.unmodelled
+            if (each.cluster, POLICY_KINDS.get((CLUSTER_POLICY_GROUP, each.kind))) not in kinds
+        ),
+        ignored=tuple(
+            DeadRule(policy.path, "unsupported", explanation=reason, cluster=policy.cluster)
+            for policy, reason in reasons
+            if reason
+        ),
     )
 
 
@@ -178,18 +204,23 @@ def world_from(
         ),
         options=options or EngineOptions(),
         options_by_cluster=options_by_cluster or {},
-        unmodelled=tuple(
-            UnmodelledPolicy(each.cluster, each.kind, each.name, each.spec, each.metadata.get("namespace") or "")
-            for each in objects
-            if _is_unmodelled(each, engine)
-        ),
+        unmodelled=tuple(policy for each in objects for policy in _unmodelled(each, engine)),
     )
 
 
-def _is_unmodelled(resource: ApiObject, engine: Engine) -> bool:
-    if resource.policy_kind is PolicyKind.CLUSTER_NETWORK_POLICY:
-        return engine is Engine.CILIUM  # enforced from 1.20 on, behind a flag
-    return resource.policy_kind is None and resource.kind.endswith("Policy") and not resource.kind.startswith("Staged")
+def _unmodelled(resource: ApiObject, engine: Engine) -> Iterator[UnmodelledPolicy]:
+    kind, namespace = resource.policy_kind, resource.metadata.get("namespace") or ""
+    policy = UnmodelledPolicy(resource.cluster, resource.kind, resource.name, resource.spec)
+    if kind is None and resource.kind.endswith("Policy") and not resource.kind.startswith("Staged"):
+        yield replace(policy, namespace=namespace)
+    elif kind is PolicyKind.CLUSTER_NETWORK_POLICY and engine is Engine.CILIUM:
+        yield policy
+    elif kind in TIERED_KINDS and engine is Engine.CALICO and _has_named_port(resource.spec):
+        yield replace(policy, reason="has a namedPort, which Calico does not implement")
+
+
+def _has_named_port(spec: Mapping[str, Any]) -> bool:
+    return any(path[-1] == "namedPort" for path in unsupported_by_calico(spec))
 
 
 def _policy(resource: ApiObject) -> Policy:
@@ -200,7 +231,7 @@ def _policy(resource: ApiObject) -> Policy:
 
 
 def _network_set(resource: ApiObject) -> NetworkSet:
-    namespace = str(resource.metadata.get("namespace") or "") if resource.kind == "NetworkSet" else ""
+    namespace = str(resource.metadata.get("namespace") or "default") if resource.kind == "NetworkSet" else ""
     nets, domains = (tuple(resource.spec.get(field) or ()) for field in ("nets", "allowedEgressDomains"))
     return NetworkSet(resource.cluster, resource.name, nets, resource.labels, namespace, domains)
 
@@ -250,13 +281,12 @@ def _tier(resource: ApiObject) -> Tier:
 
 def _host_endpoint(resource: ApiObject) -> HostEndpoint:
     spec = resource.spec
-    addresses = [ip_address(each) for each in spec.get("expectedIPs") or ()]
     return HostEndpoint(
         cluster=resource.cluster,
         name=resource.name,
         node=str(spec.get("node") or ""),
         interface=str(spec.get("interfaceName") or ""),
-        addresses=tuple(each for each in addresses if not isinstance(each, IPv6Address)),
+        addresses=tuple(map(ip_address, spec.get("expectedIPs") or ())),
         labels=resource.labels,
         profiles=tuple(spec.get("profiles") or ()),
         ports=_ports((each["name"], each["protocol"], each["port"]) for each in spec.get("ports") or ()),
@@ -274,6 +304,7 @@ def _endpoint(pod: PolicyEndpoint, address: IPv4Address) -> Endpoint:
         service_account=pod.service_account,
         labels=dict(pod.labels),
         ports=_ports(pod.ports),
+        ipv6_address=pod.ipv6_address,
     )
 
 
@@ -309,6 +340,7 @@ def _options_by_cluster(policies: Policies, common: EngineOptions) -> dict[str, 
             enforcement_mode=settings.get("enable-policy") or common.enforcement_mode,
             allow_localhost=settings.get("allow-localhost") or common.allow_localhost,
             cidr_match_mode=settings.get("policy-cidr-match-mode", ""),
+            cluster_network_policy=settings.get(CILIUM_FLAG, "").lower() == "true",
         )
         for cluster, settings in by_cluster.items()
     }

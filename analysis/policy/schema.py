@@ -70,7 +70,7 @@ _CALICO_RULE: Fields = {
     "ipVersion": FieldType.INTEGER,
     **_fields("icmp notICMP", _ICMP),
     **_fields("source destination", _ENTITY_RULE),
-    "http": {"methods": _STRING_LIST, "paths": [_strings("exact prefix")]},
+    "http": {"methods": _STRING_LIST, "paths": [_strings("exact prefix")], "headers": [FieldType.ANY]},
     "metadata": {"annotations": FieldType.STRING_MAP},
 }
 _NETWORK_POLICY: Fields = {
@@ -104,20 +104,28 @@ _WORKLOADS: Fields = {"namespaces": _SELECTOR, "pods": _fields("namespaceSelecto
 _DESTINATION: Schema = {
     "destinationPort": {"number": FieldType.INTEGER, "range": _fields("start end", RequiredField(FieldType.INTEGER))}
 }
-_CLUSTER_RULE: Fields = {
-    "name": FieldType.STRING,
-    "action": RequiredField(FieldType.STRING),
-    "protocols": [{**_fields("tcp udp sctp", _DESTINATION), "destinationNamedPort": FieldType.STRING}],
-}
-_CLUSTER_POLICY: Fields = {
-    "tier": RequiredField(FieldType.STRING),
-    "priority": RequiredField(FieldType.INTEGER),
-    "subject": RequiredField(_WORKLOADS),
-    "ingress": [{**_CLUSTER_RULE, "from": [_WORKLOADS]}],
-    "egress": [
-        {**_CLUSTER_RULE, "to": [{**_WORKLOADS, "nodes": _SELECTOR, **_fields("networks domainNames", _STRING_LIST)}]}
-    ],
-}
+_PROTOCOLS: Schema = [{**_fields("tcp udp sctp", _DESTINATION), "destinationNamedPort": FieldType.STRING}]
+_ADMIN_PORTS: Schema = [
+    {
+        "portNumber": {"protocol": FieldType.STRING, "port": RequiredField(FieldType.INTEGER)},
+        "portRange": {"protocol": FieldType.STRING, **_fields("start end", RequiredField(FieldType.INTEGER))},
+        "namedPort": FieldType.STRING,
+    }
+]
+_ADMIN_WORKLOADS: Fields = {**_WORKLOADS, "pods": _fields("namespaceSelector podSelector", RequiredField(_SELECTOR))}
+
+
+def _tiered_policy(workloads: Fields, ports: Fields, destinations: str, **required: Schema) -> Fields:
+    rule: Fields = {"name": FieldType.STRING, "action": RequiredField(FieldType.STRING), **ports}
+    egress_peer: Fields = {**workloads, "nodes": _SELECTOR, **_fields(destinations, _STRING_LIST)}
+    spec: Fields = {
+        **{name: RequiredField(schema) for name, schema in required.items()},
+        "subject": RequiredField(workloads),
+        "ingress": [{**rule, "from": RequiredField([workloads])}],
+        "egress": [{**rule, "to": RequiredField([egress_peer])}],
+    }
+    return {"spec": RequiredField(spec)}
+
 
 _CIDR_SET: Schema = [{**_strings("cidr cidrGroupRef"), "except": _STRING_LIST, "cidrGroupSelector": _SELECTOR}]
 _CILIUM_RULE: Fields = {
@@ -191,7 +199,15 @@ KINDS: Mapping[tuple[str, str], Fields] = {
         for kind, spec in _CALICO_KINDS.items()
     },
     (f"{KUBERNETES_GROUP}/v1", "NetworkPolicy"): {"spec": _KUBERNETES_POLICY},
-    (f"{CLUSTER_POLICY_GROUP}/v1alpha2", "ClusterNetworkPolicy"): {"spec": RequiredField(_CLUSTER_POLICY)},
+    (f"{CLUSTER_POLICY_GROUP}/v1alpha2", "ClusterNetworkPolicy"): _tiered_policy(
+        _WORKLOADS, {"protocols": _PROTOCOLS}, "networks domainNames", tier=FieldType.STRING, priority=FieldType.INTEGER
+    ),
+    (f"{CLUSTER_POLICY_GROUP}/v1alpha1", "AdminNetworkPolicy"): _tiered_policy(
+        _ADMIN_WORKLOADS, {"ports": _ADMIN_PORTS}, "networks domainNames", priority=FieldType.INTEGER
+    ),
+    (f"{CLUSTER_POLICY_GROUP}/v1alpha1", "BaselineAdminNetworkPolicy"): _tiered_policy(
+        _ADMIN_WORKLOADS, {"ports": _ADMIN_PORTS}, "networks"
+    ),
     **{
         (f"{CILIUM_GROUP}/v2", kind): {"spec": _CILIUM_POLICY, "specs": [_CILIUM_POLICY]}
         for kind in ("CiliumNetworkPolicy", "CiliumClusterwideNetworkPolicy")

@@ -8,25 +8,23 @@ from typing import Any
 from analysis.policy.field_path import FieldPath
 from analysis.policy.identity import Identities
 from analysis.policy.kubernetes.cluster_network_policy import parse_pod_selection
-from analysis.policy.model import Direction, Endpoint, EndpointKind, Policy, World
-from analysis.policy.read import POLICY_KINDS
+from analysis.policy.model import Direction, Endpoint, EndpointKind, Policy, UnmodelledPolicy, World
+from analysis.policy.read import CLUSTER_POLICY_GROUP, POLICY_KINDS
 from analysis.policy.schema import KINDS, validate_fields
 from analysis.policy.selectors.label_selector import matches
-
-ADMIN_KINDS = ("AdminNetworkPolicy", "BaselineAdminNetworkPolicy")
 
 _API_TYPES = {POLICY_KINDS.get((version.rpartition("/")[0], kind)): (version, kind) for version, kind in KINDS}
 
 
-def unmodelled_kinds(world: World, pod: Endpoint, direction: Direction) -> Iterator[str]:
-    """Yield "KIND NAME" for each unmodelled policy that may apply to a pod in one direction."""
+def unmodelled_policies(world: World, pod: Endpoint, direction: Direction) -> Iterator[UnmodelledPolicy]:
+    """Yield each unmodelled policy that may apply to a pod in one direction."""
     for policy in world.unmodelled:
         in_scope = policy.cluster == pod.cluster and policy.namespace in ("", pod.namespace)
         if not in_scope or pod.kind is not EndpointKind.POD:
             continue
-        has_subject = policy.kind in (*ADMIN_KINDS, "ClusterNetworkPolicy")
+        has_subject = (CLUSTER_POLICY_GROUP, policy.kind) in POLICY_KINDS
         if not has_subject or (policy.spec.get(direction.value) and subject_may_select(policy.spec, world, pod)):
-            yield f"{policy.kind} {policy.name}"
+            yield policy
 
 
 def unmodelled_fields(policy: Policy) -> Iterator[FieldPath]:
@@ -47,11 +45,9 @@ def subject_may_select(spec: Mapping[str, Any], world: World, pod: Endpoint) -> 
 
 
 def _ignored(value: Any, path: FieldPath) -> Iterator[FieldPath]:
-    """Find Cilium's `fromRequires` and `toRequires`, and the ClusterNetworkPolicy peers `nodes` and `domainNames`."""
+    """Find Cilium's `fromRequires` and `toRequires`."""
     match path:
         case (_, _, "fromRequires" | "toRequires") if value:
-            yield path
-        case ("egress", _, "to", _, "nodes" | "domainNames"):
             yield path
         case _ if isinstance(value, Mapping | list):
             for key, child in value.items() if isinstance(value, Mapping) else enumerate(value):

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
+from analysis.core.cidr import IpAddress
 from analysis.core.formatting import NodeKey, describe_members, format_list, group_by_location, pluralize, qualify_name
 from analysis.core.plan import Encapsulation, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
@@ -143,11 +144,13 @@ def judge_node_pairs(plan: Plan, inventory: Inventory, matrix: ReachabilityMatri
 def judge_source_preserved(inventory: Inventory, matrix: ReachabilityMatrix) -> Verdict:
     """Verify that cross-cluster pod traffic is not subject to SNAT (NET-POD-004)."""
     view = _MatrixView(matrix)
-    nodes = {node.internal_ip: qualify_name((node.region, node.name)) for node in inventory.nodes}
+    nodes: dict[IpAddress | None, str] = {
+        node.internal_ip: qualify_name((node.region, node.name)) for node in inventory.nodes
+    }
     snat: dict[tuple[int, tuple[str, str]], None] = {}
     for source, region, address in matrix.observed_sources:
         sender = matrix.endpoints[source]
-        if address != sender.address:
+        if address != sender.ip:
             node_name = nodes.get(address)
             is_own_node = node_name == qualify_name((sender.region, sender.node))
             translated = "its node IP" if is_own_node else f"{address}" + (f" (node {node_name})" if node_name else "")

@@ -89,6 +89,8 @@ def attempt_login(target: dict[str, Any], timeout: float, deadline: float) -> di
     except OSError as error:
         result["closed"] = error.errno in (errno.ECONNRESET, errno.EPIPE)
         result["detail"] = str(error)
+    except (KeyError, ValueError, OverflowError, struct.error) as error:
+        result["detail"] = "malformed authentication message (%s)" % type(error).__name__
     finally:
         sock.close()
         result["chain"] = [base64.b64encode(certificate).decode("ascii") for certificate in chain]

@@ -11,9 +11,9 @@ from collections import deque
 from typing import Any
 
 from probes.agent.batch import Batch, EventLoop
-from probes.agent.linux import IP_RECVERR, IP_TTL
+from probes.agent.linux import IP_TTL
 from probes.agent.outcomes import DROPPED, OPEN, IcmpError, classify_errno, classify_icmp_error, read_error_queue
-from probes.agent.sockets import BUFFER
+from probes.agent.sockets import BUFFER, enable_error_queue, family_of
 
 
 class DatagramBatch(Batch):
@@ -27,16 +27,19 @@ class DatagramBatch(Batch):
         # Retransmission timers. The interval is constant, so appending keeps them sorted.
         self.due: deque[tuple[float, int]] = deque()
         self.remarks: dict[int, str] = {}
+        self.family = family_of(self.targets[0][0] if self.targets else self.source)
+        self.ipv6 = self.family == socket.AF_INET6
         self.sock: socket.socket
 
     def open(self, loop: EventLoop) -> None:
         """Open the socket and enable its error queue."""
         self.sock = self.make_socket()
         self.sock.setblocking(False)
-        self.sock.setsockopt(socket.IPPROTO_IP, IP_RECVERR, 1)
+        enable_error_queue(self.sock, self.family)
         self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
         if self.ttl is not None:
-            self.sock.setsockopt(socket.IPPROTO_IP, IP_TTL, self.ttl)
+            option = (socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS) if self.ipv6 else (socket.IPPROTO_IP, IP_TTL)
+            self.sock.setsockopt(*option, self.ttl)
         if self.source:
             self.sock.bind((self.source, 0))
         loop.watch(self.sock, select.EPOLLIN, self.on_event)
@@ -151,7 +154,7 @@ class DatagramBatch(Batch):
 
     def make_socket(self) -> socket.socket:
         """Create a UDP socket."""
-        return socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+        return socket.socket(self.family, socket.SOCK_DGRAM)
 
     def body(self, index: int, attempt: int) -> bytes:
         """Return the token that identifies the batch, probe and attempt."""

@@ -1,4 +1,4 @@
-"""Probe reachability with ICMP echo requests (RFC 792)."""
+"""Probe reachability with ICMP and ICMPv6 echo requests (RFC 792, RFC 4443)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 
 from probes.agent.datagrams import TOKEN, DatagramBatch
 from probes.agent.linux import IP_RECVTTL, IP_TTL
-from probes.agent.outcomes import ICMP_ECHO, ICMP_ECHO_REPLY, OPEN
+from probes.agent.outcomes import ICMP_ECHO, ICMP_ECHO_REPLY, ICMPV6_ECHO, ICMPV6_ECHO_REPLY, OPEN
 
 
 class IcmpBatch(DatagramBatch):
@@ -19,33 +19,37 @@ class IcmpBatch(DatagramBatch):
 
     def make_socket(self) -> socket.socket:
         """Create a ping socket if `ping_group_range` allows it, otherwise a raw socket (CAP_NET_RAW)."""
+        protocol = socket.IPPROTO_ICMPV6 if self.ipv6 else socket.IPPROTO_ICMP
         try:
-            sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM, socket.IPPROTO_ICMP)
+            sock = socket.socket(self.family, socket.SOCK_DGRAM, protocol)
         except PermissionError:
-            sock = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_ICMP)
+            sock = socket.socket(self.family, socket.SOCK_RAW, protocol)
             self.raw = True
             self.identifier = struct.unpack("!H", self.nonce[:2])[0]
-        sock.setsockopt(socket.IPPROTO_IP, IP_RECVTTL, 1)
+        option = (socket.IPPROTO_IPV6, socket.IPV6_RECVHOPLIMIT) if self.ipv6 else (socket.IPPROTO_IP, IP_RECVTTL)
+        sock.setsockopt(*option, 1)
         return sock
 
     def build(self, index: int, attempt: int) -> bytes:
         """Build an echo request with the probe index as sequence number."""
         body = self.body(index, attempt)
-        header = struct.pack("!BBHHH", ICMP_ECHO, 0, 0, self.identifier, index & 0xFFFF)
+        header = struct.pack("!BBHHH", ICMPV6_ECHO if self.ipv6 else ICMP_ECHO, 0, 0, self.identifier, index & 0xFFFF)
+        if self.ipv6:
+            return header + body  # the kernel computes the checksum, which covers the addresses
         return header[:2] + struct.pack("!H", checksum(header + body)) + header[4:] + body
 
     def parse_reply(self, data: bytes, ancillary: Any) -> tuple[int, int, str, dict[str, Any]] | None:
         """Parse an echo reply that carries this batch's nonce."""
-        if self.raw:
+        if self.raw and not self.ipv6:
             data = data[(data[0] & 15) * 4 :]
-        if len(data) < 8 + TOKEN.size or data[0] != ICMP_ECHO_REPLY:
+        if len(data) < 8 + TOKEN.size or data[0] != (ICMPV6_ECHO_REPLY if self.ipv6 else ICMP_ECHO_REPLY):
             return None
         nonce, index, attempt = TOKEN.unpack_from(data, 8)
         if nonce != self.nonce:
             return None
         ttl = None
         for level, kind, value in ancillary:
-            if level == socket.IPPROTO_IP and kind == IP_TTL:
+            if (level, kind) in ((socket.IPPROTO_IP, IP_TTL), (socket.IPPROTO_IPV6, socket.IPV6_HOPLIMIT)):
                 ttl = struct.unpack("=i", value)[0]
         return index, attempt, OPEN, {"ttl": ttl}
 

@@ -8,7 +8,7 @@ import time
 from typing import Any
 
 from probes.agent.background import Daemon, query_daemon, start_daemon
-from probes.agent.sockets import BUFFER
+from probes.agent.sockets import BUFFER, family_of
 
 BACKLOG = 4096
 MAX_ECHO = 512  # bytes; keeps a UDP reply below any path MTU
@@ -39,7 +39,7 @@ class Listeners(Daemon):
 
     def listen(self, address: str, port: int, socket_type: int, handler: Any) -> int:
         """Listen on the port, or on a free one if it is in use; return the bound port."""
-        sock = socket.socket(socket.AF_INET, socket_type | socket.SOCK_NONBLOCK)
+        sock = socket.socket(family_of(address), socket_type | socket.SOCK_NONBLOCK)
         if socket_type == socket.SOCK_STREAM:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         else:

@@ -8,10 +8,10 @@ import socket
 import struct
 from typing import Any
 
-from probes.agent.linux import IP_RECVERR, MSG_ERRQUEUE
+from probes.agent.linux import IP_RECVERR, IPV6_RECVERR, MSG_ERRQUEUE
 
 OPEN, REFUSED, DROPPED, PROHIBITED, INCONCLUSIVE = "open", "refused", "dropped", "prohibited", "inconclusive"
-ORIGIN_LOCAL, ORIGIN_ICMP = 1, 2
+ORIGIN_LOCAL, ORIGIN_ICMP, ORIGIN_ICMPV6 = 1, 2, 3
 
 ICMP_ECHO_REPLY, ICMP_UNREACHABLE, ICMP_ECHO, ICMP_TIME_EXCEEDED = 0, 3, 8, 11
 UNREACHABLE = {
@@ -24,6 +24,8 @@ UNREACHABLE = {
     13: "communication administratively prohibited",
 }
 PORT_UNREACHABLE, FRAGMENTATION_NEEDED = 3, 4
+ICMPV6_UNREACHABLE, ICMPV6_TOO_BIG, ICMPV6_TIME_EXCEEDED, ICMPV6_ECHO, ICMPV6_ECHO_REPLY = 1, 2, 3, 128, 129
+ICMPV6_UNREACHABLE_CODES = {0: 0, 1: 13, 4: PORT_UNREACHABLE, 5: 13, 6: 13}  # RFC 4443, 3.1, to keys of UNREACHABLE
 
 
 class IcmpError:
@@ -45,6 +47,16 @@ class IcmpError:
         return "ICMP %s from %s" % (description, self.offender)
 
 
+def from_icmpv6(kind: int, code: int, offender: str, mtu: int) -> IcmpError:
+    """Convert an ICMPv6 error to its ICMP equivalent, or else to "host unreachable"."""
+    if kind == ICMPV6_TIME_EXCEEDED:
+        return IcmpError(ICMP_TIME_EXCEEDED, code, offender, mtu)
+    if kind == ICMPV6_TOO_BIG:
+        return IcmpError(ICMP_UNREACHABLE, FRAGMENTATION_NEEDED, offender, mtu)
+    codes = ICMPV6_UNREACHABLE_CODES if kind == ICMPV6_UNREACHABLE else {}
+    return IcmpError(ICMP_UNREACHABLE, codes.get(code, 1), offender, mtu)
+
+
 def read_error_queue(sock: socket.socket) -> tuple[bytes, Any, IcmpError | None] | None:
     """Pop (quoted payload, original destination, error) from the error queue; None if it is empty."""
     try:
@@ -52,10 +64,12 @@ def read_error_queue(sock: socket.socket) -> tuple[bytes, Any, IcmpError | None]
     except OSError:
         return None
     for level, kind, value in ancillary:
-        if level == socket.IPPROTO_IP and kind == IP_RECVERR and len(value) >= 24:
+        if (level, kind) in ((socket.IPPROTO_IP, IP_RECVERR), (socket.IPPROTO_IPV6, IPV6_RECVERR)) and len(value) >= 24:
             error_number, origin, icmp, code, info = struct.unpack_from("=IBBBxI", value)
             if origin == ORIGIN_ICMP:
                 return data, address, IcmpError(icmp, code, socket.inet_ntoa(value[20:24]), info)
+            if origin == ORIGIN_ICMPV6:
+                return data, address, from_icmpv6(icmp, code, socket.inet_ntop(socket.AF_INET6, value[24:40]), info)
             if origin == ORIGIN_LOCAL and error_number == errno.EMSGSIZE:
                 return data, address, IcmpError(ICMP_UNREACHABLE, FRAGMENTATION_NEEDED, "", info)
     return data, address, None

@@ -9,7 +9,7 @@ from probes.agent.background import query_daemon, start_daemon
 from probes.agent.datagrams import TOKEN
 from probes.agent.linux import SCTP
 from probes.agent.listeners import BACKLOG, MAX_ECHO, Listeners
-from probes.agent.sockets import BUFFER
+from probes.agent.sockets import BUFFER, family_of
 
 
 class PortListeners(Listeners):
@@ -26,7 +26,7 @@ class PortListeners(Listeners):
         """Listen on the port and return it; 0 on failure."""
         kind = "sctp" if protocol else "tcp" if socket_type == socket.SOCK_STREAM else "udp"
         try:
-            sock = socket.socket(socket.AF_INET, socket_type | socket.SOCK_NONBLOCK, protocol)
+            sock = socket.socket(family_of(address), socket_type | socket.SOCK_NONBLOCK, protocol)
             if socket_type == socket.SOCK_STREAM:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             else:

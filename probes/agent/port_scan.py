@@ -10,6 +10,7 @@ import time
 from typing import Any
 
 from probes.agent.linux import RESET_ON_CLOSE
+from probes.agent.sockets import family_of
 
 RESERVED_FDS = 64
 
@@ -38,7 +39,7 @@ def port_scan(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
                 if not port:
                     more = False
                     break
-                sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+                sock = socket.socket(family_of(address), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
                 code = sock.connect_ex((address, port))
                 if code == errno.EINPROGRESS:
                     in_flight[sock.fileno()] = sock, port, time.monotonic()

@@ -34,7 +34,7 @@ def probe(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     """Run all `batches` and return the `Batch.result` of each. A batch has these keys, the first two required.
 
     - `kind`: see `make_batch`.
-    - `targets`: [[address, port, expected listener identity or DNS name], ...].
+    - `targets`: [[address, port, expected listener identity or DNS name], ...]. For datagrams, all of one IP family.
     - `window`: the maximum of probes in flight. `timeout`: per probe. `source`: the address to bind.
     - `max_failures`: after that many, the remaining probes are inconclusive.
     - Datagrams only: `tries`, spread over the timeout; the IP `ttl`; `mark`, 8 bytes in hex that replace the nonce.

@@ -10,9 +10,10 @@ import time
 from typing import Any
 
 from probes.agent.batch import Batch, EventLoop
-from probes.agent.linux import IP_RECVERR, RESET_ON_CLOSE
+from probes.agent.linux import RESET_ON_CLOSE
 from probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN, classify_errno, classify_icmp_error, read_error_queue
 from probes.agent.protocols import Exchange
+from probes.agent.sockets import enable_error_queue, family_of
 
 RECV_SIZE = 1 << 11  # small, because each recv allocates a buffer of this size
 TCP_HANDSHAKE = struct.Struct("68xI28xI")  # struct tcp_info: tcpi_rtt (µs), tcpi_total_retrans
@@ -53,14 +54,15 @@ class TcpBatch(Batch):
     def launch(self, index: int) -> bool:
         """Start a connection. Return False if it must wait for a free file descriptor."""
         target = self.targets[index]
+        family = family_of(target[0])
         try:
-            sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK, self.protocol)
+            sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK, self.protocol)
         except OSError as error:
             if self.in_flight:
                 return False
             self.finish(index, INCONCLUSIVE, detail="socket: %s" % error.strerror)
             return True
-        sock.setsockopt(socket.IPPROTO_IP, IP_RECVERR, 1)
+        enable_error_queue(sock, family)
         if self.source:
             try:
                 sock.bind((self.source, 0))
@@ -136,6 +138,7 @@ class TcpBatch(Batch):
         """Close the connection and record its outcome."""
         index, sock, _started = self.in_flight.pop(fd)
         del self.loop.handlers[fd]
+        self.received.pop(fd, None)  # the next connection may get the same descriptor
         sock.close()
         self.finish(index, outcome, rtt=rtt if outcome == OPEN else None, **columns)
 

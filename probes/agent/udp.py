@@ -7,7 +7,7 @@ from typing import Any
 
 from probes.agent.batch import EventLoop
 from probes.agent.datagrams import TOKEN, DatagramBatch
-from probes.agent.linux import IP_MTU_DISCOVER, IP_PMTUDISC_DONT
+from probes.agent.linux import IP_MTU, IP_MTU_DISCOVER, IP_PMTUDISC_DONT, IPV6_MTU
 from probes.agent.protocols import check_greeting
 
 
@@ -38,7 +38,7 @@ class UdpBatch(DatagramBatch):
         return self.find_pending(address)
 
 
-FRAGMENTED_SIZE = 4000  # bytes; exceeds the pod MTU except with jumbo frames
+FRAGMENTED_SIZE, JUMBO_MTU = 4000, 9216  # bytes
 
 
 class UdpFragmentBatch(UdpBatch):
@@ -50,5 +50,13 @@ class UdpFragmentBatch(UdpBatch):
         self.sock.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, IP_PMTUDISC_DONT)
 
     def build(self, index: int, attempt: int) -> bytes:
-        """Pad the token to force fragmentation."""
-        return self.body(index, attempt).ljust(FRAGMENTED_SIZE, b".")
+        """Pad the token so that the packet exceeds the route's MTU."""
+        return self.body(index, attempt).ljust(max(FRAGMENTED_SIZE, min(self.route_mtu(index), JUMBO_MTU)), b".")
+
+    def route_mtu(self, index: int) -> int:
+        """Return the MTU towards a target in bytes; 0 without a route."""
+        with self.make_socket() as sock:
+            if sock.connect_ex(tuple(self.targets[index][:2])):
+                return 0
+            option = (socket.IPPROTO_IPV6, IPV6_MTU) if self.ipv6 else (socket.IPPROTO_IP, IP_MTU)
+            return sock.getsockopt(*option)

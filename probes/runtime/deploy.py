@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from http import HTTPStatus
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv6Address
 from typing import TypeVar
 
 from tenacity import Retrying, retry_if_exception, stop_after_delay, wait_fixed
@@ -375,6 +375,7 @@ def create(cluster: Cluster, pod: ProbePod, manifest: KubeObject) -> KubeObject:
 
 def owned_service(pod: KubeObject, name: str, spec: KubeObject, **annotations: str) -> KubeObject:
     """Build a Service that is garbage-collected with a probe pod, so cleanup needs no `delete` permission."""
+    spec = {"ipFamilies": ["IPv4"], **spec}  # the default is the cluster's primary family, which may be IPv6
     return {"apiVersion": "v1", "kind": "Service", "metadata": owned_by(pod, name, **annotations), "spec": spec}
 
 
@@ -431,7 +432,7 @@ def start_when_ready(
             )
             states[name] = state
             if state.address is not None:
-                pod = replace(waiting.pop(name), address=state.address)
+                pod = replace(waiting.pop(name), address=state.address, ipv6_address=ipv6_of(resource))
                 starting.append((pod, submit(pod)))
         if all(states[name].final for name in waiting):
             break
@@ -510,6 +511,12 @@ def ipv4_of(pod: KubeObject) -> IPv4Address | None:
         if text and ":" not in text:
             return IPv4Address(text)
     return None
+
+
+def ipv6_of(pod: KubeObject) -> IPv6Address | None:
+    """Return the pod's first IPv6 address."""
+    texts = (item.get("ip", "") for item in pod.get("status", {}).get("podIPs") or ())
+    return next((IPv6Address(text) for text in texts if ":" in text), None)
 
 
 def _pods_path(namespace: str) -> str:

@@ -29,9 +29,9 @@ def start_port_listeners(
     """
     operation: Operation = {
         "op": "listen_ports",
-        "name": f"{pod.name}-{name}",
+        "name": f"{pod.listener_name}-{name}",
         "identity": pod.identity,
-        "address": str(pod.address),
+        "address": str(pod.ip),
         **{protocol: list(numbers) for protocol, numbers in ports.items()},
         "lifetime": ttl.total_seconds(),
     }

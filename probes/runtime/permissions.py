@@ -64,11 +64,13 @@ CNI_GROUPS = {Cni.CALICO_BGP: CALICO_GROUPS, Cni.CILIUM_CLUSTERMESH: (CILIUM_GRO
 CONTROL_PLANES = {Cni.CALICO_BGP: "calico-typha", Cni.CILIUM_CLUSTERMESH: "clustermesh-apiserver"}
 """The Deployment that connects a cluster's CNI control plane to the mesh."""
 
-BUILT_IN_POLICIES = (("networking.k8s.io", "networkpolicies"), ("policy.networking.k8s.io", "clusternetworkpolicies"))
-"""The Kubernetes policy resources, which the CNI enforces. Few clusters serve the second."""
-
-ADMIN_POLICIES = ("adminnetworkpolicies", "baselineadminnetworkpolicies")
-"""Kinds that are only listed: one that applies to the database makes the verdicts on its policy inconclusive."""
+BUILT_IN_POLICIES = (
+    ("networking.k8s.io", "networkpolicies"),
+    ("policy.networking.k8s.io", "clusternetworkpolicies"),
+    ("policy.networking.k8s.io", "adminnetworkpolicies"),
+    ("policy.networking.k8s.io", "baselineadminnetworkpolicies"),
+)
+"""The Kubernetes policy resources. All but the first are CRDs, which a cluster may lack."""
 
 POLICIES = {
     Cni.CALICO_BGP: ("globalnetworkpolicies", "globalnetworksets", "networkpolicies"),
@@ -307,7 +309,6 @@ def policy_rules(cni: Cni, namespace: str) -> tuple[RbacRule, ...]:
     cni_resources = product(CNI_GROUPS[cni], CALICO_POLICY_RESOURCES if calico else CILIUM_POLICY_RESOURCES)
     return (
         *(RbacRule("list", group, resource, None, purpose) for group, resource in BUILT_IN_POLICIES),
-        *(RbacRule("list", "policy.networking.k8s.io", resource, None, purpose) for resource in ADMIN_POLICIES),
         *(RbacRule("list", group, resource, None, purpose) for group, resource in cni_resources),
         *(_tier_rules(CALICO_POLICY_RESOURCES, "list", purpose) if calico else ()),
         *((RbacRule("get", CALICO_GROUPS[1], "tiers", None, purpose),) if calico else ()),

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from ipaddress import IPv4Address
+from dataclasses import dataclass, replace
+from ipaddress import IPv4Address, IPv6Address
 
+from analysis.core.cidr import IpAddress
+from analysis.core.plan import Plan
 from analysis.facts import Gap, ProbeEndpoint
+from kube.errors import ProbeError
 from kube.labels import OWNED as OWNED
 from kube.labels import ROLE as ROLE
 from kube.labels import RUN as RUN
@@ -18,6 +21,7 @@ class ProbePod:
     Attributes:
         on_host: it uses hostNetwork and represents the node.
         sink_port: the TCP port for bulk transfers.
+        family: the IP version of its listeners and probes; see `over_ipv6`.
     """
 
     region: str
@@ -29,6 +33,20 @@ class ProbePod:
     tcp_port: int = 0
     udp_port: int = 0
     sink_port: int = 0
+    ipv6_address: IPv6Address | None = None
+    family: int = 4
+
+    def over_ipv6(self, plan: Plan) -> ProbePod:
+        """Return the pod as an IPv6 endpoint, without listeners yet. Raises ProbeError if it has no planned address."""
+        cidr = plan.region(self.region).ipv6_pod_cidr
+        if cidr is None or self.ipv6_address is None or self.ipv6_address not in cidr:
+            raise ProbeError(f"expected an address in ipv6_pod_cidr {cidr}, found {self.ipv6_address or 'none'}")
+        return replace(self, family=6)
+
+    @property
+    def ip(self) -> IpAddress | None:
+        """The address in `family`."""
+        return self.ipv6_address if self.family == 6 else self.address
 
     @property
     def identity(self) -> str:
@@ -38,7 +56,7 @@ class ProbePod:
     @property
     def listener_name(self) -> str:
         """The name of the agent's listener daemon."""
-        return self.name
+        return f"{self.name}-ipv6" if self.family == 6 else self.name
 
     @property
     def ready(self) -> bool:
@@ -48,14 +66,19 @@ class ProbePod:
     @property
     def control(self) -> tuple[str, int, str]:
         """The (address, port, identity) of the pod's TCP listener, for the control probe."""
-        return (str(self.address), self.tcp_port, self.identity)
+        return (str(self.ip), self.tcp_port, self.identity)
 
     @property
     def endpoint(self) -> ProbeEndpoint:
         """The pod as a probe endpoint. Requires `ready`."""
         assert self.address is not None
         return ProbeEndpoint(
-            self.region, self.node, self.node if self.on_host else self.name, self.address, self.on_host
+            self.region,
+            self.node,
+            self.node if self.on_host else self.name,
+            self.address,
+            self.on_host,
+            self.ipv6_address if self.family == 6 else None,
         )
 
 

@@ -20,6 +20,7 @@ from provision.environment.cni_checks import check_cni
 from provision.environment.database_checks import check_database
 from provision.environment.errors import Location, Problem, one_of
 from provision.environment.gate_checks import check_gate
+from provision.environment.ipv6_checks import check_ipv6
 from provision.environment.model import CLOUDS, DNS_HOST, Environment
 from provision.environment.policy_checks import check_policy
 from provision.environment.provider_checks import check_provider
@@ -52,6 +53,7 @@ def check_plan(environment: Environment) -> Iterator[Problem]:
     yield from _check_duplicates(environment)
     yield from _check_clusterset(environment)
     yield from _check_overlaps(environment)
+    yield from check_ipv6(environment)
     yield from _check_region_references(environment)
     yield from _check_external_hosts(environment)
     yield from check_database(environment)

@@ -212,6 +212,7 @@ class Environment(Section):
             as_number=region.as_number,
             cluster_id=region.cluster_id,
             cluster_name=region.cluster_name,
+            ipv6_pod_cidr=region.ipv6_pod_cidr,
             route_reflector_selector=reflectors.label if reflectors else None,
             route_reflector_nodes=reflectors.nodes if reflectors else (),
         )
@@ -255,6 +256,7 @@ class Environment(Section):
                     as_number=region.as_number,
                     cluster_id=region.cluster_id,
                     cluster_name=region.cluster_name,
+                    ipv6_pod_cidr=region.ipv6_pod_cidr,
                     route_reflectors=RouteReflectors(
                         label=region.route_reflector_selector, nodes=region.route_reflector_nodes
                     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 from datetime import date, timedelta
-from ipaddress import AddressValueError, IPv4Address, IPv4Network, NetmaskValueError
+from ipaddress import AddressValueError, IPv4Address, IPv4Network, IPv6Network, NetmaskValueError
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -71,7 +71,7 @@ def _parse_cidr(value: Any) -> IPv4Network:
         ) from None
     except (AddressValueError, ValueError):
         if ":" in value:
-            raise invalid_value("is IPv6", "an IPv4 network; IPv6 is not verified yet") from None
+            raise invalid_value("is IPv6", "an IPv4 network; dual stack needs only regions[].ipv6_pod_cidr") from None
         raise invalid_value(
             "is not an IPv4 network", "four octets from 0 to 255 and a length, like 10.0.0.0/16"
         ) from None
@@ -89,6 +89,17 @@ def _parse_cidrs(value: Any) -> tuple[IPv4Network, ...]:
     for (wider, _), (nested, _) in find_overlaps((cidr, None) for cidr in cidrs):
         raise invalid_value(f"lists {wider} and {nested}, which overlap", "each address once")
     return cidrs
+
+
+def _parse_ipv6_cidr(value: Any) -> IPv6Network:
+    address, _, length = str(value).partition("/")
+    try:
+        network = IPv6Network(f"{address}/{length}", strict=False)
+    except ValueError:
+        raise invalid_value("is not an IPv6 CIDR", "address/length, like fd00:10:1::/56") from None
+    if IPv6Network(address)[0] != network[0]:
+        raise invalid_value("has host bits set", f"{network}, the network that contains this address")
+    return network
 
 
 def _parse_address(value: Any) -> IPv4Address:
@@ -325,6 +336,7 @@ Cidrs = Annotated[
     WithJsonSchema({"anyOf": [_CIDR_SCHEMA, {"type": "array", "items": _CIDR_SCHEMA, "minItems": 1}]}),
 ]
 Address = Annotated[IPv4Address, BeforeValidator(_parse_address)]
+Ipv6Cidr = Annotated[IPv6Network, BeforeValidator(_parse_ipv6_cidr)]
 Duration = Annotated[
     timedelta,
     BeforeValidator(_parse_duration),

@@ -11,11 +11,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum
 from functools import cached_property
-from ipaddress import IPv4Address
 from math import inf
 from typing import TypeAlias
 
-from analysis.policy.calico.conversion import TIERS, convert_cluster_policy, convert_network_policy
+from analysis.core.cidr import IpAddress
+from analysis.policy.calico.conversion import convert_cluster_policy, convert_network_policy
 from analysis.policy.calico.rules import (
     DEFAULT_TIER,
     CalicoPolicy,
@@ -24,7 +24,9 @@ from analysis.policy.calico.rules import (
     parse_calico_policy,
     protocol_bit,
 )
+from analysis.policy.kubernetes.support import CALICO_TIERS
 from analysis.policy.model import (
+    TIERED_KINDS,
     Direction,
     Endpoint,
     Flow,
@@ -38,21 +40,19 @@ from analysis.policy.model import (
 )
 from analysis.policy.selectors.endpoint_labels import is_selectable, network_set_labels, pod_labels
 from analysis.policy.selectors.label_index import LabelIndex, bit_positions, to_bitset
-from analysis.policy.sets.cidrs import ipv4_set
+from analysis.policy.sets.cidrs import address_number, dual_stack_set
 
 Selectable: TypeAlias = Endpoint | HostEndpoint | NetworkSet
 
 _CALICO_KINDS = {PolicyKind.GLOBAL_NETWORK_POLICY, PolicyKind.NETWORK_POLICY, PolicyKind.STAGED_GLOBAL_NETWORK_POLICY}
 DEFAULT_TIER_ORDER = 1_000_000.0
 
+TIER_ORDERS = {"Admin": 1_000.0, "Baseline": 10_000_000.0}
 _BUILT_IN_TIERS = {
-    TIERS["Admin"]: (1_000.0, False),
     DEFAULT_TIER: (DEFAULT_TIER_ORDER, True),
-    TIERS["Baseline"]: (10_000_000.0, False),
+    **{name: (TIER_ORDERS[tier], False) for (_, tier), name in CALICO_TIERS.items()},
 }
 """(order, default action is Deny) by tier name."""
-
-_IPV4 = 4
 
 
 class EnforcementStage(Enum):
@@ -83,11 +83,11 @@ class ClusterView:
     Sets of resources are bitsets over positions in `resources`.
 
     Attributes:
-        known: every endpoint and network set that a rule selector can match.
-        is_inhabited: a pod inventory is available. False for manifests alone.
-        abroad: the pods of other clusters, federated or not.
+        resources: every endpoint and network set that a rule selector can match.
+        has_pods: a pod inventory is available. False for manifests alone.
+        remote_pods: the pods of other clusters, federated or not.
         tiers: the non-empty tiers in evaluation order.
-        refused: policies that the API server would reject, each with its error message.
+        invalid_policies: policies that the API server would reject, each with its error message.
     """
 
     def __init__(self, world: World, cluster: str) -> None:
@@ -112,15 +112,13 @@ class ClusterView:
         self._local = to_bitset(
             position for position, each in enumerate(self.resources[:first_set]) if each.cluster == cluster
         )
-        self._by_address: defaultdict[IPv4Address, list[int]] = defaultdict(list)
+        self._by_address: defaultdict[IpAddress, list[int]] = defaultdict(list)
         for position, each in enumerate(self.resources[:first_set]):
-            if isinstance(each, Endpoint):
-                self._by_address[each.address].append(position)
-            elif isinstance(each, HostEndpoint):
+            if not isinstance(each, NetworkSet):
                 for address in each.addresses:
                     self._by_address[address].append(position)
-        self._sets = [(ipv4_set(each.nets), position) for position, each in enumerate(sets, first_set)]
-        self._address_cache: dict[IPv4Address, int] = {}
+        self._sets = [(dual_stack_set(each.nets), position) for position, each in enumerate(sets, first_set)]
+        self._address_cache: dict[IpAddress, int] = {}
         self._services: Mapping[tuple[str, str], Service] = {
             (each.namespace, each.name): each for each in world.services if each.cluster == cluster
         }
@@ -138,7 +136,7 @@ class ClusterView:
                         yield parse_calico_policy(policy)
                     elif policy.kind is PolicyKind.KUBERNETES_NETWORK_POLICY:
                         yield convert_network_policy(policy)
-                    elif policy.kind is PolicyKind.CLUSTER_NETWORK_POLICY:
+                    elif policy.kind in TIERED_KINDS:
                         yield convert_cluster_policy(policy)
                 except (ValueError, KeyError, TypeError, AttributeError) as error:  # the document is not validated
                     reason = f"required field {error} is missing" if isinstance(error, KeyError) else str(error)
@@ -157,10 +155,10 @@ class ClusterView:
         """Return the bitset of endpoints that a policy selects."""
         return self.index.select(policy.selector) & self._local
 
-    def resources_at(self, address: IPv4Address) -> int:
+    def resources_at(self, address: IpAddress) -> int:
         """Return the bitset of endpoints and network sets that contain an IP."""
         if address not in self._address_cache:
-            sets = (position for nets, position in self._sets if int(address) in nets)
+            sets = (position for nets, position in self._sets if address_number(address) in nets)
             self._address_cache[address] = to_bitset((*self._by_address.get(address, ()), *sets))
         return self._address_cache[address]
 
@@ -212,20 +210,18 @@ class ClusterView:
 
     def matches(self, rule: CalicoRule, flow: Flow) -> bool:
         """Return whether a rule matches the first packet of a connection."""
-        if not rule.protocols & protocol_bit(flow.protocol) or _IPV4 not in rule.families or rule.ignored:
+        if not rule.protocols & protocol_bit(flow.protocol) or flow.family not in rule.families or rule.ignored:
             return False
         if rule.icmp is not None and flow.icmp_type * 256 + flow.icmp_code not in rule.icmp:
             return False
         return self._entity_matches(
-            rule.source, flow.source.address, flow.source_port, flow, by_port=False
-        ) and self._entity_matches(rule.destination, flow.target.address, flow.port, flow, by_port=True)
+            rule.source, flow.address_of(flow.source), flow.source_port, flow, by_port=False
+        ) and self._entity_matches(rule.destination, flow.address_of(flow.target), flow.port, flow, by_port=True)
 
-    def _entity_matches(
-        self, entity: EntityRule, address: IPv4Address, port: int, flow: Flow, *, by_port: bool
-    ) -> bool:
+    def _entity_matches(self, entity: EntityRule, address: IpAddress, port: int, flow: Flow, *, by_port: bool) -> bool:
         peer = entity.selector
         members = self.resources_at(address)
-        if int(address) not in entity.nets or entity.domains:
+        if address_number(address) not in (entity.nets_v6 if flow.family == 6 else entity.nets) or entity.domains:
             return False
         if peer.included is not None:
             members &= self.index.select(peer.included)
@@ -237,7 +233,7 @@ class ClusterView:
             return False
         if entity.ports is None and not entity.not_ports:
             return True
-        if flow.protocol is Protocol.ICMP:
+        if flow.protocol in (Protocol.ICMP, Protocol.ICMPV6):
             return False
         if port in entity.not_ports.numbers or self._matches_named_port(
             entity.not_ports.names, members, flow.protocol, port
@@ -250,7 +246,7 @@ class ClusterView:
     def _matches_named_port(self, names: Iterable[str], members: int, protocol: Protocol, port: int) -> bool:
         return any((protocol, port) in self.resolve_named_port(name, members) for name in names)
 
-    def _matches_service(self, name: tuple[str, str], address: IPv4Address, flow: Flow, *, by_port: bool) -> bool:
+    def _matches_service(self, name: tuple[str, str], address: IpAddress, flow: Flow, *, by_port: bool) -> bool:
         service = self.service(name)
         return service is not None and any(
             backend == address and (not by_port or (protocol, port) == (flow.protocol, flow.port))

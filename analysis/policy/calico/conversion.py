@@ -1,7 +1,7 @@
-"""Convert Kubernetes NetworkPolicy and ClusterNetworkPolicy to Calico policies.
+"""Convert the Kubernetes policy kinds to Calico policies.
 
-NetworkPolicy gets order 1000 in the `default` tier, whose default action provides isolation. ClusterNetworkPolicy goes
-to `kube-admin` or `kube-baseline`. A rule expands to one Calico rule per peer and protocol, all with the same name.
+NetworkPolicy gets order 1000 in the `default` tier, whose default action provides isolation. The other kinds go
+to the `CALICO_TIERS`. A rule expands to one Calico rule per peer and protocol, all with the same name.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from typing import Any
 
 from analysis.policy.calico.composition import policy_selector
 from analysis.policy.calico.rules import DEFAULT_TIER, CalicoPolicy, CalicoRule, parse_calico_rule
+from analysis.policy.kubernetes.admin_network_policy import precedence, to_cluster_spec
+from analysis.policy.kubernetes.support import CALICO_TIERS
 from analysis.policy.model import Direction, Policy
 from analysis.policy.selectors.endpoint_labels import KUBERNETES, ORCHESTRATOR
 from analysis.policy.selectors.terms import All, Equal, Has, In, Not, NotIn, Selector, conjoin
 
 NETWORK_POLICY_ORDER = 1000.0
-TIERS = {"Admin": "kube-admin", "Baseline": "kube-baseline"}
-
 _ACTIONS = {"Accept": "Allow", "Deny": "Deny", "Pass": "Pass"}
 _KNOWN_PEERS = {"namespaces", "pods", "networks"}
 _PEER_FIELDS = {Direction.INGRESS: "from", Direction.EGRESS: "to"}
@@ -59,17 +59,18 @@ def convert_network_policy(policy: Policy) -> CalicoPolicy:
 
 
 def convert_cluster_policy(policy: Policy) -> CalicoPolicy:
-    """Convert a ClusterNetworkPolicy (v1alpha2). It applies only in the directions that have rules.
+    """Convert a policy of the `TIERED_KINDS`. It applies only in the directions that have rules.
 
     Raises:
         ValueError: the policy is invalid.
     """
-    spec = policy.specs[0]
+    spec = to_cluster_spec(policy)
+    tier, priority = precedence(spec)
     return CalicoPolicy(
         policy=policy,
-        tier=TIERS[spec["tier"]],
-        order=float(spec["priority"]),
-        selector=policy_selector(_workloads(spec.get("subject") or {}), ""),
+        tier=CALICO_TIERS[policy.kind, tier],
+        order=priority,
+        selector=policy_selector(_workloads(spec["subject"]), ""),
         types=frozenset(direction for direction in Direction if spec.get(direction.value)),
         rules={
             direction: tuple(
@@ -100,15 +101,22 @@ def _expand_rule(
 
 
 def _cluster_rules(name: str, direction: Direction, fields: Mapping[str, Any]) -> Iterator[CalicoRule]:
-    """Fail closed on an unknown peer type: Accept ignores the peer, Deny and Pass deny all peers."""
+    """Fail closed on a rule that Calico cannot convert: Accept matches nothing, Deny and Pass deny all traffic."""
     action = _ACTIONS[fields["action"]]
-    items = fields.get(_PEER_FIELDS[direction]) or []
-    known = [peer for peer in items if _KNOWN_PEERS.intersection(peer)]
-    ports = list(_cluster_ports(fields.get("protocols") or ()))
-    if len(known) < len(items) and action != "Allow":
-        yield from _expand_rule(name, direction, "", "Deny", [], ports)
-    elif known or not items:
-        yield from _expand_rule(name, direction, "", action, list(map(_cluster_peer, known)), ports)
+    peers, protocols = fields.get(_PEER_FIELDS[direction]) or (), fields.get("protocols") or ()
+    if any(map(_KNOWN_PEERS.isdisjoint, peers)) or any(map(_has_reversed_range, protocols)):
+        if action != "Allow":
+            yield from _expand_rule(name, direction, "", "Deny", [], [])
+    elif peers:
+        ports = list(_cluster_ports(protocols))
+        yield from _expand_rule(name, direction, "", action, list(map(_cluster_peer, peers)), ports)
+
+
+def _has_reversed_range(protocol: Mapping[str, Any]) -> bool:
+    match list(protocol.values()):
+        case [{"destinationPort": {"range": {"start": int(start), "end": int(end)}}}]:
+            return end < start
+    return False
 
 
 def _peer(peer: Mapping[str, Any]) -> dict[str, Any]:
@@ -120,6 +128,8 @@ def _peer(peer: Mapping[str, Any]) -> dict[str, Any]:
 def _cluster_peer(peer: Mapping[str, Any]) -> dict[str, Any]:
     if networks := peer.get("networks"):
         return {"nets": list(networks)}
+    if "namespaces" in peer:  # no pod selector, so the NetworkSets of these namespaces match too
+        return {"namespaceSelector": _namespace_selector(peer["namespaces"])}
     return _workloads(peer)
 
 

@@ -54,6 +54,7 @@ class DeadRuleFinder:
         self._world = world
         self._has_pods = view.has_pods
         self._shadows = ShadowAnalysis(view)
+        self._dual_stack = any(each.ipv6_address for each in world.endpoints)
 
     def find(self) -> Iterator[DeadRule]:
         """Yield the dead rules. A Kubernetes rule is dead only if all Calico rules that it expands to are."""
@@ -101,7 +102,7 @@ class DeadRuleFinder:
             )
         if self._has_pods and (dead := self._unmatched(policy, rule)):
             return dead
-        if shadows := self._shadows.shadowing_rules(policy, rule):
+        if (shadows := self._shadows.shadowing_rules(policy, rule)) and not self._reachable_over_ipv6(rule, shadows):
             return DeadRule(
                 rule.name,
                 "shadowed",
@@ -109,6 +110,12 @@ class DeadRuleFinder:
                 explanation=f"shadowed by {format_list(shadows)}",
             )
         return None
+
+    def _reachable_over_ipv6(self, rule: CalicoRule, shadows: tuple[str, ...]) -> bool:
+        """Return whether IPv6 packets may get past the rules that shadow a rule over IPv4."""
+        policies = (policy for tier in self._view.tiers for policy in tier.policies)
+        earlier = (each for policy in policies for each in policy.rules[rule.direction] if each.name in shadows)
+        return self._dual_stack and 6 in rule.families and any(6 not in each.families for each in earlier)
 
     def _unmatched(self, policy: CalicoPolicy, rule: CalicoRule) -> DeadRule | None:
         """Report a rule that matches no existing endpoint or named port."""

@@ -12,6 +12,7 @@ from functools import cached_property
 
 from analysis.policy.calico.cluster_view import ClusterView, EnforcementStage
 from analysis.policy.calico.rules import CalicoAction
+from analysis.policy.identity import same_node
 from analysis.policy.model import (
     Direction,
     DirectionDecision,
@@ -164,5 +165,4 @@ def _is_host_network(endpoint: Endpoint) -> bool:
 
 
 def _share_node(flow: Flow) -> bool:
-    source, target = flow.source, flow.target
-    return bool(source.node) and (source.cluster, source.node) == (target.cluster, target.node)
+    return same_node(flow.source, flow.target)

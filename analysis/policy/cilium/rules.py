@@ -17,7 +17,6 @@ from analysis.policy.additive import (
     PortMatch,
     RulePeers,
     parse_port,
-    parse_rule_cidr,
 )
 from analysis.policy.identity import (
     API_SERVER,
@@ -41,6 +40,7 @@ from analysis.policy.selectors.label_selector import (
     matches,
     parse_label_selector,
 )
+from analysis.policy.sets.cidrs import parse_cidr
 
 _PEER_PREFIXES = {Direction.INGRESS: "from", Direction.EGRESS: "to"}
 _UNRESOLVED = ("Nodes", "Groups", "FQDNs")
@@ -143,15 +143,15 @@ class _SpecParser:
         endpoints = [self._peer(each) for each in fields.get("Endpoints", ())]
         entities = [selector for each in fields.get("Entities", ()) for selector in self._entity(each)]
         services = [each for item in fields.get("Services", ()) for each in self._services(item)]
-        blocks = [IpBlock(parse_rule_cidr(each)) for each in fields.get("CIDR", ())]
+        blocks = [IpBlock(parse_cidr(each)) for each in fields.get("CIDR", ())]
         sets = [(each, self._resolve_cidrs(each)) for each in fields.get("CIDRSet", ())]
         blocks += [
-            IpBlock(parse_rule_cidr(each), tuple(map(parse_rule_cidr, item.get("except") or ())))
+            IpBlock(parse_cidr(each), tuple(map(parse_cidr, item.get("except") or ())))
             for item, cidrs in sets
             for each in cidrs or ()
         ]
         blocks += [
-            IpBlock(parse_rule_cidr(f"{address}/32"))
+            IpBlock(parse_cidr(f"{address}/32"))
             for service in services
             if service.selector is None
             for address, *_ in service.backends

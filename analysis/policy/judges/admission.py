@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from analysis.core.formatting import format_list
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Policies
 from analysis.facts.findings import gap_findings
-from analysis.policy.unmodelled import ADMIN_KINDS
 
 
 def judge_admission(policies: Policies) -> Verdict:
     """Verify that every policy passes a strict server-side dry run (NET-POL-022)."""
     violations, gaps = [], gap_findings(policies.gaps, "admissions", "objects")
-    checked = set()
+    # Counted, because a Kubernetes and a Calico NetworkPolicy can have the same name.
+    unchecked = Counter(
+        (item.region, item.kind, item.namespace, item.name) for item in policies.objects if item.kind.endswith("Policy")
+    )
     for admission in policies.admissions:
         name = f"{admission.namespace}/{admission.name}" if admission.namespace else admission.name
         subject = f"{admission.region}: {admission.kind} {name}"
-        checked.add((admission.region, admission.kind, admission.namespace, admission.name))
+        unchecked[admission.region, admission.kind, admission.namespace, admission.name] -= 1
         if admission.accepted is None:
             gaps.append(Finding(subject, "a server-side dry run", admission.message or "not run"))
         elif not admission.accepted:
@@ -26,14 +30,8 @@ def judge_admission(policies: Policies) -> Verdict:
             cause = "the API server silently prunes unknown or misspelt fields"
             dropped = f"{format_list(admission.dropped)} dropped"
             violations.append(Finding(subject, "all fields to be preserved", dropped, cause))
-    skipped = [
-        item
-        for item in policies.objects
-        if item.kind.endswith("Policy")
-        and item.kind not in ADMIN_KINDS
-        and (item.region, item.kind, item.namespace, item.name) not in checked
-    ]
-    gaps += [Finding(f"{item.region}: {item.kind} {item.name}", "a server-side dry run", "not run") for item in skipped]
+    for region, kind, _, name in unchecked.elements():
+        gaps.append(Finding(f"{region}: {kind} {name}", "a server-side dry run", "not run"))
     return conclude(
         expected="the API accepts every policy object and drops none of its fields",
         examined=sum(admission.accepted is not None for admission in policies.admissions),

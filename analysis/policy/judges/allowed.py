@@ -32,6 +32,7 @@ def judge_intra_region(plan: Plan, policies: Policies, enforcement: Enforcement)
     intent = intent_of(plan)
     declared = {(a, b, port) for a, b, port in _declared_ports(plan, DATABASE, DATABASE) if a == b}
     others = {role.name for role in intent.roles} - {DATABASE}
+    cases = {DATABASE: declared} | {role: _dependency_ports(plan, policies, role) for role in sorted(others)}
     return judge_allowed(
         plan,
         policies,
@@ -43,8 +44,12 @@ def judge_intra_region(plan: Plan, policies: Policies, enforcement: Enforcement)
             and (role_of(flow.target) in others or (role_of(flow.target) == DATABASE and not flow.cross_region))
         ],
         expected="database pods reach each other within a region, and reach their declared dependencies",
-        key=lambda flow: (flow.source.region, flow.target.region, flow.trial.port),
-        required=_describe_required(declared, DATABASE, DATABASE),
+        key=lambda flow: (role_of(flow.target), (flow.source.region, flow.target.region, flow.trial.port)),
+        required={
+            (role, key): name
+            for role, ports in cases.items()
+            for key, name in _describe_required(ports, DATABASE, role).items()
+        },
         what="connections from database pods to local peers and dependencies",
     )
 
@@ -124,6 +129,13 @@ def _declared_ports(plan: Plan, source: str, target: str) -> set[tuple[str, str,
     """Return the (source region, target region, port) triples that the intent allows between two roles."""
     intent, names = intent_of(plan), [region.name for region in plan.regions]
     return {(a, b, port) for a in names for b in names for port in intent.ports((source, a), (target, b))}
+
+
+def _dependency_ports(plan: Plan, policies: Policies, role: str) -> set[tuple[str, str, int]]:
+    """Return the `_declared_ports` from the database to a role, for the regions in which the role has pods."""
+    selector = intent_of(plan).role(role)
+    regions = {pod.region for pod in policies.endpoints if pod.address and (selector.key, selector.value) in pod.labels}
+    return {(a, b, port) for a, b, port in _declared_ports(plan, DATABASE, role) if b in regions}
 
 
 def _describe_required(declared: Iterable[tuple[str, str, int]], source: str, target: str) -> dict[Hashable, str]:

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
-from ipaddress import IPv4Address
 
 from analysis.core.cache import cached_on_facts
+from analysis.core.cidr import IpAddress
 from analysis.core.plan import DATABASE, Plan
 from analysis.core.verdict import Finding
 from analysis.facts import Enforcement, Gap, Participant, PeerKind, Policies, WitnessProbe
 from analysis.facts.findings import gap_findings
 from analysis.policy.judges.coverage import planned_pod
+from analysis.policy.judges.flows import observed_flows
 from analysis.policy.judges.intent import intent_of
 from analysis.policy.judges.labels import database_pods
+from analysis.policy.judges.observed import FlowResult
+from analysis.policy.judges.predicted import PolicyPredictor
 from analysis.policy.model import Direction, EndpointKind, Engine, World
-from analysis.policy.read import world_of
+from analysis.policy.read import CLUSTER_POLICY_GROUP, world_of
 from analysis.policy.remainder.flows import DEFAULT_ALLOW
 from analysis.policy.remainder.search import ExcessFlows, Remainder, compute_remainder
 
@@ -55,16 +58,44 @@ def remainder_findings(
             violations.append(_finding(excess, probe))
         elif not any(gap.region == excess.pod.cluster and gap.concerns("objects") for gap in unread):
             gaps.append(_finding(excess, probe))
+    if world.engine is Engine.KUBERNETES and not violations:
+        gaps += _unconfirmed_tiers(plan, policies, enforcement, direction)
     return violations, gaps
 
 
-def probe_addresses(participants: Iterable[Participant]) -> frozenset[IPv4Address]:
+def _unconfirmed_tiers(
+    plan: Plan, policies: Policies, enforcement: Enforcement, direction: Direction | None
+) -> Iterator[Finding]:
+    """Yield a gap for undeclared flows that are open if the CNI ignores policy.networking.k8s.io, as many do."""
+    objects = tuple(each for each in policies.objects if not each.api_version.startswith(CLUSTER_POLICY_GROUP))
+    if len(objects) == len(policies.objects):
+        return
+    without = replace(policies, objects=objects)
+    enforcing = set(_denying_clusters(plan, policies, without, enforcement))
+    for excess in evaluate_remainder(without, plan, probe_addresses(enforcement.participants))[1].excess:
+        if direction is (None if excess.internal else excess.direction) and excess.pod.cluster not in enforcing:
+            observed = "only the Admin or Baseline tier denies it, and no probe shows that the CNI enforces these tiers"
+            yield Finding(_finding(excess, None).subject, _EXPECTED, observed)
+
+
+def _denying_clusters(plan: Plan, policies: Policies, without: Policies, enforcement: Enforcement) -> Iterator[str]:
+    """Yield the clusters that blocked a probe which `policies` deny and `without` allows."""
+    complete, reduced = (PolicyPredictor(plan, each, enforcement.participants) for each in (policies, without))
+    for flow in observed_flows(enforcement):
+        if flow.direct and flow.result is FlowResult.BLOCKED and not flow.uncertainty:
+            decision = complete.decide(flow)
+            if decision and not decision.allowed and reduced.disagrees(flow):
+                yield flow.target.region if decision.egress.allowed else flow.source.region
+
+
+def probe_addresses(participants: Iterable[Participant]) -> frozenset[IpAddress]:
     """Return the addresses of test pods with a role, which a controller may have added to a network set."""
-    return frozenset(each.address for each in participants if each.kind is PeerKind.ROLE)
+    pods = (each for each in participants if each.kind is PeerKind.ROLE)
+    return frozenset(ip for each in pods for ip in (each.address, each.ipv6_address) if ip)
 
 
 @cached_on_facts
-def evaluate_remainder(policies: Policies, plan: Plan, transient: frozenset[IPv4Address]) -> tuple[World, Remainder]:
+def evaluate_remainder(policies: Policies, plan: Plan, transient: frozenset[IpAddress]) -> tuple[World, Remainder]:
     """Return the policy model and its remainder. A region without database pods is evaluated for a planned pod."""
     world = world_of(policies, plan)
     role = next((each for each in intent_of(plan).roles if each.name == DATABASE), None)
@@ -88,12 +119,13 @@ def evaluate_remainder(policies: Policies, plan: Plan, transient: frozenset[IPv4
 def _inputs_complete(plan: Plan, excess: ExcessFlows, unread: list[Gap], enforcement: Enforcement) -> bool:
     """Return whether the clusters of both ends of the witness were read completely."""
     witness = excess.witness
-    if enforcement.ipv6 and witness.address.version == 6:  # the IPv6 addresses of pods are not read
+    if enforcement.ipv6 and witness.address.version == 6 and not plan.dual_stack:  # the pod CIDRs are unknown
         return False
     regions = {
         excess.pod.cluster,
         *(each.name for each in plan.regions for cidr in each.pod_cidrs if witness.address in cidr),
     }
+    regions.update(each.name for each in plan.regions if each.ipv6_pod_cidr and witness.address in each.ipv6_pod_cidr)
     return not any(gap.region in (*regions, "") for gap in unread)
 
 

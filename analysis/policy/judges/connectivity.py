@@ -7,7 +7,8 @@ from collections.abc import Iterable
 from analysis.facts import Participant
 from analysis.policy.judges.observed import FlowResult, ObservedFlow
 
-_Location = tuple[str, str]
+_Location = tuple[str, int, str]
+"""(region, IP family, node)."""
 
 
 class WorkingPaths:
@@ -18,7 +19,7 @@ class WorkingPaths:
         for flow in flows:
             if flow.result is FlowResult.PASSED:
                 source, target = _locate(flow.source), _locate(flow.target)
-                self._open |= {(source, target), (source, (target[0], ""))}
+                self._open |= {(source, target), (source, (*target[:2], ""))}
 
     def is_open(self, flow: ObservedFlow) -> bool:
         """Return whether any probe succeeded between the flow's nodes.
@@ -29,4 +30,4 @@ class WorkingPaths:
 
 
 def _locate(participant: Participant) -> _Location:
-    return participant.region, participant.node
+    return participant.region, participant.family, participant.node

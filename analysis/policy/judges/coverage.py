@@ -15,10 +15,12 @@ from analysis.formation.members import database_of, planned_members
 from analysis.policy.decide import Evaluator
 from analysis.policy.judges.intent import intent_of
 from analysis.policy.model import (
+    TIERED_KINDS,
     Direction,
     DirectionDecision,
     Endpoint,
     EndpointKind,
+    Engine,
     Flow,
     Policy,
     PolicyKind,
@@ -26,7 +28,7 @@ from analysis.policy.model import (
     World,
 )
 from analysis.policy.read import world_of
-from analysis.policy.unmodelled import unmodelled_kinds
+from analysis.policy.unmodelled import subject_may_select, unmodelled_policies
 
 STAGED = frozenset({PolicyKind.STAGED_GLOBAL_NETWORK_POLICY})
 """Kinds that preview a policy without enforcing it."""
@@ -53,7 +55,7 @@ def judge_policy_coverage(plan: Plan, policies: Policies) -> Verdict:
             for direction in selected_directions(world, policy, planned_pod(plan, region.name))
         }
         missing = [direction for direction in Direction if direction not in covered]
-        unmodelled = [next(unmodelled_kinds(world, planned_pod(plan, region.name), each), "") for each in missing]
+        unmodelled = [next(unmodelled_policies(world, planned_pod(plan, region.name), each), None) for each in missing]
         if missing and all(unmodelled):
             gaps.append(Finding(f"cluster {region.name}", "policies of modelled kinds", f"{unmodelled[0]} may apply"))
         elif missing:
@@ -78,6 +80,11 @@ def judge_policy_coverage(plan: Plan, policies: Policies) -> Verdict:
 
 def selected_directions(world: World, policy: Policy, pod: Endpoint) -> frozenset[Direction]:
     """Return the directions in which a policy selects a pod, regardless of the enforcement mode."""
+    if policy.kind in TIERED_KINDS:  # these kinds have no default deny
+        spec = policy.specs[0]
+        selected = world.engine is not Engine.CILIUM and subject_may_select(spec, world, pod)
+        rules = ((each, rule) for each in Direction for rule in spec.get(each.value) or ())
+        return frozenset(direction for direction, rule in rules if selected and rule.get("action") == "Deny")
     options = replace(world.options_of(pod.cluster), enforcement_mode="default")
     world = replace(world, policies=(policy,), endpoints=(pod, _EXTERNAL_PEER), host_endpoints=())
     evaluator = Evaluator(replace(world, options=options, options_by_cluster={}))

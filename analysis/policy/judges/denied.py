@@ -46,7 +46,7 @@ def judge_undeclared_ports(plan: Plan, policies: Policies, enforcement: Enforcem
             *probe_gaps(enforcement),
             *_sweep_gaps(plan, enforcement),
             *scan_gaps,
-            *_ipv6_gaps(enforcement),
+            *_ipv6_gaps(plan, enforcement),
         ],
         violations=[*open_ports, *excess],
         what="probes of undeclared ports between database pods",
@@ -76,9 +76,13 @@ def judge_undeclared_ingress(plan: Plan, policies: Policies, enforcement: Enforc
         key=lambda flow: (flow.source.region, flow.target.region, flow.trial.port),
         required=required,
         violations=excess,
-        gaps=[*unknown, *probe_gaps(enforcement), *_bypass_gaps(enforcement), *_ipv6_gaps(enforcement)],
+        gaps=[*unknown, *probe_gaps(enforcement), *_bypass_gaps(enforcement), *_ipv6_gaps(plan, enforcement)],
         what="probes of undeclared ingress to database pods",
-        warnings=[*_node_port_warnings(enforcement), *_spoofing_warnings(enforcement)],
+        warnings=[
+            *_node_port_warnings(enforcement),
+            *_spoofing_warnings(enforcement),
+            *(["NodePorts and spoofing were not tested over IPv6"] if plan.dual_stack else []),
+        ],
     )
 
 
@@ -105,7 +109,7 @@ def judge_undeclared_egress(plan: Plan, policies: Policies, enforcement: Enforce
         key=lambda flow: (flow.source.region, flow.target.kind),
         required=required,
         violations=excess,
-        gaps=[*unknown, *probe_gaps(enforcement), *_ipv6_gaps(enforcement)],
+        gaps=[*unknown, *probe_gaps(enforcement), *_ipv6_gaps(plan, enforcement)],
         what="probes of undeclared egress from database pods",
     )
 
@@ -123,9 +127,10 @@ def _sctp_warnings(enforcement: Enforcement) -> Iterator[str]:
         yield f"SCTP to pods of {format_list(regions)} was not probed: no SCTP socket could be opened on their nodes"
 
 
-def _ipv6_gaps(enforcement: Enforcement) -> Iterator[Finding]:
-    for region in enforcement.ipv6 or ():
-        yield Finding(f"pods of {region}", "probes of every IP family", "their IPv6 addresses were not probed")
+def _ipv6_gaps(plan: Plan, enforcement: Enforcement) -> Iterator[Finding]:
+    for region in () if plan.dual_stack else enforcement.ipv6 or ():
+        observed = "their IPv6 addresses were not probed: set regions[].ipv6_pod_cidr"
+        yield Finding(f"pods of {region}", "probes of every IP family", observed)
 
 
 def _spoofing_warnings(enforcement: Enforcement) -> Iterator[str]:

@@ -9,7 +9,7 @@ from analysis.core.cache import cached_on_facts
 from analysis.core.formatting import format_list, pluralize
 from analysis.core.plan import Plan, PolicyPlan
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.facts import Enforcement, Policies, ProbeMode
+from analysis.facts import Enforcement, PeerKind, Policies, ProbeMode
 from analysis.facts.findings import OUTCOME_TEXT, gap_findings
 from analysis.policy.judges.connectivity import WorkingPaths
 from analysis.policy.judges.intent import is_intended
@@ -83,8 +83,8 @@ def judge_allowed(
             inconclusive.append(flow)
         else:
             (blocked if paths.is_open(flow) or predictor.denies(flow) else unreachable).append(flow)
-    covered = {key(flow) for flow in (*blocked, *passed)}
-    undecided = [flow for flow in inconclusive if key(flow) not in covered]
+    covered = {(key(flow), flow.target.family) for flow in (*blocked, *passed)}
+    undecided = [flow for flow in inconclusive if (key(flow), flow.target.family) not in covered]
     return conclude(
         expected=expected,
         examined=len(blocked) + len(passed),
@@ -95,7 +95,7 @@ def judge_allowed(
             *unrepresentative,
             *(_unreachable_finding(group) for group in group_by_peers(unreachable).values()),
             *(inconclusive_finding(group) for group in group_by_peers(undecided).values()),
-            *unprobed_findings(required, {key(flow) for flow in flows}),
+            *_coverage_gaps(predictor.plan, flows, key, required),
         ],
     )
 
@@ -131,7 +131,7 @@ def judge_denied(
             *gaps,
             *unrepresentative,
             *(inconclusive_finding(group) for group in group_by_peers(inconclusive).values()),
-            *unprobed_findings(required, {key(flow) for flow in flows}),
+            *_coverage_gaps(predictor.plan, flows, key, required),
         ],
         warnings=tuple(warnings),
     )
@@ -177,7 +177,7 @@ def format_flows(group: Iterable[ObservedFlow]) -> str:
 def not_denied_finding(group: list[ObservedFlow], predictor: PolicyPredictor) -> Finding:
     """Return the violation for undeclared flows that passed between one pair of peers."""
     example = next((flow for flow in group if predictor.disagrees(flow)), group[0])
-    observed = f"passed from {example.source.name} to {example.target.name} ({example.target.address})"
+    observed = f"passed from {example.source.name} to {example.target.name} ({example.target.ip})"
     prediction = predictor.explain(example)
     # A waiver for what a rule allows between two peers must not also cover a failure of enforcement.
     return Finding(
@@ -204,6 +204,18 @@ def inconclusive_finding(group: list[ObservedFlow]) -> Finding:
 def unprobed_findings(required: Mapping[Hashable, str], probed: set[Hashable]) -> list[Finding]:
     """Return a gap for each required case that was not probed."""
     return [Finding(name, "to be probed", "not probed") for key, name in required.items() if key not in probed]
+
+
+def _coverage_gaps(
+    plan: Plan, flows: Sequence[ObservedFlow], key: CaseKey, required: Mapping[Hashable, str]
+) -> list[Finding]:
+    """Return gaps for the required cases without a probe. With dual stack, those between pods need one per family."""
+    gaps = unprobed_findings(required, {key(flow) for flow in flows if flow.target.family == 4})
+    if plan.dual_stack:
+        to_pods = {key(flow) for flow in flows if flow.target.kind in (PeerKind.ROLE, PeerKind.NO_ROLE)}
+        cases = {case: f"{name} (IPv6)" for case, name in required.items() if case in to_pods}
+        gaps += unprobed_findings(cases, {key(flow) for flow in flows if flow.target.family == 6})
+    return gaps
 
 
 def probe_gaps(enforcement: Enforcement, *parts: str) -> list[Finding]:

@@ -107,7 +107,11 @@ def role_of(participant: Participant) -> str:
 
 
 def describe_participant(participant: Participant) -> str:
-    """Describe a participant for a finding: "database pods of us-east-1"."""
+    """Describe a participant for a finding: "database pods of us-east-1", "database pods of us-east-1 (IPv6)"."""
+    return _describe_kind(participant) + (" (IPv6)" if participant.family == 6 else "")
+
+
+def _describe_kind(participant: Participant) -> str:
     region = participant.region
     match participant.kind:
         case PeerKind.ROLE:

@@ -30,6 +30,7 @@ _KINDS = {
 }
 """All other participants are pods."""
 
+_ICMPV6_ECHO = 128
 _API_SERVER_PORTS = (443, 6443)
 """Usual target ports of the `kubernetes` Service. Policy is evaluated after DNAT."""
 
@@ -67,7 +68,7 @@ class PolicyPredictor:
         *,
         probes_listed: bool = True,
     ) -> None:
-        self._plan = plan
+        self.plan = plan
         self._policies = policies
         self._participants = participants
         self._substitutes = substitutes or {}
@@ -76,7 +77,7 @@ class PolicyPredictor:
 
     @cached_property
     def _observed(self) -> World:
-        return world_of(self._policies, self._plan)
+        return world_of(self._policies, self.plan)
 
     @cached_property
     def _test_endpoints(self) -> dict[IPv4Address, Endpoint]:
@@ -91,7 +92,7 @@ class PolicyPredictor:
     def _world(self) -> World:
         world = self._observed
         if self._probes_listed:
-            world = with_probes_listed(world, intent_of(self._plan), self._participants)
+            world = with_probes_listed(world, intent_of(self.plan), self._participants)
         return replace(world, endpoints=(*world.endpoints, *self._test_endpoints.values()))
 
     @cached_property
@@ -142,7 +143,7 @@ class PolicyPredictor:
 
     @cached_property
     def _as_read(self) -> PolicyPredictor:
-        return PolicyPredictor(self._plan, self._policies, self._participants, probes_listed=False)
+        return PolicyPredictor(self.plan, self._policies, self._participants, probes_listed=False)
 
     def _unlisted(self, flow: ObservedFlow) -> bool:
         """Return whether only a network set that lacks a test pod explains the result."""
@@ -171,8 +172,13 @@ class PolicyPredictor:
 
     def _decide(self, flow: ObservedFlow) -> Decision | None:
         source, protocol = self._endpoint(flow.source), Protocol(flow.trial.protocol)
+        family, icmp_type = flow.target.family, Flow.icmp_type
+        if family == 6 and not (source.ipv6_address and self._endpoint(flow.target).ipv6_address):
+            return None
+        if family == 6 and protocol is Protocol.ICMP:
+            protocol, icmp_type = Protocol.ICMPV6, _ICMPV6_ECHO
         decisions = [
-            self._evaluator.decide(Flow(source, target, protocol, port))
+            self._evaluator.decide(Flow(source, target, protocol, port, icmp_type=icmp_type, family=family))
             for target, port in self._backends(flow.target, flow.trial.port)
         ]
         agreed = len({each.allowed for each in decisions}) == 1 and not any(each.unresolved for each in decisions)
@@ -219,7 +225,7 @@ class PolicyPredictor:
         decision, real = self.decide(flow), self._for_real_pods._predict(flow) if test_pods else None
         if decision is None or real is None or decision.allowed is real.allowed:
             return ""
-        namespace = database_of(self._plan).namespace(test_pods[0].region)
+        namespace = database_of(self.plan).namespace(test_pods[0].region)
         verbs = ("denies", "allows")
         return (
             f"policy {verbs[decision.allowed]} it for test pods in namespace {test_pods[0].namespace} but "
@@ -230,12 +236,12 @@ class PolicyPredictor:
     @cached_property
     def _for_real_pods(self) -> PolicyPredictor:
         """A predictor that gives database test pods the namespace, account, labels, ports and address of real ones."""
-        pods = database_pods(self._plan, self._policies)
+        pods = database_pods(self.plan, self._policies)
         real = {pod.region: self._by_address[pod.address] for pod in pods if pod.address is not None}
-        return PolicyPredictor(self._plan, self._policies, self._participants, real)
+        return PolicyPredictor(self.plan, self._policies, self._participants, real)
 
     def _build_endpoint(self, participant: Participant) -> Endpoint:
-        endpoint = endpoint_of(self._plan, participant)
+        endpoint = endpoint_of(self.plan, participant)
         real = self._substitutes.get(participant.region)
         if real is None or (participant.kind, participant.role) != (PeerKind.ROLE, DATABASE):
             return endpoint
@@ -257,6 +263,7 @@ def endpoint_of(plan: Plan, participant: Participant) -> Endpoint:
         participant.node,
         "default" if kind is EndpointKind.POD else "",
         intent.labels(role, participant.region) if role and intent else {},
+        ipv6_address=participant.ipv6_address,
     )
 
 

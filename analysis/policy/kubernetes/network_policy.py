@@ -7,6 +7,7 @@ match pods in the local cluster only; remote pods match by ipBlock.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from analysis.policy.additive import (
@@ -18,10 +19,10 @@ from analysis.policy.additive import (
     RulePeers,
     SpecIndex,
     parse_port,
-    parse_rule_cidr,
     parse_specs,
 )
 from analysis.policy.identity import CLUSTER, NAMESPACE, Identities, build_pod_selector, same_node
+from analysis.policy.kubernetes.admin_network_policy import ADMIN, BASELINE
 from analysis.policy.kubernetes.cluster_network_policy import ClusterPolicies
 from analysis.policy.model import (
     Direction,
@@ -34,6 +35,7 @@ from analysis.policy.model import (
     World,
 )
 from analysis.policy.selectors.label_selector import Selector, equals, parse_label_selector
+from analysis.policy.sets.cidrs import parse_cidr
 
 _PEER_FIELDS = {Direction.INGRESS: "from", Direction.EGRESS: "to"}
 
@@ -50,6 +52,7 @@ class KubernetesEngine:
         self.index = SpecIndex(specs, identities)
         self._matcher = RuleMatcher(identities, cidrs_match_pods=True, cidrs_match_nodes=True)
         self.cluster_policies = ClusterPolicies(world, identities, self._matcher)
+        self.invalid_policies += self.cluster_policies.invalid_policies
 
     def decide_direction(self, flow: Flow, direction: Direction) -> DirectionDecision:
         """Evaluate egress at the source or ingress at the target."""
@@ -60,13 +63,17 @@ class KubernetesEngine:
             return DirectionDecision(True, "itself")
         if direction is Direction.INGRESS and peer.kind is not EndpointKind.POD and same_node(pod, peer):
             return DirectionDecision(True, "node-to-local-pod")
-        if (admin := self.cluster_policies.admin(flow, direction)) is not None:
+        decision, unresolved = self._evaluate_tiers(flow, direction), self.cluster_policies.unresolved(flow, direction)
+        return replace(decision, unresolved=unresolved) if unresolved else decision
+
+    def _evaluate_tiers(self, flow: Flow, direction: Direction) -> DirectionDecision:
+        if (admin := self.cluster_policies.decide(ADMIN, flow, direction)) is not None:
             return admin
-        rules = self.index.effective_rules(pod, direction)
+        rules = self.index.effective_rules(flow.subject(direction), direction)
         if rules.isolated:
             rule = self._matcher.first_match(rules.allow_rules, flow, direction)
             return DirectionDecision(True, rule.path) if rule else DirectionDecision(False, "isolated")
-        return self.cluster_policies.baseline(flow, direction) or DirectionDecision(True, "non-isolated")
+        return self.cluster_policies.decide(BASELINE, flow, direction) or DirectionDecision(True, "non-isolated")
 
 
 def parse_network_policy(policy: Policy, cluster: str, *, local_peers: bool = True, meshed: bool = False) -> ParsedSpec:
@@ -80,7 +87,7 @@ def parse_network_policy(policy: Policy, cluster: str, *, local_peers: bool = Tr
     """
     spec = policy.specs[0]
     types = spec.get("policyTypes") or ["Ingress", *(["Egress"] if spec.get("egress") else [])]
-    directions = frozenset(direction for direction in Direction if direction.value.capitalize() in types)
+    directions = [direction for direction in Direction if direction.value.capitalize() in types]
     local = equals(CLUSTER, cluster)
     scope = (local,) if local_peers else ()
     return ParsedSpec(
@@ -98,7 +105,7 @@ def parse_network_policy(policy: Policy, cluster: str, *, local_peers: bool = Tr
             for direction in directions
             for index, rule in enumerate(spec.get(direction.value) or ())
         ),
-        isolates=directions,
+        isolates=frozenset(directions),
     )
 
 
@@ -121,9 +128,7 @@ def _peers(
         has_cluster = any(each.key == CLUSTER for each in parse_label_selector(item.get("podSelector")))
         scope = () if meshed and has_cluster else local
         if (block := item.get("ipBlock")) is not None:
-            blocks.append(
-                IpBlock(parse_rule_cidr(block["cidr"]), tuple(map(parse_rule_cidr, block.get("except") or ())))
-            )
+            blocks.append(IpBlock(parse_cidr(block["cidr"]), tuple(map(parse_cidr, block.get("except") or ()))))
         elif item.get("namespaceSelector") is not None:
             selectors.append((*scope, *build_pod_selector(item["namespaceSelector"], item.get("podSelector"))))
         elif item.get("podSelector") is not None:

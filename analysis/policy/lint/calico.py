@@ -7,7 +7,7 @@ from ipaddress import ip_network
 from typing import Any
 
 from analysis.policy.field_path import FieldIssue, FieldPath
-from analysis.policy.lint.problem import (
+from analysis.policy.lint.validators import (
     LABEL_SYNTAX,
     check_cidr,
     check_enum,

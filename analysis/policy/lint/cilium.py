@@ -7,7 +7,7 @@ from typing import Any
 
 from analysis.policy.field_path import FieldIssue, FieldPath
 from analysis.policy.identity import ENTITIES, NAMESPACE
-from analysis.policy.lint.problem import check_cidr, check_enum, check_ip_block, check_label_selector, check_port
+from analysis.policy.lint.validators import check_cidr, check_enum, check_ip_block, check_label_selector, check_port
 
 _PROTOCOLS = ("TCP", "UDP", "SCTP", "ICMP", "ICMPV6", "VRRP", "IGMP", "GRE", "IPIP", "IPV6", "ESP", "AH", "ANY")
 _MAX_PORTS = 40
@@ -23,6 +23,15 @@ def check_policy(document: Mapping[str, Any], *, clusterwide: bool) -> Iterator[
         yield FieldIssue((), "the policy has neither spec nor specs")
     for path, spec in specs:
         yield from _check_spec(path, spec or {}, clusterwide)
+        if not clusterwide and (namespace := (document.get("metadata") or {}).get("namespace")):
+            yield from _check_own_namespace((*path, "endpointSelector"), spec.get("endpointSelector") or {}, namespace)
+
+
+def _check_own_namespace(path: FieldPath, selector: Mapping[str, Any], namespace: str) -> Iterator[FieldIssue]:
+    for key, value in (selector.get("matchLabels") or {}).items():
+        if str(key).rpartition(":")[2] == NAMESPACE and value != namespace:
+            message = f"the policy selects pods in its own namespace {namespace}, not in {value}"
+            yield FieldIssue(path, message, f"move the policy to {value}", "selects-other-namespace")
 
 
 def check_cidr_group(spec: Mapping[str, Any]) -> Iterator[FieldIssue]:

@@ -7,11 +7,13 @@ from dataclasses import dataclass
 
 from analysis.policy.additive import AdditiveRule, ParsedSpec, PortMatch, RulePeers
 from analysis.policy.calico import rules as calico_rules
-from analysis.policy.calico.cluster_view import DEFAULT_TIER_ORDER, get_tier_settings
+from analysis.policy.calico.cluster_view import DEFAULT_TIER_ORDER, TIER_ORDERS, get_tier_settings
+from analysis.policy.calico.effects import DNS_PORT
 from analysis.policy.cilium.rules import parse_cilium_specs
 from analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED
 from analysis.policy.kubernetes import network_policy
-from analysis.policy.model import Direction, Policy, PolicyKind, Protocol, World
+from analysis.policy.kubernetes.cluster_network_policy import parse_cluster_policy
+from analysis.policy.model import TIERED_KINDS, Direction, Engine, Policy, PolicyKind, Protocol, World
 from analysis.policy.selectors.endpoint_labels import NAME, NAMESPACE_PREFIX, ORCHESTRATOR
 from analysis.policy.selectors.endpoint_labels import NAMESPACE as CALICO_NAMESPACE
 from analysis.policy.selectors.label_index import bit_positions
@@ -22,7 +24,6 @@ from analysis.policy.selectors.satisfiable import satisfiable
 from analysis.policy.selectors.terms import Selector as CalicoSelector
 from analysis.policy.selectors.terms import conjoin
 
-DNS_PORT = 53
 _DNS_POD = {"k8s-app": "kube-dns"}
 _DNS_NAMESPACE = "kube-system"
 _CALICO_DNS = {
@@ -71,6 +72,7 @@ class _PolicySummary:
     Attributes:
         isolates: directions in default deny.
         partial_deny: directions whose deny rules match only some traffic.
+        final_deny: directions with a Calico rule that denies all remaining traffic.
     """
 
     policy: Policy
@@ -79,6 +81,7 @@ class _PolicySummary:
     allow_rules: tuple[_AllowRule, ...]
     partial_deny: frozenset[Direction] = frozenset()
     tier_order: float = DEFAULT_TIER_ORDER
+    final_deny: frozenset[Direction] = frozenset()
 
     def may_overlap(self, other: _PolicySummary) -> bool:
         """Return whether both may select the same pod. Selectors of different engines are assumed to overlap."""
@@ -89,6 +92,11 @@ class _PolicySummary:
         if isinstance(self.subject, tuple) and isinstance(other.subject, tuple):
             return not find_conflict((*self.subject, *other.subject))
         return True
+
+    def closes_egress(self, other: _PolicySummary) -> bool:
+        """Return whether this policy may deny the egress that a policy of the same tier does not allow."""
+        closed = Direction.EGRESS in self.isolates | self.final_deny
+        return closed and self.tier_order == other.tier_order and self.may_overlap(other)
 
     def allows(self, direction: Direction, *, dns: bool = False, up_to_tier: float | None = None) -> bool:
         """Return whether an effective rule allows any traffic or, with `dns`, DNS traffic.
@@ -129,6 +137,7 @@ def find_unintended_effects(world: World, dead: Collection[tuple[str, str]]) -> 
             other.allows(Direction.EGRESS, dns=True, up_to_tier=summary.tier_order) and other.may_overlap(summary)
             for other in candidates
         )
+        dns_blocked = dns_blocked and any(other.closes_egress(summary) for other in candidates)
         if denied or dns_blocked:
             deny_only = not any(each.direction in denied for each in summary.allow_rules)
             dns_rule_missing = not any(each.dns for each in summary.allow_rules if each.direction is Direction.EGRESS)
@@ -141,6 +150,8 @@ def _summarize(policy: Policy, world: World, dead: Collection[tuple[str, str]]) 
         yield from _summarize_calico(policy, world, dead)
     elif policy.kind is PolicyKind.KUBERNETES_NETWORK_POLICY:
         yield _summarize_spec(network_policy.parse_network_policy(policy, name), name, dead)
+    elif policy.kind in TIERED_KINDS and world.engine is not Engine.CILIUM:
+        yield _summarize_spec(parse_cluster_policy(policy, name), name, dead)
     elif policy.kind in _CILIUM_KINDS:
         yield from (
             _summarize_spec(spec, name, dead) for spec in parse_cilium_specs(policy, name, world) if _selects_pods(spec)
@@ -184,6 +195,7 @@ def _summarize_calico(policy: Policy, world: World, dead: Collection[tuple[str, 
             allow_rules,
             partial_deny,
             tier_order,
+            frozenset(direction for direction, rules in deny_rules.items() if rules) - partial_deny,
         )
 
 
@@ -199,11 +211,12 @@ def _summarize_spec(spec: ParsedSpec, cluster_name: str, dead: Collection[tuple[
     allow_rules = tuple(
         _AllowRule(rule.direction, (cluster, rule.path) not in dead, _matches_dns(rule.ports, rule.peers, cluster_name))
         for rule in spec.rules
-        if not rule.deny and not rule.empty_reason
+        if not (rule.deny or rule.passes or rule.empty_reason)
     )
     denying = {rule.direction for rule in spec.rules if rule.deny}
     deny_all = {rule.direction for rule in spec.rules if rule.empty_reason or (rule.deny and _matches_all(rule))}
-    return _PolicySummary(spec.policy, spec.subject, spec.isolates, allow_rules, frozenset(denying - deny_all))
+    order = TIER_ORDERS.get(spec.tier, DEFAULT_TIER_ORDER)
+    return _PolicySummary(spec.policy, spec.subject, spec.isolates, allow_rules, frozenset(denying - deny_all), order)
 
 
 def _matches_all(rule: AdditiveRule) -> bool:

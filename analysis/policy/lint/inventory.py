@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
-from ipaddress import IPv4Address, ip_address
+from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Any
 
 import yaml
@@ -35,7 +35,10 @@ def read_inventory(text: str) -> PodInventory:
         InventoryError: the text is malformed or has no active pod with an IPv4 address.
     """
     objects = list(_objects(_parse_documents(text)))
-    pods = tuple(endpoint for each in objects if each.get("kind") == "Pod" for endpoint in _endpoint(each))
+    try:
+        pods = tuple(endpoint for each in objects if each.get("kind") == "Pod" for endpoint in _endpoint(each))
+    except (ValueError, KeyError, TypeError, AttributeError) as error:
+        raise InventoryError(f"a pod has a malformed address or port: {error}") from error
     if not pods:
         raise InventoryError("no pods found; use `kubectl get pods,namespaces,serviceaccounts -A -o json`")
     return PodInventory(
@@ -71,12 +74,13 @@ def _endpoint(pod: Mapping[str, Any]) -> Iterator[Endpoint]:
     spec, status = pod.get("spec") or {}, pod.get("status") or {}
     if status.get("phase") in _TERMINAL_PHASES or not status.get("podIP"):
         return
-    address = ip_address(status["podIP"])
-    if isinstance(address, IPv4Address):
+    addresses = [ip_address(status["podIP"]), *(ip_address(each["ip"]) for each in status.get("podIPs") or ())]
+    if address := next((each for each in addresses if isinstance(each, IPv4Address)), None):
         yield Endpoint(
             name=_name(pod),
             kind=EndpointKind.HOST_POD if spec.get("hostNetwork") else EndpointKind.POD,
             address=address,
+            ipv6_address=next((each for each in addresses if isinstance(each, IPv6Address)), None),
             namespace=str(pod["metadata"].get("namespace") or "default"),
             node=str(spec.get("nodeName") or ""),
             service_account=str(spec.get("serviceAccountName") or ""),

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
 from analysis.policy.field_path import FieldIssue, FieldPath
-from analysis.policy.lint.problem import (
+from analysis.policy.lint.validators import (
     check_enum,
     check_ip_block,
     check_label_selector,
@@ -15,6 +16,7 @@ from analysis.policy.lint.problem import (
 )
 
 _PROTOCOLS = ("TCP", "UDP", "SCTP")
+_PORT_NAME = re.compile(r"(?=.{1,15}$)(?=.*[a-z])[a-z0-9]+(-[a-z0-9]+)*")  # RFC 6335, 5.1
 _PEERS = {"ingress": "from", "egress": "to"}
 
 
@@ -46,7 +48,10 @@ def _check_peer(path: FieldPath, peer: Mapping[str, Any]) -> Iterator[FieldIssue
 def _check_port(path: FieldPath, port: Mapping[str, Any]) -> Iterator[FieldIssue]:
     if port.get("protocol") is not None:
         yield from check_enum((*path, "protocol"), port["protocol"], _PROTOCOLS)
-    if port.get("port") is not None:
+    if isinstance(name := port.get("port"), str) and not _PORT_NAME.fullmatch(name):
+        message = f"invalid port name {name!r}: expected up to 15 characters from a-z 0-9 -, with at least one letter"
+        yield FieldIssue((*path, "port"), message, "remove the quotes" if name.isdecimal() else "")
+    elif port.get("port") is not None:
         yield from check_port((*path, "port"), port["port"])
     if (end := port.get("endPort")) is not None:
         if not str(port.get("port", "")).isdecimal():

@@ -82,7 +82,7 @@ def as_json(result: LintResult) -> str:
                     "file": finding.file,
                     "line": finding.line,
                     "object": finding.object,
-                    "place": finding.location,
+                    "location": finding.location,
                     "message": finding.message,
                     "detail": finding.detail,
                     "remedy": finding.remedy,

@@ -13,14 +13,15 @@ from analysis.core.formatting import format_list
 from analysis.policy.decide import dead_rules
 from analysis.policy.field_path import FieldIssue, FieldPath, format_field_path
 from analysis.policy.identity import CLUSTER
-from analysis.policy.lint import calico, cilium, kubernetes
+from analysis.policy.lint import calico, cilium, cluster_network_policy, kubernetes
 from analysis.policy.lint.cluster_names import expand_cluster_names
 from analysis.policy.lint.effects import UnintendedEffect, find_unintended_effects
 from analysis.policy.lint.findings import LintFinding, LintLevel, create_finding
 from analysis.policy.lint.hints import suggest_selector
 from analysis.policy.lint.inventory import PodInventory
 from analysis.policy.lint.manifests import PolicyManifest
-from analysis.policy.model import DeadRule, Direction, Engine, Policy, PolicyKind, World
+from analysis.policy.lint.validators import is_dns_subdomain
+from analysis.policy.model import TIERED_KINDS, DeadRule, Direction, Engine, Policy, PolicyKind, World
 from analysis.policy.read import CALICO_GROUPS, CILIUM_GROUP, ENFORCED, ApiObject, world_from
 from analysis.policy.schema import KINDS, validate_fields
 
@@ -82,13 +83,18 @@ def lint(parsed: Iterable[PolicyManifest | LintFinding], inventory: PodInventory
         known = _version(each) in KINDS
         objects += known
         skipped += not known
-        if known and not any(item.check in ("invalid", "not-yaml") for item in object_findings):
+        if known and not any(_prevents_analysis(each, item.check) for item in object_findings):
             valid.append(each)
     findings += dict.fromkeys(_check_rules(valid, inventory or PodInventory()))
     order = {level: number for number, level in enumerate(LintLevel)}
     return LintResult(
         tuple(sorted(findings, key=lambda each: (each.file, each.line, order[each.level]))), objects, skipped
     )
+
+
+def _prevents_analysis(manifest: PolicyManifest, check: str) -> bool:
+    """Later checks rely on valid types. The tiered kinds consist of one-of fields, so they need known names too."""
+    return check == "invalid" or (check == "unknown-field" and manifest.object.policy_kind in TIERED_KINDS)
 
 
 def _version(manifest: PolicyManifest) -> tuple[str, str]:
@@ -105,7 +111,7 @@ def _check_object(manifest: PolicyManifest) -> Iterator[LintFinding]:
             yield from (_to_finding(manifest, each) for each in _check_api_version(version, kind))
         return
     issues = list(validate_fields(manifest.document))
-    if all(each.check != "invalid" for each in issues):  # the checks below rely on valid field types
+    if not any(_prevents_analysis(manifest, each.check) for each in issues):
         issues += _check_spec(manifest.document, manifest.object)
     yield from (_to_finding(manifest, each) for each in issues)
 
@@ -129,7 +135,12 @@ def _check_api_version(version: str, kind: str) -> Iterator[FieldIssue]:
 def _check_spec(document: Mapping[str, Any], api_object: ApiObject) -> Iterator[FieldIssue]:
     if not api_object.name and not api_object.metadata.get("generateName"):
         yield FieldIssue(("metadata",), "the object has no name")
-    if api_object.kind == "CiliumCIDRGroup":
+    elif api_object.name and api_object.kind.endswith("Policy") and not is_dns_subdomain(api_object.name):
+        message = f"invalid name {api_object.name!r}: expected a DNS subdomain of up to 253 characters from a-z 0-9 - ."
+        yield FieldIssue(("metadata", "name"), message)
+    if api_object.policy_kind in TIERED_KINDS:
+        yield from cluster_network_policy.check_policy(api_object.spec, api_object.kind, api_object.name)
+    elif api_object.kind == "CiliumCIDRGroup":
         yield from cilium.check_cidr_group(api_object.spec)
     elif api_object.group == CILIUM_GROUP:
         yield from cilium.check_policy(document, clusterwide="Clusterwide" in api_object.kind)
@@ -158,6 +169,8 @@ def _check_rules(manifests: list[PolicyManifest], inventory: PodInventory) -> It
             policy = _find_policy(key, policies)
             if each.reason not in _REPORTED_PER_OBJECT and key not in other_cluster_specs:
                 yield _dead_rule_finding(each, policy, by_source[policy.source], titles)
+        for policy, issue in cluster_network_policy.check_enforcement(world):
+            yield _to_finding(by_source[policy.source], issue)
         invalid = {key for key, each in static.items() if each.reason == "invalid"}
         valid = tuple(each for each in world.policies if (each.cluster, each.path) not in invalid)
         for effect in find_unintended_effects(replace(world, policies=valid), static):

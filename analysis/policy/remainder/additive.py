@@ -9,6 +9,7 @@ from analysis.policy import identity
 from analysis.policy.additive import AdditiveRule, PortMatch, RulePeers
 from analysis.policy.calico.rules import CalicoAction
 from analysis.policy.cilium.evaluation import CiliumEngine
+from analysis.policy.kubernetes.admin_network_policy import ADMIN, BASELINE
 from analysis.policy.kubernetes.network_policy import KubernetesEngine
 from analysis.policy.model import Direction, Endpoint, Protocol, World
 from analysis.policy.remainder import flows
@@ -29,7 +30,6 @@ from analysis.policy.selectors.terms import Equal, Has, In, Selector
 from analysis.policy.sets.cidrs import dual_stack_set
 from analysis.policy.sets.intervals import IntervalSet
 
-_ACTIONS = {"Accept": CalicoAction.ALLOW, "Pass": CalicoAction.PASS}
 _ATTRIBUTES = {
     identity.NAMESPACE: flows.NAMESPACE,
     identity.CLUSTER: flows.CLUSTER,
@@ -52,15 +52,12 @@ def kubernetes_chains(
     translator = _Translator(world, pod, ALL_FLOWS)
 
     def tier(name: str) -> RuleChain:
-        rules = engine.cluster_policies.rules(name, pod, direction)
-        return RuleChain(
-            tuple(translator.rule(rule, _ACTIONS.get(action, CalicoAction.DENY)) for action, rule in rules), False
-        )
+        return RuleChain(tuple(map(translator.rule, engine.cluster_policies.rules(name, pod, direction))), drops=False)
 
     applied = engine.index.effective_rules(pod, direction)
-    yield tier("Admin")
-    yield RuleChain(tuple(translator.rule(rule, CalicoAction.ALLOW) for rule in applied.allow_rules), applied.isolated)
-    yield tier("Baseline")
+    yield tier(ADMIN)
+    yield RuleChain(tuple(map(translator.rule, applied.allow_rules)), applied.isolated)
+    yield tier(BASELINE)
 
 
 def cilium_chains(world: World, engine: CiliumEngine, pod: Endpoint, direction: Direction) -> Iterator[RuleChain]:
@@ -70,9 +67,9 @@ def cilium_chains(world: World, engine: CiliumEngine, pod: Endpoint, direction: 
         return
     by_cidr = any_of(_WORLD, _NODES) if "nodes" in options.cidr_match_mode.split(",") else _WORLD
     translator, applied = _Translator(world, pod, by_cidr), engine.index.effective_rules(pod, direction)
-    yield RuleChain(tuple(translator.rule(rule, CalicoAction.DENY) for rule in applied.deny_rules), drops=False)
+    yield RuleChain(tuple(map(translator.rule, applied.deny_rules)), drops=False)
     isolated = applied.isolated or options.enforcement_mode == "always"
-    yield RuleChain(tuple(translator.rule(rule, CalicoAction.ALLOW) for rule in applied.allow_rules), isolated)
+    yield RuleChain(tuple(map(translator.rule, applied.allow_rules)), isolated)
 
 
 @dataclass(frozen=True)
@@ -83,7 +80,8 @@ class _Translator:
     pod: Endpoint
     by_cidr: Selector
 
-    def rule(self, rule: AdditiveRule, action: CalicoAction) -> RuleMatch:
+    def rule(self, rule: AdditiveRule) -> RuleMatch:
+        action = CalicoAction.DENY if rule.deny else CalicoAction.PASS if rule.passes else CalicoAction.ALLOW
         peers = ALL_FLOWS if rule.peers is None else any_of(*self._peers(rule.peers, action))
         ports = ALL_FLOWS if rule.ports is None else any_of(*(self._ports(each, rule.direction) for each in rule.ports))
         return RuleMatch(rule.path, action, all_of(peers, ports))
@@ -94,8 +92,8 @@ class _Translator:
         addresses = IntervalSet.of(interval for each in blocks for interval in each.intervals)
         yield all_of(self.by_cidr, within(flows.ADDRESS, addresses))
         for field in filter(None, peers.unresolved.split(", ")):
-            kind = _NODES if field.endswith("Nodes") else _WORLD
-            if action is CalicoAction.ALLOW and field.endswith(("FQDNs", "Nodes", "Groups")):
+            kind = _NODES if field.lower().endswith("nodes") else _WORLD
+            if action is CalicoAction.ALLOW and field.endswith(("FQDNs", "Nodes", "Groups", "nodes", "domainNames")):
                 # These never resolve to pods, and the intent lists only pods.
                 yield all_of(kind, In(flows.NAME, frozenset(peers.domains or [f"selected by {field}"])))
             else:

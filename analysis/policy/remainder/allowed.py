@@ -8,11 +8,12 @@ from analysis.policy.calico.evaluation import CalicoEngine
 from analysis.policy.cilium.evaluation import CiliumEngine
 from analysis.policy.decide import Evaluator
 from analysis.policy.field_path import format_field_path
-from analysis.policy.model import Direction, Endpoint, EndpointKind, PolicyKind
+from analysis.policy.kubernetes.network_policy import KubernetesEngine
+from analysis.policy.model import TIERED_KINDS, Direction, Endpoint, EndpointKind, PolicyKind
 from analysis.policy.remainder.additive import cilium_chains, kubernetes_chains
 from analysis.policy.remainder.calico import calico_chains
 from analysis.policy.remainder.flows import RuleChain
-from analysis.policy.unmodelled import subject_may_select, unmodelled_fields, unmodelled_kinds
+from analysis.policy.unmodelled import subject_may_select, unmodelled_fields, unmodelled_policies
 
 
 def build_chains(evaluator: Evaluator, pod: Endpoint, direction: Direction) -> tuple[RuleChain, ...]:
@@ -32,7 +33,9 @@ def describe_unmodelled(
 ) -> Iterator[str]:
     """Describe each kind, field or value that `chains` omit and that may affect the pod."""
     world, engine = evaluator.world, evaluator.engine
-    yield from (f"{each} is of a kind that is not modelled" for each in unmodelled_kinds(world, pod, direction))
+    yield from (f"{each} {each.reason}" for each in unmodelled_policies(world, pod, direction))
+    if isinstance(engine, KubernetesEngine):
+        yield from engine.cluster_policies.describe_ties(pod, direction)
     refused = engine.view(pod.cluster).invalid_policies if isinstance(engine, CalicoEngine) else engine.invalid_policies
     rules = [match.rule for chain in chains for match in chain.matches]
     for policy in world.policies:
@@ -41,7 +44,7 @@ def describe_unmodelled(
             continue
         yield from (f"{policy.path} cannot be evaluated: {reason}" for each, reason in refused if each is policy)
         applies = any(rule.startswith(f"{policy.path}/") for rule in rules)
-        if policy.kind is PolicyKind.CLUSTER_NETWORK_POLICY:  # its rules vanish if all their peers are unknown
+        if policy.kind in TIERED_KINDS:  # its rules vanish if all their peers are unknown
             applies = subject_may_select(policy.specs[0], world, pod)
         for path in unmodelled_fields(policy):
             # A field outside the rules may change which pods the policy selects.

@@ -28,7 +28,7 @@ from analysis.policy.remainder.flows import (
 from analysis.policy.selectors import endpoint_labels as labels
 from analysis.policy.selectors.label_index import bit_positions
 from analysis.policy.selectors.terms import Equal, Has, In, LabelTest, Selector
-from analysis.policy.sets.cidrs import dual_stack_set
+from analysis.policy.sets.cidrs import address_number, dual_stack_set
 from analysis.policy.sets.ports import PortSet
 
 _ATTRIBUTES = {
@@ -77,16 +77,15 @@ class _Translator:
         )
 
     def _selected_pod(self, side: EntityRule, port: str) -> Iterator[Selector]:
-        """Yield the conditions on the selected pod. Only its IPv6 address is unknown."""
+        """Yield the conditions on the selected pod. Without an IPv6 address, it could get any."""
         members, select = self.view.resources_at(self.pod.address), self.view.index.select
         yield constant(side.selector.included is None or members & select(side.selector.included))
         yield constant(side.selector.excluded is None or not members & select(side.selector.excluded))
         yield constant(not side.domains)
         if (side.nets, side.nets_v6) != (EntityRule.nets, EntityRule.nets_v6):
-            yield any_of(
-                all_of(flows.IPV4, constant(int(self.pod.address) in side.nets)),
-                all_of(flows.IPV6, within(flows.OWN_IPV6, side.nets_v6)),
-            )
+            own = self.pod.ipv6_address
+            ipv6 = constant(address_number(own) in side.nets_v6) if own else within(flows.OWN_IPV6, side.nets_v6)
+            yield any_of(all_of(flows.IPV4, constant(int(self.pod.address) in side.nets)), all_of(flows.IPV6, ipv6))
         if side.service is not None:
             service = self.view.service(side.service)
             yield any_of(

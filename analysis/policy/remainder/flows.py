@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from ipaddress import IPv4Address
 
+from analysis.core.cidr import IpAddress
 from analysis.policy.additive import PORT_PROTOCOLS
 from analysis.policy.calico.rules import CalicoAction
 from analysis.policy.model import Endpoint, Protocol
 from analysis.policy.selectors.terms import All, And, Equal, Has, Not, Or, Selector, Within, conjoin
-from analysis.policy.sets.cidrs import ALL_IPV4, ALL_IPV6
+from analysis.policy.sets.cidrs import ALL_IPV4, ALL_IPV6, address_number
 from analysis.policy.sets.intervals import IntervalSet
 
 # Numeric attributes. ADDRESS is the peer's; ICMP messages are numbered type * 256 + code.
@@ -119,9 +119,10 @@ def within(key: str, numbers: IntervalSet) -> Selector:
     return Within(key, numbers) if numbers else NO_FLOWS
 
 
-def among(key: str, values: Iterable[int | IPv4Address]) -> Selector:
+def among(key: str, values: Iterable[int | IpAddress]) -> Selector:
     """Match flows whose numeric attribute is one of the values."""
-    return within(key, IntervalSet.of((int(each), int(each)) for each in values))
+    numbers = (each if isinstance(each, int) else address_number(each) for each in values)
+    return within(key, IntervalSet.of((each, each) for each in numbers))
 
 
 def with_protocol(*protocols: Protocol) -> Selector:
@@ -158,17 +159,18 @@ def own_port(name: str, pod: Endpoint, key: str = PORT) -> Selector:
 def peer_port(name: str, peers: Iterable[Endpoint], key: str = PORT) -> Selector:
     """Match flows on a named port of the peer. A hypothetical pod can give the name to any port number."""
     declared = (
-        (peer.address, protocol, port)
+        (address, protocol, port)
         for peer in peers
+        for address in peer.addresses
         for port_name, protocol, port in peer.ports
         if port_name == name
     )
     return any_of(sockets(declared, key), all_of(Equal(PORT_NAME[key], name), with_protocol(*PORT_PROTOCOLS)))
 
 
-def sockets(peers: Iterable[tuple[IPv4Address, Protocol, int]], key: str = PORT) -> Selector:
+def sockets(peers: Iterable[tuple[IpAddress, Protocol, int]], key: str = PORT) -> Selector:
     """Match flows with one of these combinations of peer address, protocol and port."""
-    by_port: defaultdict[tuple[Protocol, int], list[IPv4Address]] = defaultdict(list)
+    by_port: defaultdict[tuple[Protocol, int], list[IpAddress]] = defaultdict(list)
     for address, protocol, port in peers:
         by_port[protocol, port].append(address)
     return any_of(

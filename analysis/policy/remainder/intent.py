@@ -47,8 +47,8 @@ def _declared(
 
 
 def _own_node(world: World, pod: Endpoint) -> Selector:
-    on_node = (each.address for each in world.endpoints if each.kind is not EndpointKind.POD and same_node(pod, each))
-    return any_of(Equal(flows.KIND, flows.HOST), among(ADDRESS, on_node))
+    on_node = (each for each in world.endpoints if each.kind is not EndpointKind.POD and same_node(pod, each))
+    return any_of(Equal(flows.KIND, flows.HOST), among(ADDRESS, (ip for each in on_node for ip in each.addresses)))
 
 
 def _dns(service: IPv4Address) -> Selector:

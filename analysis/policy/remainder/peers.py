@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from ipaddress import IPv4Address
 
+from analysis.core.cidr import IpAddress
 from analysis.core.plan import Plan
 from analysis.policy.identity import SPECIAL_ENTITIES, Identities
 from analysis.policy.model import Endpoint, EndpointKind, Engine, World
@@ -29,11 +29,14 @@ class PeerClasses:
         transient: addresses in use by pods that are not in `world`.
     """
 
-    def __init__(self, plan: Plan, world: World, transient: Iterable[IPv4Address] = ()) -> None:
+    def __init__(self, plan: Plan, world: World, transient: Iterable[IpAddress] = ()) -> None:
         self._plan, self._world, self._cluster_name = plan, world, Identities(world).cluster_name
         self.pods = [each for each in world.endpoints if each.kind is EndpointKind.POD]
-        self._nodes = dual_stack_set({each.address for each in world.endpoints if each.kind not in _KINDS})
-        self._taken = dual_stack_set({*transient, *(each.address for each in self.pods)})
+        self._nodes = dual_stack_set(
+            {ip for each in world.endpoints if each.kind not in _KINDS for ip in each.addresses}
+        )
+        self._taken = dual_stack_set({*transient, *(ip for each in self.pods for ip in each.addresses)})
+        self._ipv6_pods = dual_stack_set(each.ipv6_pod_cidr for each in plan.regions if each.ipv6_pod_cidr)
 
     def classes(self, keys: Collection[str], local_region: str) -> Iterator[Selector]:
         """Yield all classes. Existing and local peers come first, since they make better witnesses."""
@@ -42,8 +45,11 @@ class PeerClasses:
         yield from (all_of(self.hypothetical(region.name, keys), flows.IPV4) for region in regions)
         no_pod = with_attributes({}, _pod_keys(keys))
         outside = (ALL_IPV4 | ALL_IPV6) - dual_stack_set(self._plan.pod_cidrs) - self._taken - self._nodes
-        yield all_of(Equal(KIND, flows.WORLD), within(ADDRESS, outside), no_pod)
-        for nodes in (self._nodes, (dual_stack_set(self._plan.node_cidrs) | ALL_IPV6) - self._taken):
+        yield all_of(Equal(KIND, flows.WORLD), within(ADDRESS, outside - self._ipv6_pods), no_pod)
+        for nodes in (
+            self._nodes,
+            (dual_stack_set(self._plan.node_cidrs) | (ALL_IPV6 - self._ipv6_pods)) - self._taken,
+        ):
             yield from (all_of(Equal(KIND, kind), within(ADDRESS, nodes), no_pod) for kind in (flows.NODE, flows.HOST))
         yield from (all_of(self.hypothetical(region.name, keys), flows.IPV6) for region in regions)
         if self._world.engine is Engine.CILIUM:
@@ -54,9 +60,9 @@ class PeerClasses:
     def existing(self, endpoints: Iterable[Endpoint], keys: Collection[str]) -> Iterator[Selector]:
         """Yield a class for each group of endpoints that agree in `keys`."""
         tested = sorted({KIND, flows.CLUSTER, flows.NAME, flows.API_SERVER, *_pod_keys(keys)})
-        groups: defaultdict[tuple[str | None, ...], list[IPv4Address]] = defaultdict(list)
+        groups: defaultdict[tuple[str | None, ...], list[IpAddress]] = defaultdict(list)
         for each in endpoints:
-            groups[tuple(map(self._attributes(each).get, tested))].append(each.address)
+            groups[tuple(map(self._attributes(each).get, tested))].extend(each.addresses)
         for values, addresses in groups.items():
             yield all_of(with_attributes(dict(zip(tested, values, strict=True)), tested), among(ADDRESS, addresses))
 
@@ -67,12 +73,11 @@ class PeerClasses:
         for cluster, name in self._world.namespaces:
             if cluster == region:
                 groups[with_attributes(self._namespace_attributes(cluster, name), tested)].add(name)
+        ipv6 = dual_stack_set([self._plan.region(region).ipv6_pod_cidr or "::/0"]) - self._taken - self._nodes
         return all_of(
             _ANY_POD,
             Equal(flows.CLUSTER, self._cluster_name(region)),
-            within(
-                ADDRESS, (dual_stack_set(self._plan.region(region).pod_cidrs) - self._taken - self._nodes) | ALL_IPV6
-            ),
+            within(ADDRESS, (dual_stack_set(self._plan.region(region).pod_cidrs) - self._taken - self._nodes) | ipv6),
             *(any_of(NotIn(flows.NAMESPACE, frozenset(names)), labels) for labels, names in groups.items()),
         )
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from ipaddress import IPv4Address
 
+from analysis.core.cidr import IpAddress
 from analysis.core.plan import DATABASE, Plan
 from analysis.formation.members import database_of
 from analysis.policy.decide import Evaluator
@@ -62,7 +62,7 @@ class Remainder:
 
 
 def compute_remainder(
-    plan: Plan, world: World, database: Sequence[Endpoint], transient: Iterable[IPv4Address] = ()
+    plan: Plan, world: World, database: Sequence[Endpoint], transient: Iterable[IpAddress] = ()
 ) -> Remainder:
     """Return the flows to and from the database that the policies allow beyond `plan.policy`.
 

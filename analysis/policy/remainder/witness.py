@@ -82,7 +82,7 @@ class Witness:
         if kind != flows.POD:
             return f"entity {kind}"
         if flows.HYPOTHETICAL not in peer:
-            pod = next(each for each in pods if each.address == self.address)
+            pod = next(each for each in pods if self.address in each.addresses)
             return f"pod {pod.namespace}/{pod.name} of {pod.cluster} ({self.address})"
         details = [f"namespace {peer[flows.NAMESPACE]}", f"service account {peer[flows.ACCOUNT]}"]
         for owner, prefix in (

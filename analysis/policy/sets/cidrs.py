@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_network
 
+from analysis.core.cidr import IpAddress
 from analysis.policy.sets.intervals import IntervalSet
 
 ALL_IPV4 = IntervalSet(((0, 2**32 - 1),))
@@ -25,7 +27,7 @@ def ipv4_set(cidrs: Iterable[str | IPv4Network]) -> IntervalSet:
     )
 
 
-def dual_stack_set(cidrs: Iterable[str | IPv4Address | IPv4Network | IPv6Network]) -> IntervalSet:
+def dual_stack_set(cidrs: Iterable[str | IpAddress | IPv4Network | IPv6Network]) -> IntervalSet:
     """Return the addresses in CIDRs of both families, numbered as in `ALL_IPV4` and `ALL_IPV6`.
 
     Raises:
@@ -33,9 +35,14 @@ def dual_stack_set(cidrs: Iterable[str | IPv4Address | IPv4Network | IPv6Network
     """
     intervals = []
     for each in (ip_network(cidr, strict=False) for cidr in cidrs):
-        first = int(each.network_address) + (_IPV6_OFFSET if isinstance(each, IPv6Network) else 0)
+        first = address_number(each.network_address)
         intervals.append((first, first + each.num_addresses - 1))
     return IntervalSet.of(intervals)
+
+
+def address_number(address: IpAddress) -> int:
+    """Return the member of a dual-stack set that represents an address."""
+    return int(address) + (_IPV6_OFFSET if isinstance(address, IPv6Address) else 0)
 
 
 def address_at(number: int) -> IPv4Address | IPv6Address:
@@ -43,6 +50,7 @@ def address_at(number: int) -> IPv4Address | IPv6Address:
     return IPv4Address(number) if number < _IPV6_OFFSET else IPv6Address(number - _IPV6_OFFSET)
 
 
+@lru_cache(maxsize=4096)
 def parse_cidr(text: str) -> IPv4Network | IPv6Network:
     """Parse an IPv4 or IPv6 CIDR; a bare address becomes a /32 or /128.
 

@@ -19,6 +19,8 @@ LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 _RESOURCES = {
     "NetworkPolicy": "networkpolicies",
     "ClusterNetworkPolicy": "clusternetworkpolicies",
+    "AdminNetworkPolicy": "adminnetworkpolicies",
+    "BaselineAdminNetworkPolicy": "baselineadminnetworkpolicies",
     "GlobalNetworkPolicy": "globalnetworkpolicies",
     "GlobalNetworkSet": "globalnetworksets",
     "StagedGlobalNetworkPolicy": "stagedglobalnetworkpolicies",

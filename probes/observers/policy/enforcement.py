@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from analysis.core.fleet import Capability
 from analysis.facts import Enforcement, Gap
 from probes.observers.policy.flows import probe_flows
+from probes.observers.policy.ipv6 import merge_families, probe_ipv6
 from probes.observers.policy.matrix import FlowMatrix, to_flow_endpoint
 from probes.observers.policy.nodeport_bypass import probe_node_ports
 from probes.observers.policy.objects import read_policies
@@ -38,6 +39,7 @@ def observe_enforcement(mesh: Mesh, probe_set: ProbeSet) -> Enforcement:
             direct = probe_flows(mesh, matrix.endpoints, matrix.flows())
             scans, changes, bypass = sweep_job.result(), change_job.result(), bypass_job.result()
             spoofed = spoof_job.result()
+        ipv6 = probe_ipv6(mesh, matrix) if mesh.fleet.plan.dual_stack else Enforcement((), ())
         witnesses = probe_witnesses(mesh, probe_set, matrix, policy_job.result())
     gaps = [*pod_set.gaps, *matrix.gaps, *direct.gaps, *scans.gaps, *changes.gaps, *bypass.gaps, *spoofed.gaps]
     sctp_regions = {
@@ -57,7 +59,7 @@ def observe_enforcement(mesh: Mesh, probe_set: ProbeSet) -> Enforcement:
         *matrix.participants(direct.unhealthy),
         *(endpoint.participant for endpoint in (*changes.endpoints, *deleted)),
     )
-    return Enforcement(
+    ipv4 = Enforcement(
         participants,
         (*direct.trials, *changes.trials, *bypass.trials, *spoofed.trials),
         scans.sweeps,
@@ -65,3 +67,4 @@ def observe_enforcement(mesh: Mesh, probe_set: ProbeSet) -> Enforcement:
         matrix.ipv6,
         witnesses,
     )
+    return merge_families(ipv4, ipv6)

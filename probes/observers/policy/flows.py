@@ -53,6 +53,7 @@ class FlowEndpoint:
         listener_name: the agent's name for its test listeners; "" if it has none.
         identity: the expected response of its listeners or, for a DNS server, the name to query.
         node_ports: (TCP port, NodePort) pairs.
+        port: the TCP port of the egress host.
     """
 
     participant: Participant
@@ -60,6 +61,7 @@ class FlowEndpoint:
     listener_name: str = ""
     identity: str = ""
     node_ports: tuple[tuple[int, int], ...] = ()
+    port: int = 0
 
 
 @dataclass(frozen=True)
@@ -117,9 +119,15 @@ def probe_flows(mesh: Mesh, endpoints: Sequence[FlowEndpoint], flows: Sequence[F
     for index, trial in zip(retries, second.trials, strict=True):
         if trial.outcome is not ProbeOutcome.INCONCLUSIVE:
             trials[index] = replace(trial, detail=f"{trial.detail} (retried)".lstrip())
+    unsent = {_gap_subject(endpoints[trial.source]) for trial in trials if trial.outcome is ProbeOutcome.INCONCLUSIVE}
+    gaps = dict.fromkeys((*(gap for gap in first.gaps if gap.subject in unsent), *second.gaps))
     return TrialBatch(
-        tuple(trials), (first.unhealthy - {flows[index].source for index in retries}) | second.unhealthy, second.gaps
+        tuple(trials), (first.unhealthy - {flows[index].source for index in retries}) | second.unhealthy, tuple(gaps)
     )
+
+
+def _gap_subject(source: FlowEndpoint) -> str:
+    return f"flows from {source.participant.name}"
 
 
 def _needs_retry(flow: FlowSpec, trial: FlowTrial, listener_errors: Container[int]) -> bool:
@@ -193,7 +201,7 @@ def _try_once(
         gaps=tuple(
             Gap(
                 endpoints[index].participant.region,
-                f"flows from {endpoints[index].participant.name}",
+                _gap_subject(endpoints[index]),
                 str(output),
                 ("trials",),
             )
@@ -277,7 +285,7 @@ def _describe_node_port(flow: FlowSpec) -> str:
 
 def _target(endpoints: Sequence[FlowEndpoint], flow: FlowSpec) -> list[Any]:
     target = endpoints[flow.target]
-    address, port = flow.via or (str(target.participant.address), flow.port)
+    address, port = flow.via or (str(target.participant.ip), flow.port)
     return [address, port, target.identity]
 
 
@@ -315,4 +323,4 @@ def _was_received(
         return None
     if protocol == "UDP":
         return result.mark in arrivals["udp"]
-    return f"{flow.port} {endpoints[flow.source].participant.address}" in arrivals[protocol.lower()]
+    return f"{flow.port} {endpoints[flow.source].participant.ip}" in arrivals[protocol.lower()]

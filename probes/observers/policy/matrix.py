@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from ipaddress import IPv4Address
 
+from analysis.core.cidr import cluster_ipv4
 from analysis.core.plan import CLIENT, DATABASE, PolicyPlan, PolicyRole
 from analysis.facts import Gap, Participant, PeerKind, ProbeMode
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
 from probes.observers.dns.service import DNS_PORT
 from probes.observers.policy.flows import FlowEndpoint, FlowSpec
-from probes.observers.policy.pods import UNDECLARED_PORT, PolicyPod, PolicyPodSet
-from probes.runtime.deploy import OWNED, ipv4_of
+from probes.observers.policy.pods import PolicyPod, PolicyPodSet, undeclared_port
+from probes.runtime.deploy import OWNED, ipv4_of, ipv6_of
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
 
@@ -55,7 +55,11 @@ class FlowMatrix:
         nodes = {(test_pod.pod.region, test_pod.pod.node) for test_pod in pod_set.test_pods}
         endpoints += [
             FlowEndpoint(
-                Participant(pod.region, PeerKind.NODE, pod.node, pod.address, node=pod.node), pod, identity=pod.identity
+                Participant(
+                    pod.region, PeerKind.NODE, pod.node, pod.address, node=pod.node, ipv6_address=pod.ipv6_address
+                ),
+                pod,
+                identity=pod.identity,
             )
             for pod in probe_set.on_hosts()
             if (pod.region, pod.node) in nodes and pod.address is not None
@@ -77,9 +81,8 @@ class FlowMatrix:
             for region in plan.regions
         ]
         if plan.egress is not None:
-            endpoints.append(
-                FlowEndpoint(Participant("", PeerKind.OUTSIDE, f"port {plan.egress.port}", plan.egress.address))
-            )
+            host = Participant("", PeerKind.OUTSIDE, f"port {plan.egress.port}", plan.egress.address)
+            endpoints.append(FlowEndpoint(host, port=plan.egress.port))
         return cls(plan.policy, plan.services_routed, tuple(endpoints), tuple(gaps), None if gaps else tuple(ipv6))
 
     def participants(self, unhealthy: Iterable[int] = ()) -> tuple[Participant, ...]:
@@ -169,7 +172,7 @@ class FlowMatrix:
                     controls = () if local else self._egress_controls(source, target, kind, DNS_PORT)
                     yield FlowSpec(source, target, kind, DNS_PORT, must_pass=local, controls=controls)
         for target in self.select(PeerKind.OUTSIDE):
-            port = int(self.endpoints[target].participant.name.split()[1])
+            port = self.endpoints[target].port
             yield FlowSpec(source, target, "line", port, controls=self._egress_controls(source, target, "line", port))
         for target in self.select(PeerKind.API_SERVER, region=region):
             controls = self._egress_controls(source, target, "connect", API_PORT)
@@ -177,7 +180,7 @@ class FlowMatrix:
 
     def _baseline(self, no_role: Sequence[int]) -> Iterator[FlowSpec]:
         """Yield the flows between pods without a role, which must all pass."""
-        ports = {*self._database_ports(), UNDECLARED_PORT}
+        ports = {*self._database_ports(), undeclared_port(self.policy)}
         for source in no_role:
             for target in no_role:
                 for protocol, port in self.endpoints[target].participant.listening if source != target else ():
@@ -204,15 +207,16 @@ class FlowMatrix:
         """Yield the flows from one node per region to pods on other nodes. A pod's own node is always allowed."""
         for source in first_of_each_region(self.endpoints, self.select(PeerKind.NODE)):
             for target in database:
-                if self.endpoints[source].participant.node != self.endpoints[target].participant.node:
-                    for port in (*self._database_ports(), UNDECLARED_PORT):
+                node, pod = self.endpoints[source].participant, self.endpoints[target].participant
+                if (node.region, node.node) != (pod.region, pod.node):
+                    for port in (*self._database_ports(), undeclared_port(self.policy)):
                         yield FlowSpec(
                             source, target, "tcp", port, ProbeMode.NODE, controls=self.controls(source, target)
                         )
 
     def _fragmented(self, database: Sequence[int], no_role: Sequence[int]) -> Iterator[FlowSpec]:
         """Yield fragmented UDP flows, in which only the first fragment has the port."""
-        ports = {*self._database_ports(), UNDECLARED_PORT}
+        ports = {*self._database_ports(), undeclared_port(self.policy)}
         pairs = [pair for pod in database for other in no_role for pair in ((pod, other), (other, pod))]
         for source, target in pairs:
             controls = self.controls(source, target)
@@ -296,6 +300,8 @@ def to_flow_endpoint(test_pod: PolicyPod) -> FlowEndpoint:
             pod.node,
             pod.namespace,
             listening=test_pod.listeners,
+            ipv6_address=pod.ipv6_address,
+            family=pod.family,
         ),
         pod,
         test_pod.listener_name,
@@ -322,12 +328,10 @@ def _discover_endpoints(cluster: Cluster, policy: PolicyPlan | None) -> tuple[li
     ]
     for service in cluster.items("/api/v1/services"):
         key = service["metadata"]["namespace"], service["metadata"]["name"]
-        if key == ("default", "kubernetes") and ":" not in service["spec"]["clusterIP"]:
-            address = IPv4Address(service["spec"]["clusterIP"])
+        if key == ("default", "kubernetes") and (address := cluster_ipv4(service["spec"])):
             endpoints.append(FlowEndpoint(Participant(cluster.region, PeerKind.API_SERVER, "kubernetes", address)))
     on_pod_network = (pod for pod in pods if not pod["spec"].get("hostNetwork"))  # others have their node's addresses
-    addresses = (item.get("ip", "") for pod in on_pod_network for item in pod.get("status", {}).get("podIPs") or ())
-    return endpoints, any(":" in address for address in addresses)
+    return endpoints, any(map(ipv6_of, on_pod_network))
 
 
 def _workload_endpoints(region: str, pods: Iterable[KubeObject], role: PolicyRole) -> list[FlowEndpoint]:
@@ -339,7 +343,6 @@ def _workload_endpoints(region: str, pods: Iterable[KubeObject], role: PolicyRol
         has_role = labels.get(role.key) == role.value and OWNED not in labels
         if has_role and running and not spec.get("hostNetwork") and address is not None:
             name, node, namespace = metadata["name"], spec["nodeName"], metadata["namespace"]
-            endpoints.append(
-                FlowEndpoint(Participant(region, PeerKind.MEMBER, name, address, role.name, node, namespace))
-            )
+            member = Participant(region, PeerKind.MEMBER, name, address, role.name, node, namespace)
+            endpoints.append(FlowEndpoint(replace(member, ipv6_address=ipv6_of(pod))))
     return endpoints

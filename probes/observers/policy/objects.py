@@ -12,7 +12,7 @@ from functools import partial
 from http import HTTPStatus
 from typing import Any
 
-from analysis.core.cidr import parse_ipv4
+from analysis.core.cidr import cluster_ipv4
 from analysis.core.plan import Cni, DatabasePlan
 from analysis.facts import (
     Gap,
@@ -25,6 +25,7 @@ from analysis.facts import (
 )
 from analysis.formation.members import database_of
 from analysis.policy.judges.labels import database_pods
+from analysis.policy.kubernetes.support import CILIUM_FLAG
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ApiError, ProbeError, suppress_status
 from probes.observers.cilium.api import cilium_objects, cilium_pods, config_map
@@ -34,7 +35,7 @@ from probes.observers.policy.pods import TEST_POD_ROLE
 from probes.observers.policy.remote_endpoints import read_federation, read_identities, read_network_sets
 from probes.observers.policy.removal import is_temporary
 from probes.runtime.calico_api import VERSIONS, calico_group, calico_objects
-from probes.runtime.deploy import ROLE, ipv4_of
+from probes.runtime.deploy import ROLE, ipv4_of, ipv6_of
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CILIUM_CONFIG
 from probes.runtime.probe_pods import ProbeSet
@@ -67,6 +68,7 @@ SETTINGS = (
     "allow-localhost",
     "policy-cidr-match-mode",
     "enable-host-firewall",
+    CILIUM_FLAG,
 )
 """Cilium settings that affect policy evaluation."""
 
@@ -148,10 +150,9 @@ def _read_pods(cluster: Cluster, database: DatabasePlan) -> Policies:
         pod for pod in cluster.items("/api/v1/pods") if (pod.get("status") or {}).get("phase") not in _TERMINAL_PHASES
     ]
     endpoints = tuple(_read_endpoints(cluster, database, pods))
-    addresses = {ipv4_of(pod) for pod in pods if not pod["spec"].get("hostNetwork")}
-    return Policies(
-        (), endpoints, transient=tuple(sorted(filter(None, addresses - {each.address for each in endpoints})))
-    )
+    addresses = {ip for pod in pods if not pod["spec"].get("hostNetwork") for ip in (ipv4_of(pod), ipv6_of(pod)) if ip}
+    listed = {ip for each in endpoints for ip in (each.address, each.ipv6_address) if ip}
+    return Policies((), endpoints, transient=tuple(sorted(addresses - listed, key=int)))
 
 
 def _read_endpoints(cluster: Cluster, database: DatabasePlan, pods: list[KubeObject]) -> Iterator[PolicyEndpoint]:
@@ -180,6 +181,7 @@ def _read_endpoints(cluster: Cluster, database: DatabasePlan, pods: list[KubeObj
             spec.get("serviceAccountName") or "",
             tuple(_ports(spec)),
             None if template is None else _pairs(template),
+            ipv6_address=ipv6_of(pod),
         )
 
 
@@ -218,7 +220,7 @@ def _read_services(cluster: Cluster) -> Iterator[PolicyService]:
             metadata["name"],
             _pairs(metadata.get("labels")),
             _pairs(spec["selector"]) if spec.get("selector") else None,
-            parse_ipv4(spec.get("clusterIP")),
+            cluster_ipv4(spec),
             tuple(
                 (port.get("protocol") or "TCP", int(port["port"]), str(port.get("targetPort") or port["port"]))
                 for port in spec.get("ports") or ()

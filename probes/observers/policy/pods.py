@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import cache, partial
+from itertools import count
 from threading import Lock
 
 from analysis.core.fleet import Capability, Fleet
@@ -41,7 +42,7 @@ START_TIMEOUT = timedelta(seconds=60)
 LISTEN_TIMEOUT = timedelta(seconds=10)
 
 UNDECLARED_PORT = 5432
-"""The port that represents undeclared ports in tests that probe only a few."""
+"""The port that represents undeclared ports in tests that probe only a few; see `undeclared_port`."""
 
 WELL_KNOWN_PORTS = (22, 53, 80, 443, 2379, 5432, 6443, 10250, 26258)
 """SSH, DNS, HTTP, HTTPS, etcd, PostgreSQL, the Kubernetes API, the kubelet and CockroachDB's separate RPC port."""
@@ -79,7 +80,7 @@ class PolicyPod:
     @property
     def listener_name(self) -> str:
         """The agent's name for the test listeners, distinct from that of a probe pod's regular listeners."""
-        return f"{self.pod.name}-{_LISTENER_SUFFIX}"
+        return f"{self.pod.listener_name}-{_LISTENER_SUFFIX}"
 
 
 @dataclass(frozen=True)
@@ -104,6 +105,11 @@ def may_spoof(fleet: Fleet) -> bool:
     policy = fleet.plan.policy
     in_probe_namespace = policy is not None and policy.namespace in ("", fleet.probe_namespace)
     return in_probe_namespace and Capability.PACKET_CAPTURE in fleet.capabilities
+
+
+def undeclared_port(policy: PolicyPlan) -> int:
+    """Return the first port from `UNDECLARED_PORT` on that the intent does not list. It is among `ports_to_probe`."""
+    return next(port for port in count(UNDECLARED_PORT) if all(port not in flow.ports for flow in policy.allow))
 
 
 def ports_to_probe(policy: PolicyPlan) -> tuple[int, ...]:
@@ -184,7 +190,7 @@ def start_test_pods(
             [test_pod.pod for test_pod in created if test_pod.pod.region == cluster.region],
             probe_set.run,
             START_TIMEOUT,
-            partial(_listen_in_new_pod, ports=ports),
+            partial(listen_in_new_pod, ports=ports),
         )
     ):
         if isinstance(outcome, ProbeError):
@@ -216,7 +222,7 @@ def _matrix_pods(fleet: Fleet, policy: PolicyPlan, probe_set: ProbeSet) -> list[
             continue
         first, *rest = (define_test_pod(fleet, region, node, DATABASE) for node in nodes)
         no_role = define_test_pod(fleet, region, nodes[0], "", kind=PeerKind.NO_ROLE)
-        no_role = replace(no_role, exposed_ports=(UNDECLARED_PORT,), net_raw=may_spoof(fleet))
+        no_role = replace(no_role, exposed_ports=(undeclared_port(policy),), net_raw=may_spoof(fleet))
         planned += [replace(first, exposed_ports=_exposed_ports(policy)), *rest, no_role]
         planned += [define_test_pod(fleet, region, nodes[1], role) for role in others]
     return planned
@@ -225,7 +231,7 @@ def _matrix_pods(fleet: Fleet, policy: PolicyPlan, probe_set: ProbeSet) -> list[
 def _exposed_ports(policy: PolicyPlan) -> tuple[int, ...]:
     """Return one declared and one undeclared database port."""
     declared = next((port for flow in policy.allow if flow.target == DATABASE for port in flow.ports), UNDECLARED_PORT)
-    return tuple(dict.fromkeys((declared, UNDECLARED_PORT)))
+    return tuple(dict.fromkeys((declared, undeclared_port(policy))))
 
 
 def _propagation_pods(fleet: Fleet, probe_set: ProbeSet) -> list[PolicyPod]:
@@ -305,7 +311,7 @@ def _manifest(fleet: Fleet, policy: PolicyPlan, test_pod: PolicyPod, run: str, e
     return manifest
 
 
-def _listen_in_new_pod(
+def listen_in_new_pod(
     cluster: Cluster, pod: ProbePod, *, ports: Sequence[int]
 ) -> tuple[ProbePod, tuple[tuple[str, int], ...]]:
     """Start the listeners of a new pod and use one of them for its loopback self-check."""

@@ -119,7 +119,7 @@ def _sweep_pair(
     """Scan one pair. Raises ProbeError if the agent fails or no declared port, the positive control, responds."""
     pod, peer = matrix.endpoints[source].pod, matrix.endpoints[target]
     assert pod is not None
-    address = str(peer.participant.address)
+    address = str(peer.participant.ip)
     ranges = [[port, port] for port in tcp] or [[1, MAX_PORT]]
     allowed = matrix.allowed_ports(source, target)
     ranges += [[port, port] for port in sorted(allowed) if tcp and port not in tcp]

@@ -20,13 +20,13 @@ from kube.errors import ProbeError
 from probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows, quick_probe
 from probes.observers.policy.matrix import FlowMatrix, to_flow_endpoint
 from probes.observers.policy.pods import (
-    UNDECLARED_PORT,
     PolicyPod,
     PolicyPodSet,
     define_test_pod,
     delete_test_pods,
     ports_to_probe,
     start_test_pods,
+    undeclared_port,
 )
 from probes.runtime import deploy
 from probes.runtime.agent_client import ROUND_MARK, Operation, run_agent
@@ -147,7 +147,10 @@ def _flows(matrix: FlowMatrix, target: int, mode: ProbeMode) -> tuple[list[FlowS
 
     no_role = remote_first(matrix.select(PeerKind.NO_ROLE))[:1]
     database = remote_first(matrix.select(PeerKind.ROLE, DATABASE))[:1]
-    ports = {UNDECLARED_PORT, *(port for index in database for port in matrix.allowed_ports(index, target))}
+    ports = {
+        undeclared_port(matrix.policy),
+        *(port for index in database for port in matrix.allowed_ports(index, target)),
+    }
     flows = [
         replace(flow, mode=mode)
         for source in (*no_role, *database)

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import timedelta
-from ipaddress import IPv4Address
+from ipaddress import ip_address
 from typing import Any
 
-from analysis.facts import AgentHealth, Probe, ProbeOutcome, ProbeProtocol, ReachabilityMatrix, Sampling
+from analysis.facts import AgentHealth, Gap, Probe, ProbeOutcome, ProbeProtocol, ReachabilityMatrix, Sampling
 from analysis.reachability.sampling import choose_pairs
 from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.runtime.agent_client import AgentRun, Operation, column, run_agent
+from probes.runtime.deploy import LISTEN_TIMEOUT, POD_TTL
+from probes.runtime.listeners import start_port_listeners
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 
@@ -30,6 +33,32 @@ def observe_reachability(mesh: Mesh, probe_set: ProbeSet) -> ReachabilityMatrix:
 
     Pod pairs are sampled above `probes.full_mesh_limit`. An agent failure makes its probes inconclusive.
     """
+    matrix = _probe_matrix(mesh, probe_set)
+    if mesh.fleet.plan.dual_stack:
+        return replace(matrix, ipv6=_probe_matrix(mesh, _listen_on_ipv6(mesh, probe_set)))
+    return matrix
+
+
+def _listen_on_ipv6(mesh: Mesh, probe_set: ProbeSet) -> ProbeSet:
+    """Return the pod-network probes with IPv6 listeners, and a gap for each that has none."""
+
+    def listen(cluster: Cluster, pod: ProbePod) -> ProbePod:
+        pod, ports = pod.over_ipv6(mesh.fleet.plan), {"tcp": [pod.tcp_port], "udp": [pod.udp_port]}
+        if len(start_port_listeners(cluster, pod, "matrix", ports, ttl=POD_TTL, within=LISTEN_TIMEOUT)) < len(ports):
+            raise ProbeError(f"UDP port {pod.udp_port} could not be bound")
+        return pod
+
+    results = mesh.each(probe_set.on_pods(), lambda pod: pod.region, listen)
+    gaps = (
+        Gap(pod.region, f"listeners of {pod.name}", str(result))
+        for pod, result in results
+        if isinstance(result, ProbeError)
+    )
+    pods = tuple(result for _, result in results if isinstance(result, ProbePod))
+    return replace(probe_set, pods=pods, gaps=(*probe_set.gaps, *gaps))
+
+
+def _probe_matrix(mesh: Mesh, probe_set: ProbeSet) -> ReachabilityMatrix:
     pods = probe_set.pods
     targets, sampling = choose_targets(pods, mesh.fleet.full_mesh_limit, mesh.run_id)
 
@@ -93,7 +122,7 @@ def _run(cluster: Cluster, pod: ProbePod, targets: list[ProbePod]) -> AgentRun:
     batches = [
         {
             "kind": protocol.value,
-            "targets": [[str(target.address), port_of(target, protocol), target.identity] for target in targets],
+            "targets": [[str(target.ip), port_of(target, protocol), target.identity] for target in targets],
             "timeout": TIMEOUT_S,
             "tries": 1 if protocol is ProbeProtocol.TCP else TRIES,
             "window": WINDOW,
@@ -130,7 +159,7 @@ def read_batch(
             port=port,
             outcome=ProbeOutcome(outcome),
             rtt=None if rtt is None else rtt / 1e6,
-            seen_source=IPv4Address(seen) if seen else None,
+            seen_source=ip_address(seen) if seen else None,
             ttl=ttl,
             detail=detail or "",
         )

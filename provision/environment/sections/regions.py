@@ -27,6 +27,7 @@ from provision.environment.values import (
     DnsName,
     FilePath,
     IntRange,
+    Ipv6Cidr,
     PortRange,
     Selector,
     SourceCidr,
@@ -61,6 +62,11 @@ class Region(Section):
     )
     pod_cidr: Cidrs = Field(description="the pod CIDR, or a list", examples=["192.168.0.0/18"])
     service_cidr: Cidr = Field(description="the service (ClusterIP) CIDR", examples=["172.20.0.0/16"])
+    ipv6_pod_cidr: Ipv6Cidr | None = Field(
+        default=None,
+        description="the IPv6 pod CIDR of a dual-stack cluster; reachability and policy are then verified over IPv6",
+        examples=["fd00:10:1::/56"],
+    )
     dns_address: Address | None = Field(
         default=None,
         description="the ClusterIP of kube-dns; by default the tenth address of service_cidr",

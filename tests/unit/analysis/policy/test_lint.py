@@ -388,7 +388,7 @@ def test_json_output(run: Run) -> None:
     assert (report["objects"], report["errors"], report["warnings"], report["notes"]) == (1, 4, 1, 0)
     dead = [each for each in report["findings"] if each["check"] == "unsatisfiable-selector"]
     lines = SAMPLE.read_text(encoding="utf-8").splitlines()
-    assert [each["place"] for each in dead] == ["ingress rule 1", "ingress rule 2", "egress rule 1", "egress rule 2"]
+    assert [each["location"] for each in dead] == ["ingress rule 1", "ingress rule 2", "egress rule 1", "egress rule 2"]
     assert all("- action:" in lines[each["line"] - 1] for each in dead)
     assert {each["object"] for each in dead} == {"GlobalNetworkPolicy default.geography-isolation"}
 

@@ -17,7 +17,7 @@ def check_enum(path: FieldPath, value: Any, choices: Iterable[str]) -> Iterator[
     """Check that the value is one of the choices (case-sensitive)."""
     choices = tuple(choices)
     if value not in choices:
-        field = next(subnet for subnet in reversed(path) if isinstance(subnet, str))
+        field = next(part for part in reversed(path) if isinstance(part, str))
         yield FieldIssue(path, f"invalid {field} value {value!r}: expected one of {', '.join(choices)}")
 
 
@@ -75,6 +75,11 @@ def check_ip_block(path: FieldPath, cidr: Any, exceptions: Iterable[Any]) -> Ite
             yield FieldIssue(item_path, f"{each} is not a strict subnet of {cidr}")
 
 
+def is_dns_subdomain(text: str) -> bool:
+    """Return whether the text is a valid object name or label prefix (Kubernetes, "Object Names and IDs")."""
+    return len(text) <= 253 and all(re.fullmatch(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?", part) for part in text.split("."))
+
+
 def is_label_value(text: str) -> bool:
     """Return whether the text is a valid label value (Kubernetes, "Labels and Selectors")."""
     return re.fullmatch(r"([A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?)?", text) is not None
@@ -82,10 +87,7 @@ def is_label_value(text: str) -> bool:
 
 def _check_label(path: FieldPath, key: str, values: Iterable[Any], sources: bool) -> Iterator[FieldIssue]:
     prefix, slash, name = key.rpartition("/")
-    subdomain = len(prefix) <= 253 and all(
-        re.fullmatch(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?", segment) for segment in prefix.split(".")
-    )
-    if not sources and not (name and is_label_value(name) and (subdomain or not slash)):
+    if not sources and not (name and is_label_value(name) and (is_dns_subdomain(prefix) or not slash)):
         yield FieldIssue(path, f"{key!r} is not a valid label key: optional DNS subdomain and /, then {LABEL_SYNTAX}")
     for value in values:
         if not is_label_value(str(value)):
