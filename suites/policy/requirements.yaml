@@ -135,7 +135,7 @@ requirements:
       met: No rule allows an undeclared flow, and every undeclared probe is denied while its positive controls pass.
       violated: The policies allow an undeclared flow, or a probe or scan reaches an undeclared port.
       inconclusive: >-
-        A required probe is missing, a positive control failed, pods have IPv6 addresses, a relevant object is unread or
+        A required probe is missing, a positive control failed, pods use undeclared IPv6, a relevant object is unread or
         not modelled, or policy treats the test pods differently from the database pods. The same applies to an
         incomplete scan.
     remedy: >-
@@ -216,7 +216,7 @@ requirements:
         Unreachable NodePorts and a disabled spoofing test produce a remark.
       violated: The policies allow undeclared ingress, or an undeclared or spoofed probe arrives.
       inconclusive: >-
-        A required probe is missing, a positive control failed, pods have IPv6 addresses, a relevant object is unread or
+        A required probe is missing, a positive control failed, pods use undeclared IPv6, a relevant object is unread or
         not modelled, or policy treats the test pods differently from the database pods. The same applies if the
         NodePort test or an enabled spoofing test could not run.
     remedy: >-
@@ -259,7 +259,7 @@ requirements:
       met: No rule allows undeclared egress, and every undeclared probe is denied while its positive controls pass.
       violated: The policies allow undeclared egress, or an undeclared probe arrives.
       inconclusive: >-
-        A required probe is missing, a positive control failed, pods have IPv6 addresses, a relevant object is unread or
+        A required probe is missing, a positive control failed, pods use undeclared IPv6, a relevant object is unread or
         not modelled, or policy treats the test pods differently from the database pods.
     remedy: >-
       If the flow is intended, declare it in `policy.allow`. Otherwise, add Egress to the types of the database's policy
@@ -275,7 +275,8 @@ requirements:
     method:
       observation: >-
         Evaluates each cluster's policies for a pod with the planned namespace, service account and labels of its
-        database. Staged policies and the engine's enforcement mode are ignored.
+        database. Staged policies and the engine's enforcement mode are ignored. A policy of the Admin or Baseline tier
+        counts in the directions in which it has a Deny rule, unless the CNI is known to ignore it.
       met: In every cluster, the pod is selected for both ingress and egress.
       violated: No policy selects the pod in one of the directions.
       inconclusive: Policies or namespaces could not be read, or only a policy of an unmodelled kind may select the pod.
@@ -423,7 +424,7 @@ requirements:
     method:
       observation: >-
         Resubmits each policy and GlobalNetworkSet with `dryRun=All` and `fieldValidation=Strict`, using its
-        last-applied configuration if present. AdminNetworkPolicy and BaselineAdminNetworkPolicy are skipped.
+        last-applied configuration if present.
       met: The API server accepts every object and returns all non-empty fields of its spec.
       violated: The API server rejects an object with status 400 or 422, or prunes a field.
       inconclusive: Policies could not be read, there are none, or a dry run failed for another reason, such as RBAC.

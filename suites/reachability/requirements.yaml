@@ -11,7 +11,7 @@ requirements:
       observation: >-
         Every probe pod sends up to three ICMP echo requests to every probe pod of the other clusters, with a timeout of
         3 s. Above `probes.full_mesh_limit` pod pairs, a sample that covers every ordered pair of nodes is probed.
-      met: Every probe succeeds.
+      met: Every probe succeeds. With `ipv6_pod_cidr`, this includes the same probes over IPv6.
       violated: A probe is dropped, refused or prohibited although both agents reach their own listeners.
       inconclusive: A probe pod is missing, an agent or its positive control failed, or a pair was not probed.
     remedy: >-
@@ -30,7 +30,7 @@ requirements:
       observation: >-
         Every probe pod opens a TCP connection to every probe pod of the other clusters, with a timeout of 3 s. Above
         `probes.full_mesh_limit` pod pairs, a sample that covers every ordered pair of nodes is probed.
-      met: Every probe succeeds.
+      met: Every probe succeeds. With `ipv6_pod_cidr`, this includes the same probes over IPv6.
       violated: A probe is dropped, refused or prohibited although both agents reach their own listeners.
       inconclusive: A probe pod is missing, an agent or its positive control failed, or a pair was not probed.
     remedy: >-
@@ -49,7 +49,7 @@ requirements:
       observation: >-
         Every probe pod sends up to three UDP datagrams to every probe pod of the other clusters, with a timeout of 3 s.
         Above `probes.full_mesh_limit` pod pairs, a sample that covers every ordered pair of nodes is probed.
-      met: Every probe succeeds.
+      met: Every probe succeeds. With `ipv6_pod_cidr`, this includes the same probes over IPv6.
       violated: A probe is dropped, refused or prohibited although both agents reach their own listeners.
       inconclusive: A probe pod is missing, an agent or its positive control failed, or a pair was not probed.
     remedy: >-
@@ -67,7 +67,7 @@ requirements:
     method:
       observation: >-
         The listeners report the source address of every cross-cluster TCP and UDP probe (NET-POD-002, NET-POD-003).
-      met: Every reported address is the IP of the source pod.
+      met: Every reported address is the IP of the source pod, in each declared IP family.
       violated: A listener reports a node IP or any other address.
       inconclusive: A probe pod is missing, an agent failed, or a probe yielded no source address.
     remedy: >-
@@ -85,7 +85,7 @@ requirements:
     severity: blocker
     method:
       observation: Groups the cross-cluster ICMP, TCP and UDP probes by ordered node pair, control plane nodes included.
-      met: At least one probe succeeds for every pair. A sampled matrix produces a remark.
+      met: At least one probe succeeds for every pair and declared IP family. A sampled matrix produces a remark.
       violated: No probe of a pair succeeds, and at least one failed between healthy agents.
       inconclusive: >-
         Nodes could not be listed, a node has no probe pod, an agent failed, or a pair has no conclusive probe.
@@ -105,7 +105,7 @@ requirements:
         Every probe pod probes those on the other nodes of its cluster over ICMP, TCP and UDP. Above
         `probes.full_mesh_limit` pod pairs, a sample that covers every ordered pair of nodes is probed. Not applicable
         if every cluster has one node.
-      met: Every probe succeeds.
+      met: Every probe succeeds. With `ipv6_pod_cidr`, this includes the same probes over IPv6.
       violated: A probe is dropped, refused or prohibited although both agents reach their own listeners.
       inconclusive: >-
         An agent or its positive control failed, a cluster with several nodes has no probes, or a sample omits a node

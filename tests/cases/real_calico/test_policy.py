@@ -175,12 +175,13 @@ def test_failed_list_is_inconclusive(part):
     assert {judge(PLAN, policies, probed()).outcome for judge in DENY_JUDGES} == {Outcome.INCONCLUSIVE}
 
 
-def test_admin_network_policy_requires_confirmed_witness():
+def test_unmodelled_policy_requires_confirmed_witness():
+    rule = {"action": "Deny", "from": [{"namespaces": {}}], "ports": [{"namedPort": "debug"}]}
     admin = {
         "apiVersion": "policy.networking.k8s.io/v1alpha1",
         "kind": "AdminNetworkPolicy",
         "metadata": {"name": "guard"},
-        "spec": {"subject": {"namespaces": {}}, "ingress": [{"action": "Deny", "from": [{"namespaces": {}}]}]},
+        "spec": {"subject": {"namespaces": {}}, "priority": 1, "ingress": [rule]},
     }
     extra_objects = [stored(region, admin) for region in REGIONS]
     assert (

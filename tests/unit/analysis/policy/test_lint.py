@@ -11,6 +11,7 @@ from textwrap import dedent
 import pytest
 
 from analysis.policy.lint.findings import CHECKS, LintLevel
+from analysis.policy.lint.inventory import InventoryError, read_inventory
 from analysis.policy.lint.manifests import read_manifests
 from analysis.policy.lint.report import COLOURED, as_text
 from analysis.policy.lint.run import LintResult, lint
@@ -166,7 +167,6 @@ def test_reports_rule_id_and_line(text: str, expected: list[tuple[str, int]]) ->
     [
         "apiVersion: apps/v1\nkind: Deployment",
         "apiVersion: crd.antrea.io/v1beta1\nkind: NetworkPolicy",
-        "apiVersion: policy.networking.k8s.io/v1alpha1\nkind: AdminNetworkPolicy",
     ],
 )
 def test_skips_other_kinds(kind: str) -> None:
@@ -457,3 +457,28 @@ def test_every_rule_id_is_documented() -> None:
     page = (SAMPLE.parent / "policy-lint.md").read_text(encoding="utf-8")
     assert [check for check in CHECKS if f"`{check}`" not in page] == []
     assert {level for level, _ in CHECKS.values()} == set(LintLevel)
+
+
+@pytest.mark.parametrize(
+    ("text", "checks"),
+    [
+        (CILIUM + "      ingress: [{fromCIDR: [10.0.0.0/8]}]\n      ingressDeny: [{fromCIDR: ['fd00::/8']}]", []),
+        (CILIUM + "      enableDefaultDeny: {egress: false}\n      egress: [{toEntities: [host]}]", []),
+        (
+            CILIUM.replace("app", "io.kubernetes.pod.namespace") + "      ingress: [{fromEntities: [host]}]",
+            ["selects-other-namespace"],
+        ),
+        (KUBERNETES.replace("name: k", "name: Allow_SQL"), ["invalid"]),
+        (KUBERNETES + "      ingress: [{ports: [{port: '80'}, {port: my_port}, {port: my-port}]}]", ["invalid"] * 2),
+        (CALICO + "      ingress: [{action: Allow, http: {headers: [{header: x-user, operator: Exists}]}}]", []),
+    ],
+)
+def test_reports_rule_ids(text: str, checks: list[str]) -> None:
+    assert [check for check, _ in finding_lines(text)] == checks
+
+
+def test_inventory_addresses() -> None:
+    pod = "kind: Pod\nmetadata: {name: a}\nstatus: {podIP: 'fd00::1', podIPs: [{ip: 'fd00::1'}, {ip: 10.0.0.1}]}"
+    assert list(map(str, read_inventory(pod).endpoints[0].addresses)) == ["10.0.0.1", "fd00::1"]
+    with pytest.raises(InventoryError, match="malformed address"):
+        read_inventory(pod.replace("fd00::1", "pending"))

@@ -312,9 +312,8 @@ def admin(kind, namespaces):
 @pytest.mark.parametrize(
     ("engine", "extra", "reason"),
     [
-        (CALICO, admin("BaselineAdminNetworkPolicy", {}), "BaselineAdminNetworkPolicy admin"),
+        (CALICO, admin("TenantNetworkPolicy", {}), "TenantNetworkPolicy admin"),
         (CILIUM, admin("ClusterNetworkPolicy", {}), "ClusterNetworkPolicy admin"),
-        (CALICO, admin("ClusterNetworkPolicy", {}), "nodes"),
         (CALICO, policy("calico", ingress=[{"action": "Deny", "schedule": "nights"}]), "schedule"),
         (CALICO, policy("calico", selector="app == 'web'", alsoSelect="all()"), "alsoSelect"),
         (CALICO, policy("calico", ingress=[{"action": "Mirror"}]), "Mirror"),
@@ -337,7 +336,8 @@ def test_unmodelled_feature_is_unknown(engine, extra, reason):
 
 def test_ignores_unmodelled_policy_for_other_pods():
     other = policy("calico", selector="app == 'web'", ingress=[{"action": "Deny", "schedule": "nights"}])
-    assert not remainder_with(CALICO, other, admin("AdminNetworkPolicy", {"matchLabels": {"stage": "dev"}})).unknown
+    assert not remainder_with(CALICO, other).unknown
+    assert not remainder_with(CILIUM, admin("ClusterNetworkPolicy", {"matchLabels": {"stage": "dev"}})).unknown
 
 
 @pytest.mark.parametrize(

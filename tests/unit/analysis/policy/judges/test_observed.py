@@ -8,6 +8,7 @@ import pytest
 from analysis.core.plan import CLIENT, AllowedFlow, Cni
 from analysis.core.verdict import Outcome
 from analysis.facts import FlowTrial, Gap, PeerKind, PortSweep, ProbeMode, ProbeOutcome
+from analysis.policy.judges.admission import judge_admission
 from analysis.policy.judges.allowed import (
     judge_clients,
     judge_console_port,
@@ -422,3 +423,14 @@ def test_selection_by_other_label_is_inconclusive():
 def test_unread_policies_are_inconclusive(judge):
     policy_facts = replace(policies(), gaps=(Gap(EAST, "objects of network policy", "forbidden", ("objects",)),))
     assert judge(PLAN, policy_facts, enforcement()).outcome is Outcome.INCONCLUSIVE
+
+
+def test_unprobed_dependency_is_inconclusive():
+    facts = without(enforcement(), "trials", lambda trial: trial.port == ETCD)
+    assert run_judge(judge_intra_region, facts).outcome is Outcome.INCONCLUSIVE
+
+
+def test_dry_run_does_not_cover_namesake_in_another_api_group():
+    facts = policies()
+    namesake = replace(facts.objects[0], api_version="example.net/v1")
+    assert judge_admission(replace(facts, objects=(*facts.objects, namesake))).outcome is Outcome.INCONCLUSIVE

@@ -5,7 +5,7 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from analysis.facts import FlowTrial, Participant, PeerKind, ProbeMode, ProbeOutcome
+from analysis.facts import FlowTrial, Gap, Participant, PeerKind, ProbeMode, ProbeOutcome
 from probes.observers.policy import flows
 from probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows
 
@@ -46,3 +46,10 @@ def test_retries_allowed_flow_after_lost_response(final_trial):
     response_lost = replace(DENIED, received=True)
     succeeded = replace(response_lost, outcome=ProbeOutcome.OPEN)
     assert final_trial(replace(FORBIDDEN, must_pass=True), response_lost, succeeded).outcome is ProbeOutcome.OPEN
+
+
+def test_retry_keeps_the_gap_of_unsent_flows(monkeypatch):
+    gap, unsent = Gap("east", "flows from pod-1", "exec failed"), replace(DENIED, outcome=ProbeOutcome.INCONCLUSIVE)
+    attempts = iter([TrialBatch((unsent, replace(DENIED, control=False)), gaps=(gap,)), TrialBatch((DENIED,))])
+    monkeypatch.setattr(flows, "_try_once", lambda *_, **__: next(attempts))
+    assert probe_flows(None, ENDPOINTS, [FORBIDDEN, replace(FORBIDDEN, port=22)]).gaps == (gap,)

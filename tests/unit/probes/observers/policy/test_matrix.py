@@ -1,5 +1,6 @@
 """Tests for the coverage and positive controls of the policy test matrix."""
 
+from dataclasses import replace
 from ipaddress import IPv4Address
 
 import pytest
@@ -8,7 +9,7 @@ from analysis.core.plan import AllowedFlow, PolicyPlan, PolicyRole
 from analysis.facts import Participant, PeerKind, ProbeMode
 from probes.observers.policy.flows import FlowEndpoint
 from probes.observers.policy.matrix import FlowMatrix
-from probes.observers.policy.pods import UNDECLARED_PORT, ports_to_probe
+from probes.observers.policy.pods import UNDECLARED_PORT, ports_to_probe, undeclared_port
 from probes.runtime.probe_pods import ProbePod
 
 POLICY = PolicyPlan(
@@ -145,3 +146,14 @@ def test_probes_adjacent_and_well_known_ports():
     ports = ports_to_probe(POLICY)
     assert {8079, 8080, 8081, 26256, 26257, 26258, 22, 53, 443, 6443, 10250} <= set(ports)
     assert list(ports) == sorted(set(ports))
+
+
+def test_probes_from_remote_node_of_the_same_name(matrix):
+    targets = [matrix.endpoints[flow.target].participant for flow in matrix.flows() if flow.mode is ProbeMode.NODE]
+    assert {each.node for each in targets} == {"n1", "n2"}
+
+
+def test_undeclared_port_avoids_the_intent():
+    policy = replace(POLICY, allow=(AllowedFlow("client", "database", (5432, 5433)),))
+    assert undeclared_port(policy) == 5434
+    assert 5434 in ports_to_probe(policy)

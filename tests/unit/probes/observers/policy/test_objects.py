@@ -225,7 +225,7 @@ def loopback_mesh(make_mesh, make_cluster):
     clusters = [make_cluster(region, dict(lists)) for region in ("us-east-1", "us-east-2")]
     run, pods = secrets.token_hex(4), []
     for number, cluster in enumerate(clusters, 1):
-        address = IPv4Address(f"127.3.{number}.1")
+        address = IPv4Address(f"127.{3 + number}.{secrets.randbelow(256)}.{1 + secrets.randbelow(254)}")
         cluster.patch = lambda path, changes: None
         cluster.exec = partial(exec_noninteractive, cluster.exec)
         probe = ProbePod(cluster.region, f"n{number}", "meshproof", f"{run}-{number}", False, address)

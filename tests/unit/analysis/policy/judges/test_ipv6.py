@@ -1,0 +1,58 @@
+"""IPv6 addresses and CIDRs in policy evaluation, the remainder and the judges."""
+
+from dataclasses import replace
+from ipaddress import IPv6Network
+
+import pytest
+
+from analysis.core.verdict import Outcome
+from analysis.policy.decide import Evaluator
+from analysis.policy.judges.allowed import judge_database_ports
+from analysis.policy.judges.closed_world import remainder_findings
+from analysis.policy.judges.denied import judge_undeclared_ingress
+from analysis.policy.model import Direction, Endpoint, EndpointKind, Flow, Protocol
+from tests.unit.analysis.policy import test_remainder as remainder
+from tests.unit.analysis.policy.judges import policy_world as world
+
+CIDRS = {name: IPv6Network(f"fd00:{number}::/64") for number, name in enumerate(world.REGIONS, 1)}
+PLAN = replace(world.PLAN, regions=tuple(replace(each, ipv6_pod_cidr=CIDRS[each.name]) for each in world.PLAN.regions))
+
+
+def ipv6_of(pod):
+    return CIDRS[pod.region][pod.address.packed[-1]]
+
+
+POLICIES = replace(
+    world.policies(), endpoints=tuple(replace(each, ipv6_address=ipv6_of(each)) for each in world.policies().endpoints)
+)
+
+
+@pytest.mark.parametrize(("engine", "dialect"), remainder.COMBINATIONS)
+@pytest.mark.parametrize(("cidr", "families"), [("0.0.0.0/0", {4}), ("fd00::/16", {6}), ("2001:db8::/32", set())])
+def test_cidr_matches_its_own_family(engine, dialect, cidr, families):
+    pod = replace(remainder.PODS[0], ipv6_address=CIDRS[world.EAST][1])
+    host = Endpoint("host", EndpointKind.EXTERNAL, PLAN.egress.address, ipv6_address=IPv6Network("fd00:9::/64")[1])
+    rule = remainder.DIALECTS[dialect][0](Direction.INGRESS, ("cidr", cidr), None)
+    evaluator = Evaluator(remainder.world_with(engine, remainder.policy(dialect, ingress=[rule]), pods=(pod,)))
+    assert {n for n in (4, 6) if evaluator.decide(Flow(host, pod, Protocol.TCP, 80, family=n)).allowed} == families
+
+
+@pytest.mark.parametrize(
+    ("cidr", "peer"),
+    [("fd00:2::32/128", ""), ("fd00:2::47/128", "pod web/other"), ("fd00:2::ff/128", "a new pod of us-east-2")],
+)
+def test_remainder_knows_the_owner_of_an_address(cidr, peer):
+    spec = world.policy_spec(world.EAST)
+    spec["ingress"].append({**spec["ingress"][0], "source": {"nets": [cidr]}})
+    policies = replace(POLICIES, objects=(world.policy_object(world.EAST, spec), *POLICIES.objects[1:]))
+    facts = replace(world.enforcement(), ipv6=world.REGIONS)
+    violations, gaps = remainder_findings(PLAN, policies, facts, Direction.INGRESS)
+    assert [peer in each.observed for each in violations] == ([True] if peer else [])
+    assert not gaps
+
+
+@pytest.mark.parametrize("judge", [judge_database_ports, judge_undeclared_ingress])
+def test_ipv4_probes_do_not_verify_dual_stack(judge):
+    verdict = judge(PLAN, POLICIES, world.enforcement())
+    assert verdict.outcome is Outcome.INCONCLUSIVE
+    assert "(IPv6): not probed" in verdict.observed

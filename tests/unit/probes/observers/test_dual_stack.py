@@ -1,0 +1,155 @@
+"""Dual stack from agent to verdict: each pod is a network namespace, behind a router that filters with nftables."""
+
+import subprocess
+from dataclasses import replace
+from datetime import timedelta
+from functools import partial
+
+import pytest
+
+from analysis.core.verdict import Outcome
+from analysis.diagnosis.policy_disagreements import find_disagreements
+from analysis.facts import Inventory, ProbeProtocol, ReachabilityMatrix
+from analysis.policy.judges.allowed import judge_clients, judge_database_ports
+from analysis.policy.judges.denied import judge_undeclared_egress, judge_undeclared_ingress, judge_undeclared_ports
+from analysis.reachability.dual_stack import judge_each_family
+from analysis.reachability.matrix import judge_between_clusters, judge_source_preserved
+from probes.observers.policy.ipv6 import merge_families, probe_ipv6
+from probes.observers.policy.matrix import FlowMatrix, to_flow_endpoint
+from probes.observers.policy.pods import PolicyPod
+from probes.observers.reachability.matrix import observe_reachability
+from probes.runtime import deploy
+from probes.runtime.probe_pods import ProbePod, ProbeSet
+from storage.serialization import from_json, to_json
+from tests.unit.analysis.policy.judges import policy_world as world
+from tests.unit.analysis.policy.judges.test_ipv6 import PLAN, POLICIES, ipv6_of
+
+UNSHARE = ["unshare", "-Urnmpf", "--kill-child", "--mount-proc"]
+PODS = {
+    ProbePod(each.region, each.node, each.namespace, f"p{index}", False, each.address, ipv6_address=ipv6_of(each)): each
+    for index, each in enumerate(world.PARTICIPANTS)
+    if each.name in ("database-10", "client-20", "no-role")
+}
+CLIENTS = [pod for pod, participant in PODS.items() if participant.role == "client"]
+ROUTER = """
+mount -t tmpfs none /run
+echo 1 >/proc/sys/net/ipv4/ip_forward; echo 1 >/proc/sys/net/ipv6/conf/all/forwarding
+echo 0 >/proc/sys/net/ipv6/conf/default/accept_dad; echo 0 >/proc/sys/net/ipv6/icmp/ratelimit
+ip link set lo up; ip address add 169.254.1.1/32 dev lo; ip address add fd00::1/128 dev lo
+pod() {
+  ip netns add $1; ip link add $1 up mtu 9000 type veth peer name eth0 mtu 9000 netns $1
+  ip address add fe80::1/64 dev $1 nodad; ip route add $2 dev $1; ip route add $3 dev $1
+  printf '%s\\n' 'link set lo up' 'link set eth0 up' "address add $2/32 dev eth0" "address add $3/128 dev eth0 nodad" \
+    'route add default via 169.254.1.1 dev eth0 onlink' 'route add ::/0 via fe80::1 dev eth0' | ip -n $1 -batch -
+}
+"""
+
+
+@pytest.fixture(scope="module")
+def router():
+    """The command prefix that enters the router. Its PID namespace ends all listeners with it."""
+    if subprocess.run([*UNSHARE, "test", "-d", "/proc/sys/net/ipv6"], capture_output=True).returncode:
+        pytest.skip("network namespaces with IPv6 are unavailable")
+    script = "\n".join([ROUTER, *(f"pod {pod.name} {pod.address} {pod.ipv6_address}" for pod in PODS), "echo up; cat"])
+    with subprocess.Popen([*UNSHARE, "sh", "-ec", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+        assert holder.stdout.readline() == b"up\n"
+        pid_namespace = f"--pid=/proc/{holder.pid}/ns/pid_for_children"
+        yield ["nsenter", f"--target={holder.pid}", "-U", "-n", "-m", pid_namespace, "--preserve-credentials"]
+
+
+@pytest.fixture
+def mesh(router, make_mesh, make_cluster, make_pod):
+    def execute(namespace, pod, command, **options):
+        return make_pod(*router, "ip", "netns", "exec", pod).exec(namespace, pod, command, **options)
+
+    clusters = [make_cluster(region) for region in world.REGIONS]
+    for cluster in clusters:
+        cluster.exec = execute
+    mesh = make_mesh(*clusters)
+    mesh.fleet, mesh.port_scan_width = replace(mesh.fleet, plan=PLAN), "none"
+    set_rules(router)
+    return mesh
+
+
+def set_rules(router, *rules, hook="filter hook forward"):
+    chain = "\n".join([f"type {hook} priority 0", *rules])
+    ruleset = f"flush ruleset\ntable ip6 test {{\nchain test {{\n{chain}\n}}\n}}\n"
+    subprocess.run([*router, "nft", "-f", "-"], input=ruleset, text=True, check=True)
+
+
+def reachability(mesh, pods=CLIENTS):
+    ready = (deploy._start_listeners(mesh.cluster(pod.region), pod, ttl=timedelta(minutes=5)).pod for pod in pods)
+    matrix = observe_reachability(mesh, ProbeSet("run", world.PROBES, "", tuple(ready)))
+    matrix = from_json(ReachabilityMatrix, to_json(matrix))
+    judges = {each.value: partial(judge_between_clusters, PLAN, protocol=each) for each in ProbeProtocol}
+    judges["snat"] = partial(judge_source_preserved, Inventory((), (), ()))
+    return {name: judge_each_family(PLAN, matrix, judge) for name, judge in judges.items()}
+
+
+def test_both_families_are_reachable(mesh):
+    for verdict in reachability(mesh).values():
+        assert verdict.outcome is Outcome.MET, verdict.observed
+        assert "IPv6: " in verdict.observed
+
+
+def test_detects_ipv6_filter(mesh, router):
+    set_rules(router, f"ip6 daddr {CLIENTS[0].ipv6_address} ct state new reject with icmpv6 admin-prohibited")
+    verdicts = reachability(mesh)
+    for protocol in ProbeProtocol:
+        assert verdicts[protocol].outcome is Outcome.VIOLATED
+        assert all(each.subject.endswith(f"{CLIENTS[0].ipv6_address}) (IPv6)") for each in verdicts[protocol].findings)
+    assert "administratively prohibited from fd00::1" in verdicts["udp"].observed
+
+
+def test_detects_ipv6_snat(mesh, router):
+    set_rules(router, "meta l4proto { tcp, udp } snat to fd00::1", hook="nat hook postrouting")
+    verdict = reachability(mesh)["snat"]
+    assert verdict.outcome is Outcome.VIOLATED
+    assert "SNAT to fd00::1" in verdict.observed
+
+
+def test_pod_without_ipv6_is_inconclusive(mesh):
+    verdict = reachability(mesh, [replace(CLIENTS[0], ipv6_address=None), *CLIENTS[1:]])["tcp"]
+    assert verdict.outcome is Outcome.INCONCLUSIVE
+    assert "expected an address in ipv6_pod_cidr" in verdict.observed
+
+
+def test_fragments_on_a_jumbo_path(router, make_pod):
+    source = make_pod(*router, "ip", "netns", "exec", CLIENTS[0].name)
+    set_rules(router, "udp dport 9 exthdr frag missing drop")
+    (row,) = source.probe("udp-fragments", [str(CLIENTS[1].ipv6_address), 9, ""])
+    assert row["outcome"] == "refused"
+
+
+def enforcement(mesh, router, *extra_rules):
+    """Return healthy IPv4 facts, and the results of probing a filter that implements the intent over IPv6."""
+    database, clients = (
+        ", ".join(str(pod.ipv6_address) for pod, each in PODS.items() if each.role == role)
+        for role in ("database", "client")
+    )
+    set_rules(
+        router,
+        "ct state established,related accept",
+        *extra_rules,
+        f"ip6 saddr {{ {database}, {clients} }} ip6 daddr {{ {database} }} tcp dport {{ 26257, 8080 }} accept",
+        *(f"ip6 {end} {{ {database} }} drop" for end in ("saddr", "daddr")),
+    )
+    endpoints = (to_flow_endpoint(PolicyPod(pod, each.kind, each.role, each.listening)) for pod, each in PODS.items())
+    return merge_families(world.enforcement(), probe_ipv6(mesh, FlowMatrix(PLAN.policy, False, tuple(endpoints))))
+
+
+def test_policy_is_enforced_over_ipv6(mesh, router):
+    mesh.port_scan_width = "sample"
+    facts = enforcement(mesh, router)
+    denials = (judge_undeclared_ports, judge_undeclared_ingress, judge_undeclared_egress)
+    for judge in (judge_database_ports, judge_clients, *denials):
+        verdict = judge(PLAN, POLICIES, facts)
+        assert verdict.outcome is Outcome.MET, verdict.observed
+    assert {each.protocol for each in facts.sweeps if facts.participants[each.target].family == 6} == {"TCP", "UDP"}
+    assert not find_disagreements(PLAN, POLICIES, facts)
+
+
+def test_detects_port_that_is_open_over_ipv6_only(mesh, router):
+    verdict = judge_undeclared_ingress(PLAN, POLICIES, enforcement(mesh, router, "tcp dport 26257 accept"))
+    assert verdict.outcome is Outcome.VIOLATED
+    assert all(each.subject.endswith("(IPv6) (denied by the policy objects)") for each in verdict.findings)
