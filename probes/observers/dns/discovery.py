@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from ipaddress import IPv4Address
 
-from analysis.core.cidr import parse_ipv4
+from analysis.core.cidr import cluster_ipv4
 from analysis.core.plan import CLUSTER_DOMAIN, DnsPlan
 from analysis.facts import DnsConfiguration
 from analysis.parsers.corefile import normalize_dns_name
@@ -65,7 +65,7 @@ class ClusterDns:
 def find_cluster_dns(cluster: Cluster, address: IPv4Address | None = None) -> ClusterDns:
     """Find the Service on port 53 with this ClusterIP, or else the one marked as cluster DNS. Raises ApiError."""
     services = [each for each in cluster.items("/api/v1/services") if _is_dns_service(each, address)]
-    services.sort(key=lambda each: (each["spec"]["clusterIP"] != str(address), each["metadata"]["name"] != "kube-dns"))
+    services.sort(key=lambda each: (cluster_ipv4(each["spec"]) != address, each["metadata"]["name"] != "kube-dns"))
     metadata, spec = (services[0]["metadata"], services[0]["spec"]) if services else ({}, {})
     namespace, selector = metadata.get("namespace", DnsPlan.namespace), spec.get("selector", DEFAULT_SELECTOR)
     pods = tuple(
@@ -73,12 +73,12 @@ def find_cluster_dns(cluster: Cluster, address: IPv4Address | None = None) -> Cl
         for pod in cluster.items("/api/v1/pods", labelSelector=",".join(map("=".join, selector.items())))
         if pod["metadata"]["namespace"] == namespace and selector.items() <= _labels(pod).items()
     )
-    return ClusterDns(namespace, metadata.get("name", "kube-dns"), parse_ipv4(spec.get("clusterIP")), selector, pods)
+    return ClusterDns(namespace, metadata.get("name", "kube-dns"), cluster_ipv4(spec), selector, pods)
 
 
 def _is_dns_service(service: KubeObject, address: IPv4Address | None) -> bool:
     spec = service["spec"]
-    if not spec.get("selector") or not (cluster_ip := parse_ipv4(spec.get("clusterIP"))):
+    if not spec.get("selector") or not (cluster_ip := cluster_ipv4(spec)):
         return False
     marked = service["metadata"]["name"] == "kube-dns" or "kubernetes.io/cluster-service" in _labels(service)
     return (cluster_ip == address or marked) and any(port["port"] == DNS_PORT for port in spec.get("ports") or ())

@@ -14,7 +14,7 @@ from functools import partial
 from ipaddress import IPv4Address
 from typing import Any
 
-from analysis.core.cidr import parse_ipv4
+from analysis.core.cidr import cluster_ipv4, parse_ipv4
 from analysis.core.fleet import Capability, VantageKind
 from analysis.core.plan import Plan
 from analysis.dns.config import namespace_of, zone_of
@@ -343,7 +343,7 @@ def read_frontends(
             ):
                 continue
             protocol = ProbeProtocol(port.get("protocol", "TCP").lower())
-            if cluster_ip := parse_ipv4(spec.get("clusterIP")):
+            if cluster_ip := cluster_ipv4(spec):
                 yield DnsFrontend(region, name, cluster_ip, port["port"], protocol, internal=True)
             for address in addresses if port.get("nodePort") else ():
                 yield DnsFrontend(region, name, address, port["nodePort"], protocol, internal=False)
@@ -360,7 +360,7 @@ def read_service(region: str, service: KubeObject) -> DatabaseService:
         service["metadata"]["name"],
         headless=spec.get("clusterIP") == "None",
         publish_not_ready=bool(spec.get("publishNotReadyAddresses")),
-        address=parse_ipv4(spec.get("clusterIP")),
+        address=cluster_ipv4(spec),
         ports=tuple((port.get("name", ""), port["port"]) for port in spec.get("ports") or []),
     )
 
