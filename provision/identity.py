@@ -11,6 +11,7 @@ from ipaddress import IPv4Address
 from analysis.core.fleet import ClusterHandle
 from analysis.core.plan import Cni
 from kube.errors import ApiError, suppress_status
+from kube.nodes import list_nodes
 from provision.connection import connected
 from provision.errors import CompoundError, ProvisionError, UnreachableError
 
@@ -91,10 +92,10 @@ def _version(handle: ClusterHandle) -> str:
     return "unknown"
 
 
-def node_addresses(handle: ClusterHandle) -> list[tuple[str, IPv4Address]]:
-    """Return the name and IPv4 InternalIP of every node. Raises `ProvisionError` if nodes cannot be listed."""
+def node_addresses(handle: ClusterHandle, exclude: tuple[str, ...] = ()) -> list[tuple[str, IPv4Address]]:
+    """Return the name and IPv4 InternalIP of every node that `list_nodes` selects. Raises `ProvisionError`."""
     with connected(handle) as cluster:
-        nodes = cluster.items("/api/v1/nodes")
+        nodes = list_nodes(cluster, exclude)
     return [
         (node["metadata"]["name"], IPv4Address(address["address"]))
         for node in nodes

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from ipaddress import IPv4Address, IPv4Network
 from itertools import combinations
 
-from analysis.core.cidr import ADDRESS_BITS, PrefixTable, covers, find_overlaps
-from analysis.core.formatting import format_list, missing_region_gaps, pluralize, qualify_name
+from analysis.core.cidr import ADDRESS_BITS, PrefixTable, covers, find_overlaps, overlaps
+from analysis.core.formatting import format_list, group_by_location, missing_region_gaps, pluralize, qualify_name
 from analysis.core.layer import Layer
 from analysis.core.plan import Encapsulation, Plan, RegionPlan
-from analysis.core.verdict import Finding, Verdict, conclude
+from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.dns.zones import cluster_domain_of
 from analysis.facts import (
     Addressing,
@@ -34,7 +34,16 @@ DNS_SERVICE = ("kube-system", "kube-dns")
 
 def judge_vpcs_disjoint(plan: Plan, networks: CloudNetworks) -> Verdict:
     """Verify that the VPC CIDRs are disjoint (NET-ADDR-001)."""
-    cidrs = [(vpc.cidr, vpc.region) for vpc in networks.networks]
+    if plan.underlay.global_vpc:
+        return not_applicable("the VPC CIDRs do not overlap", "all regions share one VPC (underlay.global_vpc)")
+    # Behind transit gateways, VPCs may reuse a secondary CIDR that no cluster uses.
+    used = plan.underlay_cidrs + plan.pod_cidrs
+    cidrs = [
+        (cidr, vpc.region)
+        for vpc in networks.networks
+        for cidr in vpc.cidrs
+        if cidr == vpc.cidr or overlaps(used, cidr)
+    ]
     return conclude(
         expected=f"the VPC CIDRs of the {len(plan.regions)} regions do not overlap",
         examined=len(list(combinations({region for _, region in cidrs}, 2))),
@@ -47,6 +56,7 @@ def judge_vpcs_disjoint(plan: Plan, networks: CloudNetworks) -> Verdict:
                 "VPC peering cannot route between overlapping CIDRs",
             )
             for (cidr, region), (nested, other) in find_overlaps(cidrs)
+            if region != other
         ],
         gaps=gap_findings(networks.gaps, "networks") + _vpc_gaps(plan, networks),
     )
@@ -59,20 +69,25 @@ def judge_subnets_as_planned(plan: Plan, networks: CloudNetworks) -> Verdict:
     examined = 0
     for region, vpc in _select_vpcs(plan, networks):
         vpc_name = f"the VPC of {vpc.region}"
-        if region.network is not None and vpc.cidr != region.network:
-            violations.append(Finding(vpc_name, str(region.network), str(vpc.cidr)))
-        if region.node_cidr not in vpc.subnets:
-            subnets = format_list(vpc.subnets) or "no subnets"
-            violations.append(Finding(vpc_name, f"the node subnet {region.node_cidr}", subnets))
+        violations += (
+            Finding(vpc_name, str(cidr), format_list(vpc.cidrs)) for cidr in region.networks if cidr not in vpc.cidrs
+        )
+        violations += (
+            Finding(vpc_name, f"a node subnet in {cidr}", format_list(vpc.subnets) or "no subnets")
+            for cidr in region.node_cidrs
+            if not any(subnet.subnet_of(cidr) for subnet in vpc.subnets)
+        )
         for subnet in vpc.subnets:
             examined += 1
-            if not subnet.subnet_of(vpc.cidr):
+            if not covers(vpc.cidrs, subnet):
                 subject = f"subnet {subnet} of {vpc.region}"
-                violations.append(Finding(subject, f"inside {vpc.cidr}", f"outside {vpc.cidr}"))
-            elif subnet != region.node_cidr:
+                violations.append(
+                    Finding(subject, f"inside {format_list(vpc.cidrs)}", f"outside {format_list(vpc.cidrs)}")
+                )
+            elif not covers(plan.node_cidrs + plan.pod_cidrs, subnet):
                 warnings.append(f"{vpc.region} has an unplanned subnet: {subnet}")
     return conclude(
-        expected="each VPC has the planned node subnet, and all its subnets lie inside the VPC CIDR",
+        expected="each VPC has a subnet in every node CIDR, and all its subnets lie inside the VPC's CIDRs",
         examined=examined,
         what="subnets",
         violations=violations,
@@ -85,7 +100,7 @@ def _select_vpcs(plan: Plan, networks: CloudNetworks) -> Iterator[tuple[RegionPl
     """Yield one VPC per region, preferring the planned CIDR, then the node subnet. NET-UNDR-001 reports extra VPCs."""
     for region in plan.regions:
         vpcs = [vpc for vpc in networks.networks if vpc.region == region.name]
-        vpcs.sort(key=lambda vpc: (vpc.cidr != region.network, region.node_cidr not in vpc.subnets))
+        vpcs.sort(key=lambda vpc: (region.network not in vpc.cidrs, not overlaps(vpc.subnets, *region.node_cidrs)))
         yield from ((region, vpc) for vpc in vpcs[:1])
 
 
@@ -380,6 +395,12 @@ def judge_node_count(plan: Plan, inventory: Inventory) -> Verdict:
         + format_list((f"{_planned_nodes(region)} in {region.name}" for region in plan.regions), limit=8),
         examined=len(inventory.nodes),
         what="nodes",
+        warnings=[
+            f"not verified ({format_list(reasons)}): {format_list(map(qualify_name, sorted(names)))}"
+            for names, reasons in group_by_location(
+                ((node.region, node.name), node.reason) for node in inventory.excluded_nodes
+            )
+        ],
         violations=violations,
         gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory),
     )

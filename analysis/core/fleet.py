@@ -33,6 +33,9 @@ class Capability(str, Enum):
     NODE_PROBES = "node-probes"
     """Probe pods may use the host network."""
 
+    PROBE_TRAFFIC = "probe-traffic"
+    """Firewalls between the regions allow ICMP and the ports of the probes. Follows from the plan."""
+
     EGRESS_TARGET = "egress-target"
     """The environment file names an external host that echoes the client's source address."""
 
@@ -85,6 +88,7 @@ ENABLED_BY = {
     Capability.CLOUD_NETWORK: "underlay.cloud_facts",
     Capability.NODE_PROBES: "probes.host_network",
     Capability.PACKET_CAPTURE: "probes.capture (with the extra meshproof[capture])",
+    Capability.PROBE_TRAFFIC: "underlay.probe_traffic",
     Capability.EGRESS_TARGET: "the egress section",
     Capability.NODE_SHELL: "the ssh section",
     Capability.OUTSIDE: "the outside section",
@@ -266,6 +270,7 @@ class Fleet:
         implied = {
             Capability.NATIVE_ROUTING: self.plan.vpc_routes_pods,
             Capability.ENCRYPTION: self.plan.encrypted,
+            Capability.PROBE_TRAFFIC: self.plan.underlay.probe_traffic,
             Capability.CONTROL_PLANE: Capability.TUNNEL_MAP in given or (Capability.BGP in given and self.plan.typha),
             Capability.DATABASE_WORKLOAD: Capability.DATABASE in given,
         }

@@ -312,6 +312,7 @@ class UnderlayPlan:
         administrators: CIDRs that may access SSH and the Kubernetes API.
         open_ports: TCP port ranges (first, last) that security groups open to the administrators only.
         global_vpc: all regions are subnets of one VPC, so there are no peerings.
+        probe_traffic: firewalls allow ICMP and the probes' ports between regions, not just the database and DNS.
     """
 
     cloud: str = ""
@@ -319,6 +320,7 @@ class UnderlayPlan:
     administrators: tuple[IPv4Network, ...] = ()
     open_ports: tuple[tuple[int, int], ...] = ((22, 22), (6443, 6443), (30000, 32767))
     global_vpc: bool = False
+    probe_traffic: bool = True
 
 
 @dataclass(frozen=True)

@@ -13,11 +13,13 @@ from analysis.facts.cloud import (
     CloudVpc,
     Instance,
     InternetGateway,
+    NatGateway,
     PeeringEnd,
     RouteTable,
     RouteTarget,
     SecurityGroup,
     SecurityRule,
+    TransitAttachment,
 )
 from analysis.facts.components import Component, Components, Datapath
 from analysis.facts.configuration import BgpPeering, ClusterIdentity, DnsForward, MeshConfiguration, NodeOverride
@@ -74,7 +76,7 @@ from analysis.facts.federation import (
 )
 from analysis.facts.forwarding import FibRoute, FilterSet, Forwarding, NetworkDevice
 from analysis.facts.gap import Gap
-from analysis.facts.inventory import Inventory, Node, Pod, Service
+from analysis.facts.inventory import ExcludedNode, Inventory, Node, Pod, Service
 from analysis.facts.mtu import BulkTransfer, Mtu, OversizeFailure, PathMtu
 from analysis.facts.outage import (
     DnsSample,
@@ -200,6 +202,7 @@ __all__ = [
     "EgressProbe",
     "EncapsulationFacts",
     "Enforcement",
+    "ExcludedNode",
     "ExternalPortProbe",
     "Federation",
     "FibRoute",
@@ -227,6 +230,7 @@ __all__ = [
     "Milestone",
     "MountedFile",
     "Mtu",
+    "NatGateway",
     "NetworkDevice",
     "Node",
     "NodeCapacity",
@@ -289,6 +293,7 @@ __all__ = [
     "SurvivalGoal",
     "Tls",
     "Traceroute",
+    "TransitAttachment",
     "TunnelInterface",
     "Underlay",
     "UnderlayPortProbe",

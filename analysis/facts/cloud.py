@@ -14,11 +14,17 @@ from analysis.facts.gap import Gap
 
 @dataclass(frozen=True)
 class CloudVpc:
-    """A VPC and its subnets."""
+    """A VPC and its subnets. `cidr` is the CIDR that contains the nodes; `secondary_cidrs` are all others."""
 
     region: str
     cidr: IPv4Network
     subnets: tuple[IPv4Network, ...]
+    secondary_cidrs: tuple[IPv4Network, ...] = ()
+
+    @property
+    def cidrs(self) -> tuple[IPv4Network, ...]:
+        """All IPv4 CIDRs of the VPC."""
+        return self.cidr, *self.secondary_cidrs
 
 
 class RouteTarget(str, Enum):
@@ -28,8 +34,10 @@ class RouteTarget(str, Enum):
     PEERING = "peering"
     INTERNET = "internet"
     INSTANCE = "instance"
+    NAT = "nat"
+    TRANSIT = "transit"
     GATEWAY = "gateway"
-    """A NAT, VPN or transit gateway."""
+    """Any other gateway, such as a VPN gateway."""
 
     BLACKHOLE = "blackhole"
     """AWS route state `blackhole`, or Azure next hop type `None`."""
@@ -94,6 +102,34 @@ class InternetGateway:
 
 
 @dataclass(frozen=True)
+class NatGateway:
+    """An AWS NAT gateway. `subnet` is None for a regional one; `public` is false for a private one."""
+
+    region: str
+    name: str
+    state: str
+    subnet: IPv4Network | None
+    public: bool = True
+
+
+@dataclass(frozen=True)
+class TransitAttachment:
+    """An attachment of an AWS transit gateway. An inter-region peering has the same `name` at both gateways.
+
+    Attributes:
+        local_vpc: it attaches the region's planned VPC.
+        routes: those of the associated route table, with attachment names as `via`; None if they are unknown.
+    """
+
+    region: str
+    gateway: str
+    name: str
+    state: str
+    local_vpc: bool
+    routes: tuple[CloudRoute, ...] | None
+
+
+@dataclass(frozen=True)
 class SecurityRule:
     """An ingress rule of a security group.
 
@@ -106,6 +142,7 @@ class SecurityRule:
         sources: source CIDRs, with service tags such as `VirtualNetwork` resolved.
         priority: lower values are evaluated first (Azure); None if rules are unordered (AWS).
         builtin: whether this is a default rule of the cloud.
+        source_group: the security group whose members are the `sources`, if the rule references one (AWS).
     """
 
     name: str
@@ -116,6 +153,7 @@ class SecurityRule:
     icmp: tuple[int, int | None] | None = None
     priority: int | None = None
     builtin: bool = False
+    source_group: str = ""
 
 
 @dataclass(frozen=True)
@@ -156,3 +194,5 @@ class CloudNetworks:
     security_groups: tuple[SecurityGroup, ...] = ()
     instances: tuple[Instance, ...] = ()
     gaps: tuple[Gap, ...] = ()
+    nat_gateways: tuple[NatGateway, ...] = ()
+    transit_attachments: tuple[TransitAttachment, ...] = ()

@@ -39,6 +39,15 @@ class Node:
 
 
 @dataclass(frozen=True)
+class ExcludedNode:
+    """A node that is not verified. `reason` is the label that excludes it, or "autoscaling"."""
+
+    region: str
+    name: str
+    reason: str
+
+
+@dataclass(frozen=True)
 class Pod:
     """A Kubernetes pod.
 
@@ -93,3 +102,5 @@ class Inventory:
     services: tuple[Service, ...]
     leftover_pods: tuple[Pod, ...] = ()
     gaps: tuple[Gap, ...] = ()
+    excluded_nodes: tuple[ExcludedNode, ...] = ()
+    """These nodes and their pods are not in `nodes` and `pods`."""

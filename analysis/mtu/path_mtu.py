@@ -90,7 +90,7 @@ def judge_mtu_headroom(plan: Plan, mtu: Mtu) -> Verdict:
             gaps.append(_path_gap(path, "the pod MTU"))
             continue
         limit = pod_mtu_limit(plan, underlay.between(path.source, path.target))
-        if path.effective_mtu > limit.pod_mtu:
+        if path.effective_mtu > limit.pod_mtu and not _adapts_to_path(plan, path):
             expected = f"an MTU of at most {limit.pod_mtu} (underlay PMTU {limit.underlay_mtu}, overhead {overhead})"
             deviations[_pair(path), (expected, f"pod MTU {path.effective_mtu}", limit.reason)].add(path.source)
     return conclude(
@@ -101,7 +101,7 @@ def judge_mtu_headroom(plan: Plan, mtu: Mtu) -> Verdict:
         f"overhead {overhead}",
         violations=_merge_deviations(deviations, pod_paths),
         gaps=[*gaps, *underlay.unmeasured()],
-        warnings=underlay.remarks(),
+        warnings=[*underlay.remarks(), *_adaptation_remarks(plan, pod_paths)],
     )
 
 
@@ -119,6 +119,8 @@ def judge_pod_pmtu(plan: Plan, mtu: Mtu) -> Verdict:
             gaps.append(_path_gap(path, "a PMTU measurement"))
             continue
         examined += 1
+        if _adapts_to_path(plan, path):
+            continue
         if path.mss is not None and path.mss + TCP_HEADERS > path.largest:
             oversized_mss[path.mss, path.largest].add(_pair(path))
         node_path = underlay.between(path.source, path.target)
@@ -147,6 +149,7 @@ def judge_pod_pmtu(plan: Plan, mtu: Mtu) -> Verdict:
                 for (mss, largest), pairs in sorted(oversized_mss.items())
             ),
             *underlay.black_holes(),
+            *_adaptation_remarks(plan, pod_paths),
         ],
     )
 
@@ -406,6 +409,26 @@ class _NodePaths:
             if path.refusal is OversizeFailure.SILENT_DROP:
                 holes[_describe_pmtu(path)].add(_pair(path))
         return [f"{_format_pairs(pairs)}, between nodes: {limit}" for limit, pairs in sorted(holes.items())]
+
+
+def _adapts_to_path(plan: Plan, path: PathMtu) -> bool:
+    """Return whether unencapsulated TCP adapts to a PMTU that is below the pod MTU but no lower than planned.
+
+    The Amazon VPC CNI gives pods an MTU of 9001 by default, which no path between regions carries.
+    """
+    if plan.encapsulation is not Encapsulation.NONE or path.largest is None:
+        return False
+    clamped = path.mss is not None and path.mss + TCP_HEADERS <= path.largest
+    discovered = path.refusal is OversizeFailure.FRAGMENTATION_NEEDED
+    return plan.underlay.path_mtu <= path.largest < (path.effective_mtu or 0) and (discovered or clamped)
+
+
+def _adaptation_remarks(plan: Plan, paths: Iterable[PathMtu]) -> list[str]:
+    sizes = {(path.effective_mtu, path.largest) for path in paths if _adapts_to_path(plan, path)}
+    return [
+        f"pods with MTU {mtu} rely on PMTU discovery or MSS clamping for a PMTU of {pmtu}"
+        for mtu, pmtu in sorted(sizes)
+    ]
 
 
 def _pmtu_deviation(

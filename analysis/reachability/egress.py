@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from ipaddress import IPv4Address
-
+from analysis.core.cidr import covers
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_tested
-from analysis.facts import Inventory, Paths, ProbeOutcome
+from analysis.facts import EgressProbe, Inventory, Paths, ProbeOutcome
 from analysis.facts.findings import OUTCOME_TEXT, describe_endpoint, gap_findings
 
 
@@ -23,7 +22,7 @@ def judge_egress(plan: Plan, inventory: Inventory, paths: Paths) -> Verdict:
         if probe.outcome is not ProbeOutcome.OPEN:
             detail = f" ({probe.detail})" if probe.detail else ""
             violations.append(Finding(subject, "a connection", OUTCOME_TEXT[probe.outcome] + detail))
-        elif probe.seen_source is not None and any(probe.seen_source in region.pod_cidr for region in plan.regions):
+        elif _is_pod_address(plan, probe):
             violations.append(
                 Finding(
                     subject,
@@ -32,12 +31,7 @@ def judge_egress(plan: Plan, inventory: Inventory, paths: Paths) -> Verdict:
                     "masquerading (natOutgoing, enable-ipv4-masquerade) is disabled or excludes this destination",
                 )
             )
-        elif (
-            probe.seen_source is not None
-            and _in_node_network(plan, probe.seen_source)
-            and node_ip
-            and probe.seen_source != node_ip
-        ):
+        elif node_ip and probe.seen_source in set(nodes.values()) - {node_ip, None}:
             violations.append(Finding(subject, f"SNAT to the node IP {node_ip}", f"SNAT to {probe.seen_source}"))
     probed = {probe.source.region for probe in paths.egress}
     return conclude(
@@ -70,5 +64,7 @@ def judge_egress(plan: Plan, inventory: Inventory, paths: Paths) -> Verdict:
     )
 
 
-def _in_node_network(plan: Plan, address: IPv4Address) -> bool:
-    return any(address in cidr for region in plan.regions for cidr in (region.node_cidr, region.network) if cidr)
+def _is_pod_address(plan: Plan, probe: EgressProbe) -> bool:
+    """Where the VPC allocates pod addresses, nodes and NAT gateways can be in the pod CIDR too."""
+    exclusive = (cidr for region in plan.regions if not region.allocates_per_pod for cidr in region.pod_cidrs)
+    return probe.seen_source == probe.source.address or covers(exclusive, probe.seen_source)

@@ -165,7 +165,7 @@ def judge_source_preserved(inventory: Inventory, matrix: ReachabilityMatrix) -> 
                     f"{view.describe(sources)} -> {region}",
                     "the pod IP as source address",
                     f"SNAT to {translated}",
-                    "the source cluster has no disabled IPPool for the remote CIDR, or natOutgoing on the wrong pool"
+                    "the source cluster does not exempt the remote pod CIDR from masquerading"
                     if "node" in translated
                     else "a device on the path performs SNAT",
                 )

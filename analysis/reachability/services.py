@@ -40,6 +40,16 @@ def judge_remote_services(plan: Plan, paths: Paths) -> Verdict:
             )
             for sources, failures in group_by_location(failed)
             for target, problem in failures
+        ]
+        + [
+            Finding(
+                f"{describe_endpoint(probe.source)} -> kube-dns of {probe.target_region} ({probe.address}:53)",
+                f"a response from {probe.target_region}",
+                f"answered by the DNS of {probe.answered_by}",
+                "the ClusterIP is routed or translated to another cluster",
+            )
+            for probe in conclusive
+            if probe.answered_by not in ("", probe.target_region)
         ],
         gaps=[
             *gap_findings(paths.gaps, "services"),

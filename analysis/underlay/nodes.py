@@ -19,7 +19,7 @@ from analysis.core.cidr import covers, parse_ipv4
 from analysis.core.fleet import VantageKind
 from analysis.core.formatting import NodeKey, format_list, group_by_location, qualify_name
 from analysis.core.plan import DatabasePlan, Plan
-from analysis.core.verdict import Finding, Verdict, conclude, not_tested
+from analysis.core.verdict import Finding, Verdict, conclude, not_applicable, not_tested
 from analysis.facts import (
     ClockOffset,
     CloudNetworks,
@@ -40,7 +40,7 @@ from analysis.facts import (
 )
 from analysis.facts.findings import OUTCOME_TEXT, describe_nodes, gap_findings, node_gap
 from analysis.routing.expected import list_border_nodes, planned_nodes
-from analysis.underlay.ports import PortProbeSpec, plan_port_probes
+from analysis.underlay.ports import PORTS, PortProbeSpec, plan_port_probes
 
 IP_FORWARD = "net.ipv4.ip_forward"
 BRIDGE_FILTER = "net.bridge.bridge-nf-call-iptables"
@@ -208,6 +208,8 @@ def judge_mesh_ports(plan: Plan, inventory: Inventory, underlay: Underlay) -> Ve
 
 def judge_cluster_ports(plan: Plan, inventory: Inventory, underlay: Underlay) -> Verdict:
     """Verify that Kubernetes and CNI ports are unfiltered within each cluster (NET-UNDR-018)."""
+    if all(region.node_counts[-1] < 2 for region in plan.regions):
+        return not_applicable("ports are open between the nodes of a cluster", "every cluster has only one node")
     return _judge_port_probes(
         plan,
         inventory,
@@ -304,14 +306,16 @@ def _pair_gaps(
 
 def judge_admin_access(plan: Plan, underlay: Underlay) -> Verdict:
     """Verify that an administrator can connect to SSH and the Kubernetes API in every region (NET-UNDR-012)."""
-    probes = [probe for probe in underlay.outside if probe.vantage is VantageKind.ADMIN]
     services = {PortRole.SSH: "SSH", PortRole.API_SERVER: "the Kubernetes API"}
+    if not any(first <= port <= last for first, last in plan.underlay.open_ports for port in PORTS[PortRole.SSH]):
+        del services[PortRole.SSH]
+    probes = [probe for probe in underlay.outside if probe.vantage is VantageKind.ADMIN and probe.role in services]
     conclusive = {(probe.region, probe.role) for probe in probes if probe.outcome is not ProbeOutcome.INCONCLUSIVE}
     reasons = {(probe.region, probe.role): probe.detail for probe in probes}
     not_probed = "not probed" if probes else "no probe ran from an administrator's host"
     no_ssh = "not probed: needs the ssh section or nodes with public addresses"
     return conclude(
-        expected="an administrator can connect to SSH and the Kubernetes API in every region",
+        expected=f"an administrator can connect to {format_list(services.values())} in every region",
         examined=len(probes),
         what="administrator connections",
         violations=[

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
 from ipaddress import IPv4Network, collapse_addresses
 
+from analysis.core.cidr import covers, overlaps
 from analysis.core.formatting import format_list, missing_region_gaps
 from analysis.core.plan import Plan, RegionPlan
-from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
+from analysis.core.verdict import Finding, Verdict, conclude, not_applicable, not_tested
 from analysis.facts import (
     Addressing,
     AddressPool,
@@ -21,11 +23,34 @@ from analysis.facts import (
 )
 from analysis.facts.findings import gap_findings
 from analysis.routing.expected import natively_routed_cidrs
+from analysis.underlay.gateways import (
+    OPAQUE_TARGETS,
+    PathProblem,
+    attachment_problems,
+    default_route,
+    describe_route,
+    trace_egress,
+    trace_to_region,
+)
 from analysis.underlay.security_groups.flow_sets import ANYWHERE
+from analysis.underlay.subnets import cluster_subnets, longest_prefix_matches, node_subnets, route_table_of
 
 AZURE_DEFAULT_BLACKHOLES = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10")))
 ALWAYS = "always"
 UNENCAPSULATED = "none"
+GLOBAL_VPC = "all regions share one VPC (underlay.global_vpc)"
+
+
+@dataclass
+class _Findings:
+    gaps: list[Finding]
+    violations: list[Finding] = field(default_factory=list)
+
+    def add(self, subject: str, expected: str, problems: Iterable[PathProblem]) -> None:
+        for each in problems:
+            (self.gaps if each.unknown else self.violations).append(
+                Finding(subject, expected, each.observed, each.cause)
+            )
 
 
 def judge_vpc_count(plan: Plan, networks: CloudNetworks) -> Verdict:
@@ -71,95 +96,94 @@ def _observed_regions(networks: CloudNetworks) -> set[str]:
 
 
 def judge_internet_routes(plan: Plan, networks: CloudNetworks) -> Verdict:
-    """Verify default routes to the internet gateway, and public addresses of instances (NET-UNDR-002)."""
-    violations: list[Finding] = []
-    examined = 0
-    for region, table in _node_route_tables(plan, networks):
-        examined += 1
-        subject = (
-            f"{region.name}: route table {table.name}" if table else f"{region.name}: node subnet {region.node_cidr}"
+    """Verify that every node subnet has a default route to the internet, directly or through NAT (NET-UNDR-002)."""
+    tables, unassociated = _route_tables(plan, networks)
+    findings = _Findings(_gaps(plan, networks, "gateways", "nat_gateways", "instances"), unassociated)
+    # Azure and Google Cloud can apply SNAT on the route to the internet itself.
+    needs_public_address = plan.underlay.cloud not in ("azure", "gcp")
+    for region, table in tables:
+        route = default_route(table)
+        findings.add(
+            f"{region.name}: route table {table.name}",
+            f"{ANYWHERE} to an internet or NAT gateway of {region.name}",
+            trace_egress(networks, region.name, route),
         )
-        if table is None:
-            violations.append(_missing_route_table(networks, region))
-            continue
-        default = next((route for route in table.routes if route.destination == ANYWHERE), None)
-        if problem := _default_route_error(networks, region, default):
-            violations.append(Finding(subject, f"{ANYWHERE} to the internet gateway of {region.name}", problem))
-    for instance in networks.instances:
-        examined += 1
-        if instance.public_address is None:
-            violations.append(
+        if needs_public_address and route and route.target is RouteTarget.INTERNET:
+            findings.violations += (
                 Finding(
                     _instance_name(instance),
                     "a public address, which the internet gateway requires",
                     f"only the private address {instance.address}",
-                    "the subnet does not assign public addresses, or the address was disassociated",
+                    "the subnet neither assigns public addresses nor routes to a NAT gateway",
                 )
+                for instance in networks.instances
+                if instance.public_address is None and covers(table.subnets, instance.address)
             )
     return conclude(
-        expected="every node subnet has a default route to its own region's gateway, and every node a public address",
-        examined=examined,
-        what="route tables and instances",
-        violations=violations,
-        gaps=_gaps(plan, networks, "gateways", "instances") + _unseen_instances(plan, networks),
+        expected="every node subnet has a default route to the internet, directly or through a NAT gateway",
+        examined=len(tables),
+        what="route tables",
+        measured=_next_hops(default_route(table) for _, table in tables),
+        violations=findings.violations,
+        gaps=findings.gaps + (_unseen_instances(plan, networks) if needs_public_address else []),
     )
 
 
-def _default_route_error(networks: CloudNetworks, region: RegionPlan, route: CloudRoute | None) -> str | None:
-    if route is None:
-        return "no default route"
-    if route.target is not RouteTarget.INTERNET:
-        return f"{ANYWHERE} {_describe_target(route)}"
-    if not route.via:  # Azure has no internet gateway resource
-        return None
-    gateway = next((gateway for gateway in networks.gateways if gateway.name == route.via), None)
-    if gateway is None:
-        return f"{ANYWHERE} to {route.via}, which does not exist"
-    if gateway.region != region.name:
-        return f"{ANYWHERE} to {route.via} of {gateway.region}"
-    return None if gateway.network_attached else f"{ANYWHERE} to {route.via}, which is not attached to the VPC"
+def _next_hops(routes: Iterable[CloudRoute | None]) -> str:
+    return "via " + format_list(sorted({route.via or route.target.value for route in routes if route}))
 
 
 def judge_peerings(plan: Plan, networks: CloudNetworks) -> Verdict:
-    """Verify that every pair of VPCs has a peering that is active at both ends (NET-UNDR-003)."""
-    violations: list[Finding] = []
-    pairs = [(region, other) for region, other in plan.ordered_pairs() if region.name in _observed_regions(networks)]
+    """Verify that every VPC has an active peering or transit gateway attachment for every other (NET-UNDR-003)."""
+    expected = f"each of the {len(plan.regions)} VPCs has an active peering or transit attachment for every other"
+    if plan.underlay.global_vpc:
+        return not_applicable(expected, GLOBAL_VPC)
+    observed = _observed_regions(networks)
+    findings = _Findings(gap_findings(networks.gaps, "peerings") + missing_region_gaps(plan, observed, "its peerings"))
+    pairs = [(region, other) for region, other in plan.ordered_pairs() if region.name in observed]
+    tables, _ = _route_tables(plan, networks)
+    used: set[CloudRoute] = set()
     for region, other in pairs:
-        ends = [end for end in networks.peerings if (end.region, end.peer_region) == (region.name, other.name)]
-        active = [end for end in ends if end.active]
+        local = (table for owner, table in tables if owner is region)
+        routes = dict.fromkeys(
+            route for table in local for _, route in _routes_to(plan, networks, table, other) if route
+        )
+        used.update(routes)
         subject = f"peering of {region.name} with {other.name} ({region.name} end)"
-        if not active:
-            violations.append(
-                Finding(
-                    subject,
-                    "active",
-                    format_list(f"{end.name} is {end.state}" for end in ends) or "no peering",
-                    _inactive_cause(ends),
-                )
-            )
-        for end in active:
-            if end.peer_network is not None and not other.node_cidr.subnet_of(end.peer_network):
-                violations.append(
-                    Finding(
-                        subject,
-                        f"to reach the nodes of {other.name}, {other.node_cidr}",
-                        f"{end.name} connects to {end.peer_network}",
-                    )
-                )
+        expected_end = f"an active connection to {format_list(other.node_cidrs)}"
+        findings.add(subject, expected_end, _connection_problems(networks, region, other, list(routes)))
     known = {region.name for region in plan.regions}
     return conclude(
-        expected=f"the {len(plan.regions)} VPCs are peered in a full mesh, and all peering ends are active",
+        expected=expected,
         examined=len(pairs),
-        what="peering ends",
-        violations=violations,
-        gaps=gap_findings(networks.gaps, "peerings")
-        + missing_region_gaps(plan, _observed_regions(networks), "its peerings"),
+        what="ordered VPC pairs",
+        measured=_next_hops(used) if used else "",
+        violations=findings.violations,
+        gaps=findings.gaps,
         warnings=[
             f"{end.region} is peered with an unplanned VPC: {end.name} ({end.state})"
             for end in networks.peerings
             if end.peer_region not in known
         ],
     )
+
+
+def _connection_problems(
+    networks: CloudNetworks, region: RegionPlan, other: RegionPlan, routes: list[CloudRoute]
+) -> Iterator[PathProblem]:
+    """Examine the peering of two VPCs or, if none is active, the gateways that the routes use instead."""
+    ends = [end for end in networks.peerings if (end.region, end.peer_region) == (region.name, other.name)]
+    gateways = (RouteTarget.TRANSIT, *(() if ends else OPAQUE_TARGETS))
+    if active := [end for end in ends if end.active]:
+        for end in active:
+            if end.peer_network and not any(cidr.subnet_of(end.peer_network) for cidr in other.node_cidrs):
+                yield PathProblem(f"{end.name} connects to {end.peer_network}")
+    elif indirect := [route for route in routes if route.target in gateways]:
+        for route in indirect:
+            yield from attachment_problems(networks, region.name, route)
+    else:
+        states = format_list(f"{end.name} is {end.state}" for end in ends)
+        yield PathProblem(states or "no peering, and no route to a transit gateway", _inactive_cause(ends))
 
 
 def _inactive_cause(ends: list[PeeringEnd]) -> str | None:
@@ -172,33 +196,41 @@ def _inactive_cause(ends: list[PeeringEnd]) -> str | None:
 
 
 def judge_routes_to_regions(plan: Plan, networks: CloudNetworks) -> Verdict:
-    """Verify that remote CIDRs are routed through the peering with their region (NET-UNDR-004)."""
-    violations: list[Finding] = []
-    examined = 0
-    for region, table in _node_route_tables(plan, networks):
-        if table is None:
-            violations.append(_missing_route_table(networks, region))
-            continue
+    """Verify that the routes to remote CIDRs lead to their region's VPC (NET-UNDR-004)."""
+    expected = "every remote node subnet is routed to its region, through a peering or transit gateways"
+    if plan.underlay.global_vpc:
+        return not_applicable(expected, GLOBAL_VPC)
+    tables, unassociated = _route_tables(plan, networks, pods=True)
+    findings = _Findings(_gaps(plan, networks, "peerings", "transit_attachments"), unassociated)
+    used = set()
+    for region, table in tables:
         for other in plan.others(region.name):
-            examined += 1
-            cidrs = collapse_addresses([other.node_cidr, *natively_routed_cidrs(plan, other)])
-            for part, route in (match for cidr in cidrs for match in _longest_prefix_matches(table, cidr)):
-                if problem := _peering_route_error(networks, region, other, route):
-                    violations.append(
-                        Finding(
-                            f"{region.name}: route table {table.name}, {part} of {other.name}",
-                            f"a route via the peering with {other.name}",
-                            *problem,
-                        )
-                    )
-        violations += _blackhole_routes(plan, region, table)
+            for part, route in _routes_to(plan, networks, table, other):
+                used.add(route)
+                findings.add(
+                    f"{region.name}: route table {table.name}, {part} of {other.name}",
+                    f"a route to {other.name} via a peering or transit gateway",
+                    trace_to_region(networks, region.name, other.name, part, route),
+                )
+        findings.violations += _blackhole_routes(plan, region, table)
     return conclude(
-        expected="every remote node subnet is routed through the peering with its region",
-        examined=examined,
+        expected=expected,
+        examined=len(tables) * (len(plan.regions) - 1),
         what="inter-region routes",
-        violations=violations,
-        gaps=_gaps(plan, networks, "peerings"),
+        measured=_next_hops(used),
+        violations=findings.violations,
+        gaps=findings.gaps,
     )
+
+
+def _routes_to(
+    plan: Plan, networks: CloudNetworks, table: RouteTable, other: RegionPlan
+) -> Iterator[tuple[IPv4Network, CloudRoute | None]]:
+    """Match a region's subnets, and its natively routed CIDRs outside them, against a route table."""
+    subnets = cluster_subnets(other, networks)
+    routed = [cidr for cidr in natively_routed_cidrs(plan, other) if not overlaps(subnets, cidr)]
+    for cidr in collapse_addresses(subnets + routed):
+        yield from longest_prefix_matches(table.routes, cidr)
 
 
 def judge_pod_cidr_routes(plan: Plan, inventory: Inventory, addressing: Addressing, networks: CloudNetworks) -> Verdict:
@@ -206,9 +238,10 @@ def judge_pod_cidr_routes(plan: Plan, inventory: Inventory, addressing: Addressi
     expected = "the VPC routes the pod CIDR of every node to that node"
     if all(region.allocates_per_pod for region in plan.regions):
         return not_applicable(expected, "block_size is 32: the VPC delivers the addresses that it allocates")
+    if plan.underlay.cloud == "gcp":
+        return not_tested(expected, "the cloud facts do not include alias IP ranges", opt_in=True)
     addresses = {(node.region, node.name): node.internal_ip for node in inventory.nodes}
-    tables = [(region, table) for region, table in _node_route_tables(plan, networks) if not region.allocates_per_pod]
-    violations = [_missing_route_table(networks, region) for region, table in tables if table is None]
+    tables, violations = _route_tables(plan, networks)
     gaps = [
         *_gaps(plan, networks, "instances"),
         *gap_findings([*inventory.gaps, *addressing.gaps]),
@@ -216,8 +249,8 @@ def judge_pod_cidr_routes(plan: Plan, inventory: Inventory, addressing: Addressi
     ]
     blocks = [
         (table, pod_block)
-        for _, table in tables
-        if table
+        for region, table in tables
+        if not region.allocates_per_pod
         for pod_block in addressing.blocks
         if pod_block.region == table.region
     ]
@@ -230,54 +263,12 @@ def judge_pod_cidr_routes(plan: Plan, inventory: Inventory, addressing: Addressi
             Finding(
                 f"{block.region}: route table {table.name}, {part}",
                 f"a route to {block.node} ({address})",
-                f"{route.destination} {_describe_target(route)}" if route else "no route",
+                describe_route(route) if route else "no route",
             )
-            for part, route in _longest_prefix_matches(table, block.cidr)
+            for part, route in longest_prefix_matches(table.routes, block.cidr)
             if route is None or route.via not in (block.node, str(address))
         )
     return conclude(expected=expected, examined=len(blocks), what="pod CIDRs", violations=violations, gaps=gaps)
-
-
-def _longest_prefix_matches(table: RouteTable, subnet: IPv4Network) -> Iterator[tuple[IPv4Network, CloudRoute | None]]:
-    """Partition a CIDR by longest prefix match into (part, route). The route is None if nothing matches."""
-    unmatched = [subnet]
-    for route in sorted(table.routes, key=lambda route: -route.destination.prefixlen):
-        rest: list[IPv4Network] = []
-        for part in unmatched:
-            if part.subnet_of(route.destination):
-                yield part, route
-            elif route.destination.subnet_of(part):
-                yield route.destination, route
-                rest += part.address_exclude(route.destination)
-            else:
-                rest.append(part)
-        unmatched = rest
-    yield from ((part, None) for part in unmatched)
-
-
-def _peering_route_error(
-    networks: CloudNetworks, region: RegionPlan, other: RegionPlan, route: CloudRoute | None
-) -> tuple[str, str | None] | None:
-    """Return (observed, cause) unless the route targets the peering with `other`."""
-    if route is None:
-        return "no route", None
-    if route.target is not RouteTarget.PEERING:
-        cause = "the peering route is missing, so the default applies" if route.destination == ANYWHERE else None
-        return f"{route.destination} {_describe_target(route)}", cause
-    ends = [end for end in networks.peerings if (end.region, end.name) == (region.name, route.via)]
-    if not ends:
-        return (
-            f"{route.destination} {_describe_target(route)}, which {region.name} does not have",
-            "the peering was recreated",
-        )
-    peer = ends[0].peer_region
-    if peer != other.name:
-        return (
-            f"{route.destination} {_describe_target(route)}, which "
-            f"connects to {peer or ends[0].peer_network or 'another VPC'}",
-            "peerings are not transitive: packets for another region are dropped there",
-        )
-    return None
 
 
 def _blackhole_routes(plan: Plan, region: RegionPlan, table: RouteTable) -> Iterator[Finding]:
@@ -286,37 +277,22 @@ def _blackhole_routes(plan: Plan, region: RegionPlan, table: RouteTable) -> Iter
     Azure has default blackhole routes for private CIDRs. These count only if they are the best match for a planned
     CIDR.
     """
-    remote_cidrs = [other.node_cidr for other in plan.others(region.name)]
-    vpc_cidrs = [planned.network or planned.node_cidr for planned in plan.regions]
+    remote_cidrs = [cidr for other in plan.others(region.name) for cidr in other.node_cidrs]
+    vpc_cidrs = plan.underlay_cidrs
     for route in table.routes:
         if route.target is not RouteTarget.BLACKHOLE:
             continue
-        blackholed = [cidr for cidr in vpc_cidrs for _, best in _longest_prefix_matches(table, cidr) if best == route]
-        remote = any(best == route for cidr in remote_cidrs for _, best in _longest_prefix_matches(table, cidr))
+        blackholed = [
+            cidr for cidr in vpc_cidrs for _, best in longest_prefix_matches(table.routes, cidr) if best == route
+        ]
+        remote = any(best == route for cidr in remote_cidrs for _, best in longest_prefix_matches(table.routes, cidr))
         if not remote and (blackholed or route.destination not in AZURE_DEFAULT_BLACKHOLES):
             yield Finding(
                 f"{region.name}: route table {table.name}",
                 "no blackhole route",
-                f"{route.destination} {_describe_target(route)}",
+                describe_route(route),
                 "the route's target was deleted",
             )
-
-
-def _describe_target(route: CloudRoute) -> str:
-    """Describe the route's target as a phrase that follows its destination."""
-    match route.target:
-        case RouteTarget.LOCAL:
-            return "is a local route"
-        case RouteTarget.BLACKHOLE:
-            return "is a blackhole route"
-        case RouteTarget.PEERING:
-            return f"targets peering {route.via}"
-        case RouteTarget.INTERNET:
-            return f"targets the internet{f' via {route.via}' if route.via else ''}"
-        case RouteTarget.INSTANCE:
-            return f"targets instance {route.via}"
-        case RouteTarget.GATEWAY:
-            return f"targets gateway {route.via}"
 
 
 def judge_peering_options(plan: Plan, networks: CloudNetworks) -> Verdict:
@@ -354,7 +330,7 @@ def judge_source_dest_check(plan: Plan, networks: CloudNetworks, addressing: Add
         *gap_findings(addressing.gaps),
         *_unseen_instances(plan, networks),
     ]
-    cidrs = [cidr for region in plan.regions for cidr in (region.pod_cidr, region.service_cidr)]
+    cidrs = [cidr for region in plan.regions for cidr in (*region.pod_cidrs, region.service_cidr)]
     examined = 0
     for region in plan.regions:
         instances = [instance for instance in networks.instances if instance.region == region.name]
@@ -404,19 +380,25 @@ def _describe_mode(pool: AddressPool) -> str:
     return f"pool {pool.name} ({pool.cidr}) encapsulates {pool.encapsulation_mode}"
 
 
-def _node_route_tables(plan: Plan, networks: CloudNetworks) -> Iterator[tuple[RegionPlan, RouteTable | None]]:
-    """Yield each region with its node subnet's route table, or None. Skip regions with no observed table."""
-    for region in plan.regions:
-        tables = [table for table in networks.route_tables if table.region == region.name]
-        associated = [table for table in tables if region.node_cidr in table.subnets]
-        if tables:
-            yield region, associated[0] if associated else None
+def _route_tables(
+    plan: Plan, networks: CloudNetworks, *, pods: bool = False
+) -> tuple[list[tuple[RegionPlan, RouteTable]], list[Finding]]:
+    """Return the tables of the node and, optionally, pod subnets, and a violation for each subnet without one."""
+    tables, violations = {}, []
+    observed = {table.region for table in networks.route_tables}
+    for region in (each for each in plan.regions if each.name in observed):
+        for subnet in (cluster_subnets if pods else node_subnets)(region, networks):
+            if table := route_table_of(networks, region.name, subnet):
+                tables[table] = region
+            else:
+                violations.append(_missing_route_table(networks, region, subnet))
+    return [(region, table) for table, region in tables.items()], violations
 
 
-def _missing_route_table(networks: CloudNetworks, region: RegionPlan) -> Finding:
+def _missing_route_table(networks: CloudNetworks, region: RegionPlan, subnet: IPv4Network) -> Finding:
     tables = [table.name for table in networks.route_tables if table.region == region.name]
     return Finding(
-        f"{region.name}: node subnet {region.node_cidr}",
+        f"{region.name}: subnet {subnet}",
         "an associated route table",
         f"none of {format_list(tables)} is associated with it",
         "the subnet falls back to the VPC's main table, which has no peering routes",

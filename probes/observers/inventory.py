@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import re
+from datetime import datetime
 from fractions import Fraction
 from ipaddress import IPv4Address
 from math import ceil
 
-from analysis.facts import Gap, Inventory, Node, Pod, Service
+from analysis.core.plan import RegionPlan
+from analysis.facts import ExcludedNode, Gap, Inventory, Node, Pod, Service
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
+from kube.nodes import excluding_label, is_leaving, is_new
 from probes.observers.load_balancers import balancer_addresses
 from probes.quantity import parse_quantity
-from probes.runtime.deploy import OWNED, RUN, expired, ipv4_of, is_ready
+from probes.runtime.deploy import OWNED, POD_TTL, RUN, expired, ipv4_of, is_ready
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
 
@@ -19,8 +23,8 @@ COLLECTIONS = ("nodes", "pods", "services")
 TERMINAL_PHASES = ("Succeeded", "Failed")
 BLOCKING_TAINT_EFFECTS = ("NoSchedule", "NoExecute")
 MILLICORES = 1000
-MANUAL_TEST_POD = "network-test"
-"""The name prefix of the test pods that the published multi-region tutorial creates and does not delete."""
+MANUAL_TEST_POD = re.compile(r"network-test(-?\d+)?")
+"""The names of the test pods that the published multi-region tutorial creates and does not delete."""
 
 KEPT_ANNOTATIONS = ("k3s.io/node-args", "projectcalico.org/", "network.cilium.io/", "io.cilium.")
 """Prefixes of node annotations whose values are recorded. Others can hold secrets, such as BGP passwords."""
@@ -41,13 +45,32 @@ def observe_inventory(mesh: Mesh, probe_set: ProbeSet) -> Inventory:
             response = []
         objects[region, collection] = response
     pods = [(pod, read_pod(region, pod)) for region in mesh.regions for pod in objects[region, "pods"]]
+    nodes = [(item, read_node(region, item)) for region in mesh.regions for item in objects[region, "nodes"]]
+    excluded = {
+        (node.region, node.name): reason
+        for item, node in nodes
+        if (reason := exclusion_reason(mesh.fleet.plan.region(node.region), item, probe_set))
+    }
     return Inventory(
-        nodes=tuple(read_node(region, node) for region in mesh.regions for node in objects[region, "nodes"]),
-        pods=tuple(pod for _, pod in pods if pod.phase not in TERMINAL_PHASES),
+        nodes=tuple(node for _, node in nodes if (node.region, node.name) not in excluded),
+        excluded_nodes=tuple(ExcludedNode(*key, reason) for key, reason in excluded.items()),
+        pods=tuple(
+            pod for _, pod in pods if pod.phase not in TERMINAL_PHASES and (pod.region, pod.node) not in excluded
+        ),
         services=tuple(read_service(region, item) for region in mesh.regions for item in objects[region, "services"]),
         leftover_pods=tuple(pod for manifest, pod in pods if is_leftover(manifest, probe_set.run)),
         gaps=tuple(gaps),
     )
+
+
+def exclusion_reason(region: RegionPlan, node: KubeObject, probe_set: ProbeSet) -> str | None:
+    """Return the label that excludes a node, or "autoscaling" if it got no probe pod while joining or leaving."""
+    if (label := excluding_label(node, region.exclude_nodes)) or not region.max_node_count:
+        return label
+    if any((pod.region, pod.node) == (region.name, node["metadata"]["name"]) for pod in probe_set.pods):
+        return None
+    deployed = datetime.fromisoformat(probe_set.expires) - POD_TTL
+    return "autoscaling" if is_leaving(node) or is_new(node, deployed) else None
 
 
 def read_node(region: str, node: KubeObject) -> Node:
@@ -108,7 +131,7 @@ def read_pod(region: str, pod: KubeObject) -> Pod:
 
 
 def _effective_request(spec: KubeObject, resource: str) -> Fraction:
-    """Return the effective request: max(containers + sidecars, largest init container) + overhead."""
+    """Return the effective request: max(containers + sidecars, init container + earlier sidecars) + overhead."""
 
     def request(container: KubeObject) -> Fraction:
         resources = container.get("resources") or {}
@@ -116,12 +139,13 @@ def _effective_request(spec: KubeObject, resource: str) -> Fraction:
         text = (resources.get("requests") or {}).get(resource) or (resources.get("limits") or {}).get(resource)
         return parse_quantity(text) if text is not None else Fraction(0)
 
-    inits = spec.get("initContainers") or []
-    sequential = [container for container in inits if container.get("restartPolicy") != "Always"]
-    sidecars = [container for container in inits if container.get("restartPolicy") == "Always"]
-    total = sum(map(request, [*(spec.get("containers") or []), *sidecars]), Fraction(0))
+    sidecars = peak = Fraction(0)
+    for container in spec.get("initContainers") or []:
+        peak = max(peak, sidecars + request(container))
+        sidecars += request(container) if container.get("restartPolicy") == "Always" else 0
+    total = sum(map(request, spec.get("containers") or []), sidecars)
     overhead = (spec.get("overhead") or {}).get(resource)
-    return max([total, *map(request, sequential)]) + (parse_quantity(overhead) if overhead is not None else 0)
+    return max(total, peak) + (parse_quantity(overhead) if overhead is not None else 0)
 
 
 def _allocatable(status: KubeObject, resource: str, units: int) -> int | None:
@@ -151,7 +175,7 @@ def is_leftover(pod: KubeObject, run: str) -> bool:
     metadata = pod["metadata"]
     if metadata.get("deletionTimestamp"):
         return False
-    if metadata["name"].startswith(MANUAL_TEST_POD) and not metadata.get("ownerReferences"):
+    if MANUAL_TEST_POD.fullmatch(metadata["name"]) and not metadata.get("ownerReferences"):
         return True
     labels = metadata.get("labels") or {}
     if labels.get(OWNED) != "true" or labels.get(RUN) == run:

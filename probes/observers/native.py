@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from ipaddress import IPv4Network
 from types import MappingProxyType
 
@@ -22,10 +23,11 @@ from analysis.facts import (
 )
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
+from kube.nodes import list_nodes
 from probes.observers.dns.resolution import observe_forwards
 from probes.observers.inventory import TERMINAL_PHASES, read_pod
 from probes.observers.observer import Observer, merge_facts
-from probes.observers.routing.kernel import observe_kernels
+from probes.observers.routing.kernel import MAIN_TABLE, observe_kernels
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
 
@@ -38,7 +40,7 @@ def observe_addressing(mesh: Mesh, _probe_set: ProbeSet) -> Addressing:
 
     def read(cluster: Cluster) -> Addressing:
         region = mesh.fleet.plan.region(cluster.region)
-        return read_addressing(region, cluster.items("/api/v1/nodes"), cluster.items("/api/v1/pods"))
+        return read_addressing(region, list_nodes(cluster, region.exclude_nodes), cluster.items("/api/v1/pods"))
 
     return merge_facts(
         Addressing,
@@ -88,8 +90,11 @@ def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
     """Read the network devices of every node."""
     kernels = observe_kernels(mesh, probe_set)
     links = defaultdict(list)
+    routed = {(route.region, route.node, device) for route in kernels.routes for _, device in route.gateways}
     for link in kernels.links:
-        links[link.region, link.node].append(link)
+        # Calico can bring tunl0 up even where it only enforces policy.
+        if link.kind != "ipip" or (link.region, link.node, link.name) in routed:
+            links[link.region, link.node].append(link)
     return Components((), tuple(read_datapath(*node, devices) for node, devices in links.items()), kernels.gaps)
 
 
@@ -109,7 +114,8 @@ OBSERVERS: Mapping[str, Observer] = MappingProxyType(
     {
         "addressing": observe_addressing,
         "configuration": observe_configuration,
-        "forwarding": observe_kernels,
+        # The Amazon VPC CNI adds a table with a default route for each ENI, which would mask the main table's.
+        "forwarding": partial(observe_kernels, table=MAIN_TABLE),
         "components": observe_components,
     }
 )

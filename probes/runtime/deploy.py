@@ -28,6 +28,7 @@ from kube.errors import ApiError, ProbeError
 from kube.labels import OWNED as OWNED
 from kube.labels import ROLE as ROLE
 from kube.labels import RUN as RUN
+from kube.nodes import is_leaving, is_new, list_nodes
 from probes.runtime.agent_client import Operation, run_agent
 from probes.runtime.mesh import Mesh
 from probes.runtime.polling import poll
@@ -322,7 +323,10 @@ class _ReadyPod:
 def _prepare(fleet: Fleet, cluster: Cluster, run: str, expires: str) -> _PreparedCluster:
     nodes: list[str] = []
     unready: list[str] = []
-    for node in cluster.items("/api/v1/nodes"):
+    region = fleet.plan.region(cluster.region)
+    for node in list_nodes(cluster, region.exclude_nodes):
+        if region.max_node_count and (is_leaving(node) or (is_new(node, datetime.now(UTC)) and not is_ready(node))):
+            continue
         (nodes if is_ready(node) else unready).append(node["metadata"]["name"])
     return _PreparedCluster(
         tuple(sorted(nodes)), tuple(sorted(unready)), _ensure_namespace(fleet, cluster, run, expires)

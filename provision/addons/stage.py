@@ -189,6 +189,10 @@ def _unsupported(environment: Environment) -> Iterator[tuple[Addon, str, str]]:
         yield "cni", "cni.cross_subnet", "false"
     if plan.cni_namespace:
         yield "cni", "cni.namespace", "the default"
+    if len(plan.pod_cidrs) > len(plan.regions):
+        yield "cni", "regions[].pod_cidr", "one CIDR per region"
+        if plan.cni is Cni.CALICO_BGP:
+            yield "policy", "regions[].pod_cidr", "one CIDR per region"
     if plan.cni is Cni.CILIUM_CLUSTERMESH and plan.services_routed:
         yield "cni", "cni.services_routed", "false"
     if plan.uses_clusterset:

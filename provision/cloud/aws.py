@@ -1,12 +1,13 @@
-"""Read VPCs, routes, peerings, security groups and instances from AWS. Requires only `ec2:Describe*`."""
+"""Read VPCs, routes, gateways, peerings, security groups and instances from AWS."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any
 
-from provision.cloud.aws_facts import COMMANDS
+from provision.cloud.aws_facts import COMMANDS, GATEWAY_COMMANDS, TRANSIT_ROUTES
 from provision.errors import ProvisionError
 from provision.extras import missing_extra
 
@@ -26,19 +27,23 @@ def query_aws(regions: Sequence[str]) -> dict[str, dict[str, list[Any]]]:
     Raises:
         ProvisionError: the credentials are missing or insufficient, or a region is unreachable.
     """
-    session = boto3.session.Session()
-    # Clients are thread-safe but sessions are not, so create the clients up front.
-    clients = [session.client("ec2", region_name=region, config=_CLIENT_CONFIG) for region in regions]
+    try:
+        session = boto3.session.Session()
+        # Clients are thread-safe but sessions are not, so create the clients up front.
+        clients = [session.client("ec2", region_name=region, config=_CLIENT_CONFIG) for region in regions]
+    except BotoCoreError as error:
+        raise ProvisionError(
+            "the AWS configuration is unusable", observed=str(error), remedy="check AWS_PROFILE and ~/.aws/config"
+        ) from None
     with ThreadPoolExecutor(max_workers=len(regions), thread_name_prefix="aws") as pool:
         return dict(zip(regions, pool.map(_query_region, clients), strict=True))
 
 
 def _query_region(client: Any) -> dict[str, list[Any]]:
-    where, resources = client.meta.region_name, {}
+    where = client.meta.region_name
     try:
-        for kind, command in COMMANDS.items():
-            pages = client.get_paginator(command.replace("-", "_")).paginate()
-            resources[kind] = [item for page in pages for item in page[kind]]
+        resources = {kind: _describe(client, kind, command) for kind, command in COMMANDS.items()}
+        resources |= _query_gateways(client, resources["RouteTables"])
     except NoCredentialsError:
         raise ProvisionError(
             "no AWS credentials found", where=where, remedy="set AWS_PROFILE, or run `aws configure`"
@@ -55,4 +60,25 @@ def _query_region(client: Any) -> dict[str, list[Any]]:
         raise ProvisionError(
             "no response from AWS", where=where, observed=str(error), cause="no connectivity, or an unknown region"
         ) from None
+    return resources
+
+
+def _describe(client: Any, kind: str, command: str) -> list[Any]:
+    return [item for page in client.get_paginator(command.replace("-", "_")).paginate() for item in page[kind]]
+
+
+def _query_gateways(client: Any, tables: list[Any]) -> dict[str, list[Any]]:
+    """Read the NAT and transit gateways in use. A denied request costs only the verdicts on paths through them."""
+    resources: dict[str, list[Any]] = {TRANSIT_ROUTES: []}
+    for key, (kind, command) in GATEWAY_COMMANDS.items():
+        if any(route.get(key) for table in tables for route in table["Routes"]):
+            with suppress(ClientError):
+                resources[kind] = _describe(client, kind, command)
+    associations = (each.get("Association", {}) for each in resources.get("TransitGatewayAttachments", ()))
+    for table in sorted({each.get("TransitGatewayRouteTableId") for each in associations} - {None}):
+        with suppress(ClientError):
+            response = client.search_transit_gateway_routes(
+                TransitGatewayRouteTableId=table, Filters=[{"Name": "state", "Values": ["active", "blackhole"]}]
+            )
+            resources[TRANSIT_ROUTES].append(response | {"TransitGatewayRouteTableId": table})
     return resources

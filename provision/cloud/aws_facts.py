@@ -8,6 +8,7 @@ from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
+from analysis.core.cidr import covers
 from analysis.core.plan import RegionPlan
 from analysis.facts import (
     CloudNetworks,
@@ -16,11 +17,13 @@ from analysis.facts import (
     Gap,
     Instance,
     InternetGateway,
+    NatGateway,
     PeeringEnd,
     RouteTable,
     RouteTarget,
     SecurityGroup,
     SecurityRule,
+    TransitAttachment,
 )
 from analysis.underlay.security_groups.flow_sets import ICMP, TCP, UDP
 from provision.cloud.responses import GroupMember, group_cidrs, match_planned_cidr
@@ -37,10 +40,19 @@ COMMANDS = {
 }
 """Response key -> the `aws ec2` command that returns it."""
 
+GATEWAY_COMMANDS = {
+    "NatGatewayId": ("NatGateways", "describe-nat-gateways"),
+    "TransitGatewayId": ("TransitGatewayAttachments", "describe-transit-gateway-attachments"),
+}
+"""Route key -> the response key and command that are needed only if a route has that key."""
+
+TRANSIT_ROUTES = "TransitGatewayRoutes"
+"""The key of the `search-transit-gateway-routes` responses, each with its `TransitGatewayRouteTableId` added."""
+
 PROTOCOLS = {"icmp": ICMP, "tcp": TCP, "udp": UDP}
 EVERY_PROTOCOL, ICMP_V6 = "-1", ("icmpv6", "58")
 RUNNING = ("pending", "running")
-GATEWAYS = ("NatGatewayId", "TransitGatewayId", "GatewayId", "LocalGatewayId", "CarrierGatewayId", "CoreNetworkArn")
+GATEWAYS = ("GatewayId", "LocalGatewayId", "CarrierGatewayId", "CoreNetworkArn")
 ENDPOINT_PREFIX = "vpce-"
 """Id prefix of gateway endpoints, which reach only AWS services."""
 
@@ -63,19 +75,15 @@ class _AwsRegion:
     @cached_property
     def vpcs(self) -> dict[str, IPv4Network]:
         """The CIDR that overlaps the plan, by VPC id. Excludes unrelated VPCs, such as the default one."""
-        matches = {}
-        for vpc in self.responses["Vpcs"]:
-            secondary = (
-                each["CidrBlock"] for each in _associated(vpc.get("CidrBlockAssociationSet", ()), "CidrBlockState")
-            )
-            cidrs = [IPv4Network(cidr) for cidr in dict.fromkeys([vpc["CidrBlock"], *secondary])]
-            if overlapping := match_planned_cidr(self.plan, cidrs):
-                matches[vpc["VpcId"]] = overlapping
-        return matches
+        return {
+            vpc["VpcId"]: cidr
+            for vpc in self.responses["Vpcs"]
+            if (cidr := match_planned_cidr(self.plan, _vpc_cidrs(vpc)))
+        }
 
     def resources(self, kind: str) -> list[Json]:
         """Return the resources of one kind in these VPCs."""
-        return [item for item in self.responses[kind] if item.get("VpcId") in self.vpcs]
+        return [item for item in self.responses.get(kind, ()) if item.get("VpcId") in self.vpcs]
 
     @cached_property
     def subnets(self) -> dict[str, IPv4Network]:
@@ -96,6 +104,11 @@ class _AwsRegion:
             if instance.get("VpcId") in self.vpcs and instance["State"]["Name"] in RUNNING
             if instance.get("PrivateIpAddress")
         ]
+
+    @cached_property
+    def group_names(self) -> dict[str, str]:
+        """The names of the security groups, by id."""
+        return {group["GroupId"]: _group_name(group) for group in self.resources("SecurityGroups")}
 
     def members(self, group: str) -> Iterator[IPv4Network]:
         """Resolve a security group reference to CIDRs."""
@@ -126,6 +139,8 @@ def parse_networks(
             route_tables=tuple(table for region in views for table in _route_tables(region)),
             peerings=tuple(end for region in views for end in _peering_ends(region, vpc_regions)),
             gateways=tuple(gateway for region in views for gateway in _gateways(region)),
+            nat_gateways=tuple(gateway for region in views for gateway in _nat_gateways(region)),
+            transit_attachments=tuple(each for region in views for each in _transit_attachments(region)),
             security_groups=tuple(group for region in views for group in _security_groups(region)),
             instances=tuple(instance for region in views for instance in _instances(region)),
             gaps=tuple(gap for region in views for gap in _gaps(region)),
@@ -157,12 +172,17 @@ def _associated(associations: Sequence[Json], state: str = "AssociationState") -
     return [each for each in associations if each.get(state, {}).get("State", "associated") == "associated"]
 
 
+def _vpc_cidrs(vpc: Json) -> list[IPv4Network]:
+    secondary = (each["CidrBlock"] for each in _associated(vpc.get("CidrBlockAssociationSet", ()), "CidrBlockState"))
+    return [IPv4Network(cidr) for cidr in dict.fromkeys([vpc["CidrBlock"], *secondary])]
+
+
 def _networks(region: _AwsRegion) -> Iterator[CloudVpc]:
-    for vpc, cidr in region.vpcs.items():
-        subnets = (
-            region.subnets.get(subnet["SubnetId"]) for subnet in region.resources("Subnets") if subnet["VpcId"] == vpc
-        )
-        yield CloudVpc(region.name, cidr, tuple(subnet for subnet in subnets if subnet and subnet.subnet_of(cidr)))
+    for vpc in region.resources("Vpcs"):
+        cidr = region.vpcs[vpc["VpcId"]]
+        ids = (subnet["SubnetId"] for subnet in region.resources("Subnets") if subnet["VpcId"] == vpc["VpcId"])
+        subnets = tuple(region.subnets[each] for each in ids if each in region.subnets)
+        yield CloudVpc(region.name, cidr, subnets, tuple(each for each in _vpc_cidrs(vpc) if each != cidr))
 
 
 def _route_tables(region: _AwsRegion) -> Iterator[RouteTable]:
@@ -207,6 +227,10 @@ def _target(route: Json) -> tuple[RouteTarget, str]:
         return RouteTarget.INTERNET, gateway
     if peering := route.get("VpcPeeringConnectionId"):
         return RouteTarget.PEERING, peering
+    if nat := route.get("NatGatewayId"):
+        return RouteTarget.NAT, nat
+    if transit := route.get("TransitGatewayId"):
+        return RouteTarget.TRANSIT, transit
     if instance := route.get("InstanceId") or route.get("NetworkInterfaceId"):
         return RouteTarget.INSTANCE, instance
     return RouteTarget.GATEWAY, next((route[kind] for kind in GATEWAYS if route.get(kind)), "of an unknown kind")
@@ -240,6 +264,46 @@ def _gateways(region: _AwsRegion) -> Iterator[InternetGateway]:
         yield InternetGateway(region.name, gateway["InternetGatewayId"], attached)
 
 
+def _nat_gateways(region: _AwsRegion) -> Iterator[NatGateway]:
+    for gateway in region.resources("NatGateways"):
+        subnet, public = region.subnets.get(gateway.get("SubnetId", "")), gateway.get("ConnectivityType") != "private"
+        yield NatGateway(region.name, gateway["NatGatewayId"], gateway["State"], subnet, public)
+
+
+def _transit_attachments(region: _AwsRegion) -> Iterator[TransitAttachment]:
+    """Yield the attachments of the planned VPC and the peerings between gateways."""
+    tables = {each["TransitGatewayRouteTableId"]: each for each in region.responses.get(TRANSIT_ROUTES, ())}
+    for each in region.responses.get("TransitGatewayAttachments", ()):
+        local = each.get("ResourceId") in region.vpcs
+        if not local and each["ResourceType"] != "peering":
+            continue
+        if table := each.get("Association", {}).get("TransitGatewayRouteTableId"):
+            routes = _transit_routes(tables.get(table))
+        else:  # the association may be hidden if another account owns the gateway
+            routes = () if each.get("TransitGatewayOwnerId") == each.get("ResourceOwnerId") else None
+        yield TransitAttachment(
+            region.name, each["TransitGatewayId"], each["TransitGatewayAttachmentId"], each["State"], local, routes
+        )
+
+
+def _transit_routes(table: Json | None) -> tuple[CloudRoute, ...] | None:
+    """Return the IPv4 routes; None if the response is missing or truncated, or references a prefix list."""
+    if table is None or table.get("AdditionalRoutesAvailable"):
+        return None
+    routes = []
+    for route in table["Routes"]:
+        if not (destination := route.get("DestinationCidrBlock")):
+            return None
+        if ":" in destination:
+            continue
+        if route["State"] == "blackhole":
+            routes.append(CloudRoute(IPv4Network(destination), RouteTarget.BLACKHOLE))
+        else:
+            via = route["TransitGatewayAttachments"][0]["TransitGatewayAttachmentId"]
+            routes.append(CloudRoute(IPv4Network(destination), RouteTarget.TRANSIT, via))
+    return tuple(routes)
+
+
 def _security_groups(region: _AwsRegion) -> Iterator[SecurityGroup]:
     for group in region.resources("SecurityGroups"):
         yield SecurityGroup(
@@ -271,6 +335,7 @@ def _rules(region: _AwsRegion, permission: Json) -> Iterator[SecurityRule]:
                 allow=True,
                 protocol=number,
                 sources=cidrs,
+                source_group=region.group_names.get(source.get("GroupId", ""), ""),
                 ports=(max(first, 1), max(last, 1)) if has_port_range else None,
                 icmp=(first, None if last == -1 else last) if number == ICMP and first != -1 else None,
             )
@@ -279,7 +344,7 @@ def _rules(region: _AwsRegion, permission: Json) -> Iterator[SecurityRule]:
 def _instances(region: _AwsRegion) -> Iterator[Instance]:
     for instance in region.instances:
         address, public = IPv4Address(instance["PrivateIpAddress"]), instance.get("PublicIpAddress")
-        if address not in region.plan.node_cidr:
+        if not covers(region.plan.node_cidrs, address):
             continue
         checked = instance.get("SourceDestCheck")
         yield Instance(

@@ -12,6 +12,7 @@ from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network, collapse_addresses
 from typing import Any
 
+from analysis.core.cidr import covers, overlaps
 from analysis.core.plan import RegionPlan
 from analysis.facts import (
     CloudNetworks,
@@ -112,17 +113,17 @@ class _AzureRegion:
             _node(self, nic, configuration)
             for nic, configuration in self.interfaces
             if configuration.get("primary") is not False
-            and IPv4Address(configuration["privateIPAddress"]) in self.plan.node_cidr
+            and covers(self.plan.node_cidrs, IPv4Address(configuration["privateIPAddress"]))
         ]
 
     @cached_property
-    def node_table(self) -> Json:
-        """The node subnet's route table."""
+    def node_tables(self) -> list[Json]:
+        """The route tables of the node subnets."""
         used = (_id(subnet.get("routeTable")) for subnet in self.subnets.values() if self._is_node_subnet(subnet))
-        return self.resources["route-table"].get(next(used, ""), SYSTEM_ROUTE_TABLE)
+        return [self.resources["route-table"].get(table, SYSTEM_ROUTE_TABLE) for table in used]
 
     def _is_node_subnet(self, subnet: Json) -> bool:
-        return self.plan.node_cidr in _prefixes(subnet)
+        return overlaps(self.plan.node_cidrs, *_prefixes(subnet))
 
     @cached_property
     def virtual_network_cidrs(self) -> tuple[IPv4Network, ...]:
@@ -143,7 +144,8 @@ class _AzureRegion:
                     *(cidr for peering in peers for cidr in _prefixes(peering["remoteAddressSpace"])),
                     *(
                         cidr
-                        for route in self.node_table["routes"]
+                        for table in self.node_tables
+                        for route in table["routes"]
                         if _target(route) is RouteTarget.INSTANCE
                         for cidr in _prefixes(route)
                     ),
@@ -227,7 +229,8 @@ def _vnets(plan: RegionPlan, vnets: Mapping[str, Json]) -> dict[str, IPv4Network
 def _networks(region: _AzureRegion) -> Iterator[CloudVpc]:
     for vnet, cidr in region.vnets.items():
         subnets = (each for subnet in region.resources["vnet"][vnet]["subnets"] for each in _prefixes(subnet))
-        yield CloudVpc(region.name, cidr, tuple(subnet for subnet in subnets if subnet.subnet_of(cidr)))
+        cidrs = _prefixes(region.resources["vnet"][vnet]["addressSpace"])
+        yield CloudVpc(region.name, cidr, tuple(subnets), tuple(each for each in cidrs if each != cidr))
 
 
 def _route_tables(region: _AzureRegion) -> Iterator[RouteTable]:
@@ -403,9 +406,9 @@ def _route_gaps(region: _AzureRegion) -> Iterator[Gap]:
     """Report that a gateway may propagate a default route, unless the route table overrides or disables it."""
     gateways = any(subnet["name"] == GATEWAY_SUBNET for subnet in region.subnets.values())
     remote_gateways = any(peering.get("useRemoteGateways") for peering in region.peerings)
-    table = region.node_table
-    overridden = table.get("disableBgpRoutePropagation") or any(
-        ANYWHERE in _prefixes(route) for route in table["routes"]
+    overridden = all(
+        table.get("disableBgpRoutePropagation") or any(ANYWHERE in _prefixes(route) for route in table["routes"])
+        for table in region.node_tables
     )
     if (gateways or remote_gateways) and not overridden:
         yield Gap(

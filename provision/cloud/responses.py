@@ -20,7 +20,7 @@ class GroupMember:
 
 def match_planned_cidr(plan: RegionPlan, cidrs: Collection[IPv4Network]) -> IPv4Network | None:
     """Return the VPC CIDR that overlaps the node subnet, else the planned VPC CIDR; None for an unrelated VPC."""
-    planned = [cidr for cidr in (plan.node_cidr, plan.network) if cidr]
+    planned = plan.node_cidrs + plan.networks[:1]  # unrelated VPCs often reuse a secondary CIDR, such as 100.64.0.0/16
     return next((cidr for each in planned for cidr in cidrs if cidr.overlaps(each)), None)
 
 

@@ -191,6 +191,8 @@ def _check_cloud(environment: Environment) -> Iterator[Problem]:
             Encapsulation.VXLAN.value,
             environment.encapsulation.value,
         )
+    if not environment.underlay.probe_traffic and environment.cni.kind is not Cni.NATIVE:
+        yield Problem(("underlay", "probe_traffic"), "can be false with cni.kind native only", "true", "false")
     if environment.global_vpc and cloud in ("aws", "azure"):
         yield Problem(("underlay", "global_vpc"), f"is impossible on {cloud}, whose VPCs are regional", "false", "true")
     source = environment.underlay.cloud_facts

@@ -169,6 +169,7 @@ class Environment(Section):
             underlay=UnderlayPlan(
                 cloud=self.cloud,
                 global_vpc=self.global_vpc,
+                probe_traffic=self.underlay.probe_traffic,
                 path_mtu=self.underlay.path_mtu,
                 administrators=self.underlay.administrators,
                 open_ports=self.underlay.open_ports,
@@ -269,6 +270,7 @@ class Environment(Section):
                 {
                     "cloud": plan.underlay.cloud or OTHER_CLOUD,
                     "global_vpc": plan.underlay.global_vpc if plan.underlay.cloud in ("", "gcp") else None,
+                    "probe_traffic": plan.underlay.probe_traffic,
                     "path_mtu": plan.underlay.path_mtu,
                     "administrators": plan.underlay.administrators,
                     "open_ports": plan.underlay.open_ports,

@@ -79,7 +79,7 @@ def read_yaml(path: Path, *, sample: str = SAMPLE) -> YamlDocument:
         if not isinstance(root, yaml.MappingNode):
             raise EnvironmentFileError(
                 path,
-                [Problem((), "is not a mapping", f"a mapping, like {sample}", format_value(text[:40]), 1)],
+                [Problem((), "is not a mapping", f"a mapping, like {sample}", _quote(text[:40], text), 1)],
             )
         # Check for secrets first, so that no other error can quote one.
         if problems := list(_find_secrets(root)) or list(_find_duplicate_keys(root)):
@@ -113,14 +113,22 @@ def _syntax_problem(error: yaml.YAMLError, text: str) -> Problem:
     line = source[0] if source else ""
     if "\t" in line[: len(line) - len(line.lstrip())]:
         return Problem(
-            (), "is indented with a tab", "spaces; YAML allows no tabs there", format_value(line), number + 1
+            (), "is indented with a tab", "spaces; YAML allows no tabs there", _quote(line, text), number + 1
         )
     if "single document" in (getattr(error, "context", None) or ""):
-        return Problem((), "holds more than one document", "one, without a line of ---", format_value(line), number + 1)
+        return Problem((), "holds more than one document", "one, without a line of ---", _quote(line, text), number + 1)
     if "could not determine a constructor" in problem:
-        return Problem((), "has a YAML tag", "plain text, numbers, lists and mappings", format_value(line), number + 1)
+        return Problem((), "has a YAML tag", "plain text, numbers, lists and mappings", _quote(line, text), number + 1)
     hint = "consistent indentation, closed brackets, and a space after each ':' and '-'"
-    return Problem((), f"is not YAML: {problem}", hint, format_value(line), number + 1)
+    return Problem((), f"is not YAML: {problem}", hint, _quote(line, text), number + 1)
+
+
+def _quote(excerpt: str, text: str) -> str:
+    """Quote part of a malformed file, unless the file may hold a secret: its extent is unknown without a parse."""
+    keys = set(re.findall(r"([\w-]+)[\"']?\s*[:=]", text)) | set(re.findall(r"[\w-]+", excerpt))
+    if any(map(_SECRET_KEY.match, keys - _NOT_SECRET)) or any(pattern.search(text) for pattern, _ in _SECRET_VALUES):
+        return "(hidden: the file may hold a secret)"
+    return format_value(excerpt)
 
 
 def _child(node: yaml.Node, part: str | int) -> tuple[yaml.Node, yaml.Node] | None:

@@ -20,6 +20,7 @@ from analysis.core.fleet import ClusterHandle, Fleet, OutageMode
 from analysis.core.plan import Plan
 from analysis.facts.outage import PodTermination
 from kube.cluster import KubeObject
+from kube.nodes import list_nodes, supported_nodes_affinity
 from provision.connection import connected
 from provision.outages import OutageError, OutageRequest, jobs
 from provision.outages.journaled import OutageSteps
@@ -117,7 +118,7 @@ def _deploy(fleet: Fleet, partition: NftPartition, lifetime: int) -> list[KubeOb
             "spec": {"selector": {"matchLabels": {jobs.LABEL: name}}, "template": template},
         }
         api.create(f"/apis/apps/v1/namespaces/{namespace}/daemonsets", daemon_set)
-        nodes = api.items("/api/v1/nodes", labelSelector="kubernetes.io/os=linux")
+        nodes = list_nodes(api)
         remedy = "outages.partition_image needs sh, sleep and nft; the namespace must admit hostNetwork and NET_ADMIN"
         return jobs.wait_for_pods(api, namespace, name, len(nodes), remedy=remedy)
 
@@ -137,6 +138,7 @@ def _pod_template(fleet: Fleet, name: str) -> KubeObject:
         fleet,
         name,
         hostNetwork=True,
+        affinity=supported_nodes_affinity(),
         automountServiceAccountToken=False,
         tolerations=[{"operator": "Exists"}],
         initContainers=[container | {"name": "check", "command": ["sh", "-c", "sleep 0 && nft list tables"]}],

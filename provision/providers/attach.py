@@ -242,6 +242,7 @@ def node_vantage_points(environment: Environment, handles: Iterable[ClusterHandl
     """Yield a vantage point per node if `ssh` is set. Raises `ProvisionError` if nodes cannot be listed."""
     if environment.ssh is None:
         return
+    excluded = {region.name: region.exclude_nodes for region in environment.regions}
     for handle in handles:
-        for name, address in node_addresses(handle):
+        for name, address in node_addresses(handle, excluded[handle.region]):
             yield VantagePoint(VantageKind.NODE, name, node_command(environment.ssh, address), handle.region, address)

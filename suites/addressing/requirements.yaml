@@ -5,14 +5,15 @@ depends_on: [NET-UNDR-006]
 
 requirements:
   NET-ADDR-001:
-    title: The VPC CIDRs of the regions do not overlap.
+    title: The VPC CIDRs that the regions use do not overlap.
     severity: blocker
     needs: [cloud-network]
     method:
       observation: >-
         Reads the CIDR of every region's VPC or VNet from the cloud API or the file that `underlay.cloud_facts` names.
-      met: No two VPC CIDRs overlap.
-      violated: Two VPC CIDRs overlap.
+        Secondary CIDRs count if they overlap a planned CIDR. Not applicable with `underlay.global_vpc`.
+      met: The VPC CIDRs of different regions are disjoint.
+      violated: VPC CIDRs of two regions overlap.
       inconclusive: A region's VPC could not be read or was not found.
     remedy: >-
       Move one of the regions to a VPC whose CIDR overlaps no other. A peering cannot route between overlapping CIDRs.
@@ -20,7 +21,7 @@ requirements:
     causes: [underlay-outage]
 
   NET-ADDR-002:
-    title: Each region's VPC contains the planned node subnet, and all its subnets lie inside its CIDR.
+    title: Each region's VPC has a subnet in every planned node CIDR, and all its subnets lie inside its CIDRs.
     severity: critical
     needs: [cloud-network]
     method:
@@ -28,9 +29,9 @@ requirements:
         Reads every region's VPC or VNet and its subnets from the cloud API or the file that `underlay.cloud_facts`
         names. Of several VPCs in a region, the one with the planned CIDR is used, or else the one with the node subnet.
       met: >-
-        The VPC has a subnet equal to `regions[].node_cidr` and contains all its subnets. Its CIDR equals
-        `regions[].network`, if that is set. Additional subnets produce a remark.
-      violated: The node subnet is missing, a subnet lies outside the VPC CIDR, or the VPC CIDR differs from the plan.
+        Every `regions[].node_cidr` is or encloses a subnet, the VPC contains all its subnets, and it has every CIDR of
+        `regions[].network`. Subnets outside the node and pod CIDRs produce a remark.
+      violated: A node CIDR has no subnet, a subnet lies outside the VPC's CIDRs, or a planned VPC CIDR is missing.
       inconclusive: A region's VPC could not be read or was not found.
     remedy: >-
       Check `regions[].network` and `regions[].node_cidr` in the environment file. If the file is correct, correct the
@@ -202,11 +203,14 @@ requirements:
     causes: [underlay-outage]
 
   NET-ADDR-013:
-    title: Every region has the planned number of nodes and all of them are Ready.
+    title: Apart from excluded nodes, every region has a planned number of nodes and all of them are Ready.
     severity: critical
     method:
-      observation: Lists the nodes of every cluster, control plane included, and reads their Ready condition.
-      met: Every cluster has exactly `regions[].node_count` nodes, and all are Ready.
+      observation: >-
+        Lists the nodes of every cluster, control plane included, and reads their Ready condition. Windows, Fargate and
+        virtual-kubelet nodes, `regions[].exclude_nodes`, and nodes that an autoscaler is adding or removing are not
+        counted; a remark lists them.
+      met: Every cluster has `regions[].node_count` nodes, or up to `max_node_count`, and all are Ready.
       violated: A cluster has more or fewer nodes, or a node is not Ready.
       inconclusive: A cluster's nodes, pods or Services could not be listed, or it has no nodes.
     remedy: >-

@@ -5,8 +5,9 @@ depends_on: [NET-UNDR-006, NET-POD-001]
 
 requirements:
   NET-MTU-001:
-    title: The pod MTU plus tunnel and encryption overhead fits the declared path MTU and every measured one.
+    title: The pod MTU plus the overhead fits the declared and measured path MTUs, or unencapsulated TCP adapts to them.
     severity: critical
+    needs: [probe-traffic]
     method:
       observation: >-
         Reads each probe pod's route or interface MTU towards other regions. With host-network probes, also measures the
@@ -14,8 +15,9 @@ requirements:
         Calico, and on top of it with Cilium. `cni.overhead` overrides the total.
       met: >-
         The pod MTU plus the overhead is at most the lowest of `underlay.path_mtu`, the measured PMTU and the cloud's
-        limit (8500 bytes on AWS, 1500 on Azure).
-      violated: The sum exceeds that limit on some path.
+        limit (8500 bytes on AWS, 1500 on Azure). Without encapsulation, a larger pod MTU produces only a remark if
+        `underlay.path_mtu` passes and the path returns ICMP Fragmentation Needed or clamps the TCP MSS.
+      violated: On some path, the sum exceeds that limit and the exception does not apply.
       inconclusive: >-
         A probe failed, a pair of regions was not probed, a pod's MTU is unknown, or no packet passed between the nodes
         of two regions.
@@ -30,15 +32,20 @@ requirements:
     explains: [slow-pod-traffic]
 
   NET-MTU-002:
-    title: A packet of exactly the pod MTU crosses every pair of regions, and one byte more is rejected with an error.
+    title: >-
+      Packets of the pod MTU cross all regions and larger ones return an error, or unencapsulated TCP adapts to the
+      path.
     severity: critical
+    needs: [probe-traffic]
     method:
       observation: >-
         Searches for the PMTU with DF set, from a probe pod on every node to up to 24 pods of each other region. With
         cloud facts, the security groups are also evaluated for ICMP type 3 code 4 (RFC 1191) from remote node CIDRs.
       met: >-
         Packets of the pod MTU pass, larger ones fail with EMSGSIZE or ICMP Fragmentation Needed, and no evaluated
-        security group denies that message. Fragmentation of outer packets produces a remark.
+        security group denies that message. Fragmentation of outer packets produces a remark. Without encapsulation, a
+        larger pod MTU produces only a remark if `underlay.path_mtu` passes and the path returns ICMP Fragmentation
+        Needed or clamps the TCP MSS.
       violated: >-
         The PMTU is below the pod MTU, a larger packet is delivered or fails without such an error, or a security group
         denies the ICMP message.
@@ -58,6 +65,7 @@ requirements:
   NET-MTU-003:
     title: A bulk transfer between any two regions finishes in both directions, with no stall over the budget.
     severity: critical
+    needs: [probe-traffic]
     method:
       observation: >-
         Sends `bulk_bytes` over TCP between probe pods, once per ordered pair of regions. The timeout is 1 s per MB, and
@@ -158,6 +166,7 @@ requirements:
     title: Newly started pods have the same MTU in all clusters.
     severity: normal
     level: should
+    needs: [probe-traffic]
     method:
       observation: >-
         Reads the route or interface MTU towards other regions in a probe pod on every node. Other pods are not

@@ -7,7 +7,7 @@ requirements:
   NET-POL-001:
     title: Pods without a role reach each other between clusters on the probed TCP and UDP ports.
     severity: critical
-    needs: [policy]
+    needs: [policy, probe-traffic]
     method:
       observation: >-
         Sends TCP and UDP probes between test pods without role labels, for each ordered pair of regions, on the

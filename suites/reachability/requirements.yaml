@@ -7,6 +7,7 @@ requirements:
   NET-POD-001:
     title: Probe pods of different clusters reach each other over ICMP, in both directions.
     severity: blocker
+    needs: [probe-traffic]
     method:
       observation: >-
         Every probe pod sends up to three ICMP echo requests to every probe pod of the other clusters, with a timeout of
@@ -16,7 +17,8 @@ requirements:
       inconclusive: A probe pod is missing, an agent or its positive control failed, or a pair was not probed.
     remedy: >-
       If other protocols work, allow ICMP between the pod CIDRs in network policies and firewalls. Otherwise check the
-      routes to the remote pod CIDRs, and that security groups allow the encapsulation protocol.
+      routes to the remote pod CIDRs, and that security groups allow the encapsulation protocol. If firewalls allow only
+      the database between natively routed regions, set `underlay.probe_traffic` to false.
     layer: policy
     per_path: true
     symptom_of: [pod-traffic-loss]
@@ -26,6 +28,7 @@ requirements:
   NET-POD-002:
     title: Probe pods of different clusters reach each other over TCP, in both directions.
     severity: blocker
+    needs: [probe-traffic]
     method:
       observation: >-
         Every probe pod opens a TCP connection to every probe pod of the other clusters, with a timeout of 3 s. Above
@@ -35,7 +38,8 @@ requirements:
       inconclusive: A probe pod is missing, an agent or its positive control failed, or a pair was not probed.
     remedy: >-
       If other protocols work, allow TCP between the pod CIDRs in network policies and firewalls. Otherwise check the
-      routes to the remote pod CIDRs, and that security groups allow the encapsulation protocol.
+      routes to the remote pod CIDRs, and that security groups allow the encapsulation protocol. If firewalls allow only
+      the database between natively routed regions, set `underlay.probe_traffic` to false.
     layer: policy
     per_path: true
     symptom_of: [pod-traffic-loss]
@@ -45,6 +49,7 @@ requirements:
   NET-POD-003:
     title: Probe pods of different clusters reach each other over UDP, in both directions.
     severity: blocker
+    needs: [probe-traffic]
     method:
       observation: >-
         Every probe pod sends up to three UDP datagrams to every probe pod of the other clusters, with a timeout of 3 s.
@@ -54,7 +59,8 @@ requirements:
       inconclusive: A probe pod is missing, an agent or its positive control failed, or a pair was not probed.
     remedy: >-
       If other protocols work, allow UDP between the pod CIDRs in network policies and firewalls. Otherwise check the
-      routes to the remote pod CIDRs, and that security groups allow the encapsulation protocol.
+      routes to the remote pod CIDRs, and that security groups allow the encapsulation protocol. If firewalls allow only
+      the database between natively routed regions, set `underlay.probe_traffic` to false.
     layer: policy
     per_path: true
     symptom_of: [pod-traffic-loss]
@@ -64,6 +70,7 @@ requirements:
   NET-POD-004:
     title: Pod traffic between clusters keeps the pod IP as its source address (no SNAT).
     severity: critical
+    needs: [probe-traffic]
     method:
       observation: >-
         The listeners report the source address of every cross-cluster TCP and UDP probe (NET-POD-002, NET-POD-003).
@@ -72,7 +79,8 @@ requirements:
       inconclusive: A probe pod is missing, an agent failed, or a probe yielded no source address.
     remedy: >-
       Exclude the remote pod CIDRs from masquerading. With Calico, add a disabled IPPool for each. Otherwise check
-      Cilium's `ipv4-native-routing-cidr` or the ip-masq-agent's `nonMasqueradeCIDRs`.
+      Cilium's `ipv4-native-routing-cidr` or the ip-masq-agent's `nonMasqueradeCIDRs`. With the Amazon VPC CNI, list the
+      remote VPC CIDRs in `AWS_VPC_K8S_CNI_EXCLUDE_SNAT_CIDRS`.
     layer: policy
     per_path: true
     symptom_of: [wrong-path]
@@ -83,6 +91,7 @@ requirements:
   NET-POD-005:
     title: Probe pods on any two nodes of different clusters reach each other over at least one protocol.
     severity: blocker
+    needs: [probe-traffic]
     method:
       observation: Groups the cross-cluster ICMP, TCP and UDP probes by ordered node pair, control plane nodes included.
       met: At least one probe succeeds for every pair and declared IP family. A sampled matrix produces a remark.
@@ -122,6 +131,7 @@ requirements:
   NET-POD-007:
     title: Pod traffic between clusters takes no more hops than the tunnel or, if routed natively, the underlay.
     severity: normal
+    needs: [probe-traffic]
     method:
       observation: >-
         Reads the TTL of the ICMP echo replies between pods. With native routing, also uses the traceroutes between
@@ -149,7 +159,7 @@ requirements:
       met: >-
         With `cni.services_routed`, every query gets a response. Without it, addresses in the local service CIDR respond
         from the local cluster, and a reachable remote ClusterIP produces a remark.
-      violated: Such a query gets no response, or another cluster responds at an unrouted local ClusterIP.
+      violated: Such a query gets no response, or one from a cluster that does not own the ClusterIP.
       inconclusive: >-
         A probe failed, a region sent no query or, without routed services, the responding cluster is unknown.
     remedy: >-
@@ -161,17 +171,15 @@ requirements:
     explains: [remote-dns-unreachable]
 
   NET-POD-009:
-    title: Pods reach the egress target with SNAT to their node's IP or to an address outside the regions.
+    title: Pods reach the egress target with SNAT, to an address that belongs to no other node.
     severity: critical
     needs: [egress-target]
     method:
       observation: >-
         One probe pod per node connects to `egress.address` on TCP port `egress.port`. The target returns the source
         address that it observes.
-      met: >-
-        Every connection succeeds. Its source is the IP of the pod's node or lies outside the planned VPC, node and pod
-        CIDRs, as with a NAT gateway.
-      violated: A connection fails, or its source is in a pod CIDR or is another address in a VPC or node CIDR.
+      met: Every connection succeeds. Its source is the IP of the pod's node, or that of a NAT gateway or similar.
+      violated: A connection fails, or its source is a pod address or the IP of another node.
       inconclusive: Nodes could not be listed, a probe is missing or inconclusive, or the target returned no address.
     remedy: >-
       Check `egress` in the environment file. If the file is correct, enable masquerading (`natOutgoing` in Calico,
@@ -184,6 +192,7 @@ requirements:
   NET-POD-010:
     title: A new pod is reachable from every other cluster within the pod_ready budget.
     severity: critical
+    needs: [probe-traffic]
     method:
       observation: >-
         Starts a probe pod in each region and polls it from the other regions. An existing pod on the same node is the
@@ -201,6 +210,7 @@ requirements:
   NET-POD-011:
     title: A deleted pod's IP stops responding and, if reassigned during the check, reaches the new pod.
     severity: critical
+    needs: [probe-traffic]
     method:
       observation: >-
         Starts and deletes a probe pod in the first region, then starts up to three pods that request its IP. Polls the
@@ -220,7 +230,7 @@ requirements:
   NET-POD-012:
     title: Median pod latency between regions exceeds node latency by at most the rtt_overhead budget.
     severity: normal
-    needs: [node-probes]
+    needs: [node-probes, probe-traffic]
     method:
       observation: >-
         For each ordered region pair, measures 20 round trips between two probe pods and 20 between their nodes, using
@@ -238,7 +248,7 @@ requirements:
     title: Pod throughput between regions is at least the planned fraction of node throughput.
     severity: minor
     level: should
-    needs: [node-probes]
+    needs: [node-probes, probe-traffic]
     method:
       observation: >-
         For each ordered region pair, runs up to 10 TCP transfers of at most 4 MiB or 1 s between two probe pods, and
@@ -258,7 +268,9 @@ requirements:
     severity: minor
     method:
       observation: Lists the pods of every cluster. Terminating pods and the live pods of concurrent runs are ignored.
-      met: No meshproof pod of another run has expired or finished, and no manual test pod (`network-test*`) exists.
+      met: >-
+        No meshproof pod of another run has expired or finished, and no manual test pod (`network-test` with an optional
+        number, and no controller) exists.
       violated: Such a pod exists.
       inconclusive: A cluster's nodes, pods or Services could not be listed.
     remedy: Delete the reported pods. The next run also removes expired meshproof pods.

@@ -298,6 +298,7 @@ requirements:
   NET-ROUTE-014:
     title: The CNI applies SNAT neither to remote IP pools nor to traffic for pods of another cluster.
     severity: critical
+    needs: [probe-traffic]
     method:
       observation: >-
         Reads the outgoing NAT setting of every IP pool, and each Cilium agent's masquerading settings. With Cilium or

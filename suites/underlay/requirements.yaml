@@ -21,63 +21,72 @@ requirements:
     causes: [underlay-outage]
 
   NET-UNDR-002:
-    title: >-
-      Every node subnet has a default route to its region's internet gateway, and every instance has a public address.
+    title: Every node subnet has a default route to the internet, directly or through a NAT gateway.
     severity: critical
     needs: [cloud-network]
     method:
       observation: >-
-        Reads route tables, internet gateways and instances from the cloud API or the file that `underlay.cloud_facts`
-        names.
+        Reads route tables, internet and NAT gateways, and the nodes' instances from the cloud API or the file that
+        `underlay.cloud_facts` names. Outbound SNAT on Azure and Google Cloud is not read; NET-POD-009 probes it.
       met: >-
-        The route table of each `regions[].node_cidr` sends 0.0.0.0/0 to a gateway attached to its VPC (on Azure, to the
-        next hop `Internet`), and every instance has a public address.
+        Each node subnet sends 0.0.0.0/0 to an attached internet gateway (on Azure, the next hop `Internet`), or to an
+        available NAT gateway whose own subnet does. On AWS, nodes that use the internet gateway have a public address.
       violated: >-
-        A node subnet has no route table, its default route is missing or has another target (including a NAT gateway),
-        or an instance has no public address.
-      inconclusive: A region's route tables, gateways or instances could not be read.
+        A node subnet has no route table, the path of its default route ends elsewhere, or a node lacks the public
+        address that it needs.
+      inconclusive: >-
+        A region's route tables, gateways or instances could not be read. Also if the default route targets an
+        appliance, or a VPN, transit, private NAT or regional NAT gateway.
     remedy: >-
-      Check `regions[].node_cidr` in the environment file. If the file is correct, associate the subnet with a route
-      table whose default route targets the attached internet gateway, and assign public addresses. Waive this
-      requirement if the nodes are private by design.
+      Check `regions[].node_cidr` in the environment file. If the file is correct, route 0.0.0.0/0 to a NAT gateway in a
+      public subnet, or to the internet gateway and assign public addresses. Waive this requirement if the nodes have no
+      internet access by design.
     layer: underlay
     causes: [NET-POD-009, NET-DNS-012]
 
   NET-UNDR-003:
-    title: Every pair of VPCs is peered, and both ends report the peering as active.
+    title: For every other region, each VPC has an active peering or an active transit gateway attachment.
     severity: blocker
     needs: [cloud-network]
     method:
       observation: >-
         Reads the peerings of every VPC or VNet from the cloud API or the file that `underlay.cloud_facts` names.
+        Without an active peering, reads the attachment to the transit gateway that the routes target. Not applicable
+        with `underlay.global_vpc`.
       met: >-
-        Each VPC has an active peering with every other, whose remote CIDR, if reported, contains the remote
-        `regions[].node_cidr`. A peering with an unplanned VPC produces a remark.
-      violated: A peering end is missing or inactive, or its remote CIDR does not contain the remote node subnet.
-      inconclusive: A region's VPC or peerings could not be read.
+        Each VPC has an active peering with every other, whose remote CIDR, if reported, contains a remote
+        `regions[].node_cidr`, or an available attachment. A peering with an unplanned VPC produces a remark.
+      violated: There is neither, or the peering's remote CIDR contains no remote node CIDR.
+      inconclusive: >-
+        A region's VPC or peerings could not be read. Also if the path uses an appliance or VPN instead of a peering, or
+        a transit gateway that could not be read.
     remedy: >-
-      Check `regions[].network` and `node_cidr` in the environment file. If the file is correct, accept the peering in
-      the remote region, or recreate it.
+      Check `regions[].network` and `node_cidr` in the environment file. If the file is correct, accept the peering or
+      attachment, or recreate it.
     layer: underlay
     causes: [underlay-outage]
 
   NET-UNDR-004:
-    title: Every node subnet routes remote node subnets through the matching peering, and has no stale blackhole route.
+    title: Every node and pod subnet routes remote node subnets to their VPC, and has no stale blackhole route.
     severity: blocker
     needs: [cloud-network]
     method:
       observation: >-
         Reads route tables and peerings from the cloud API or the file that `underlay.cloud_facts` names. Applies
         longest prefix matching to every address of each remote node CIDR and, with native routing, of the pod and
-        routed service CIDRs.
+        routed service CIDRs. Follows the route tables of transit gateways, which needs
+        `ec2:SearchTransitGatewayRoutes`. Of several subnets in one node CIDR, only those with nodes count. Not
+        applicable with `underlay.global_vpc`.
       met: >-
-        Every remote address is routed through the peering with its region, and there is no blackhole route. Azure's
-        default blackholes for entire private CIDRs are ignored unless they are the best match for a planned VPC
-        address.
+        Every remote address is routed to its VPC, through their peering or through transit gateways, and the subnets
+        have no blackhole route. Azure's default blackholes for entire private CIDRs are ignored unless they are the
+        best match for a planned VPC address.
       violated: >-
         A node subnet has no route table, a remote address has no route or a wrong target, or another blackhole route
         exists.
-      inconclusive: A region's route tables or peerings could not be read.
+      inconclusive: >-
+        A region's route tables or peerings could not be read. Also if the path uses an appliance or VPN instead of a
+        peering, or a transit gateway that could not be read.
     remedy: >-
       Check `regions[].node_cidr` in the environment file. If the file is correct, correct or delete the reported route.
       Identify a peering by its remote VPC, because its name may be misleading.
@@ -104,7 +113,7 @@ requirements:
   NET-UNDR-006:
     title: Every node replies to pings from every node of the other regions at its private address.
     severity: blocker
-    needs: [node-probes]
+    needs: [node-probes, probe-traffic]
     method:
       observation: >-
         Sends ICMP echo requests between the host-network probe pods of different regions. With cloud facts, the
@@ -124,7 +133,7 @@ requirements:
   NET-UNDR-007:
     title: No hop that responds to a traceroute between two regions has a public address.
     severity: critical
-    needs: [node-probes]
+    needs: [node-probes, probe-traffic]
     method:
       observation: >-
         Runs an ICMP traceroute of up to 8 hops from every node to up to 20 nodes of each other region. Hops that do not
@@ -181,7 +190,7 @@ requirements:
     causes: [session-loss]
 
   NET-UNDR-010:
-    title: The underlay allows pod traffic, encapsulated as planned, between any two nodes.
+    title: The underlay allows the planned pod traffic, encapsulated as planned, between any two nodes.
     severity: blocker
     needs: [node-probes]
     method:
@@ -190,7 +199,7 @@ requirements:
         `probes.capture`. With cloud facts, the security groups are also evaluated for the tunnel protocol from all node
         CIDRs. With native routing, only the security groups are evaluated, for TCP and UDP from all pod CIDRs. With
         `cni.encryption`, only the security groups are evaluated: for the WireGuard port, or for ESP and the tunnel
-        protocol.
+        protocol. With `underlay.probe_traffic: false`, only the database's SQL and RPC ports are required.
       met: >-
         The packets reach the pod or are captured on its node, and no evaluated security group denies them. A drop on
         the receiving node produces a remark.
@@ -228,18 +237,20 @@ requirements:
     causes: [session-loss]
 
   NET-UNDR-012:
-    title: An administrator can connect to SSH and the Kubernetes API of every region.
+    title: An administrator can connect to the Kubernetes API of every region, and to SSH if it is planned.
     severity: normal
     method:
       observation: >-
         Connects from the administrator's host to TCP 22 on every node's public address, and to TCP 6443 on control
-        plane nodes. SSH logins to nodes also count, as do the runner's API requests if it is that host.
-      met: Both services accept a connection in every region, and no connection fails.
+        plane nodes. SSH logins to nodes also count, as do the runner's API requests if it is that host. SSH is planned
+        if `underlay.open_ports` includes 22.
+      met: The planned services accept a connection in every region, and no connection to them fails.
       violated: A connection is refused, times out or is prohibited.
       inconclusive: A region has no conclusive probe of SSH or of the Kubernetes API.
     remedy: >-
       Check that the service is listening, that the security groups allow the administrator's source address, and that
-      the node subnet has a return route.
+      the node subnet has a return route. If the nodes have no SSH access by design, remove 22 from
+      `underlay.open_ports`.
     layer: underlay
     affects_service: false
 
@@ -354,7 +365,8 @@ requirements:
       observation: >-
         Connects within each cluster to the kubelet (TCP 10250), the API server (6443), and Typha (5473) or Cilium
         health (4240). Control plane nodes also probe each other's etcd (2379, 2380). With cloud facts, the security
-        groups are also evaluated for these ports and, if the region has an ASN, for BGP.
+        groups are also evaluated for these ports and, if the region has an ASN, for BGP. Not applicable if every
+        cluster is planned with one node.
       met: >-
         Every connection is accepted or refused, and no evaluated security group denies it. A refusal produces a remark.
       violated: A connection times out or is prohibited, or a security group denies it.

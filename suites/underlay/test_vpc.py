@@ -13,6 +13,7 @@ from analysis.underlay.security_groups.rules import (
     judge_rule_exposure,
     judge_tunnel_rules,
 )
+from analysis.underlay.subnets import scope_to_nodes
 from analysis.underlay.vpc import (
     judge_internet_routes,
     judge_peering_options,
@@ -23,6 +24,11 @@ from analysis.underlay.vpc import (
 )
 
 
+def node_networks(plan, facts):
+    """Return the cloud facts without bastion hosts, excluded nodes and other instances in the node subnets."""
+    return scope_to_nodes(plan, facts.inventory, facts.networks)
+
+
 @pytest.mark.requirement("NET-UNDR-001")
 def test_each_region_has_one_vpc(plan, facts, require):
     require(judge_vpc_count(plan, facts.networks))
@@ -30,17 +36,17 @@ def test_each_region_has_one_vpc(plan, facts, require):
 
 @pytest.mark.requirement("NET-UNDR-002")
 def test_node_subnets_route_to_internet(plan, facts, require):
-    require(judge_internet_routes(plan, facts.networks))
+    require(judge_internet_routes(plan, node_networks(plan, facts)))
 
 
 @pytest.mark.requirement("NET-UNDR-003")
-def test_vpcs_are_fully_peered(plan, facts, require):
-    require(judge_peerings(plan, facts.networks))
+def test_vpcs_are_connected(plan, facts, require):
+    require(judge_peerings(plan, node_networks(plan, facts)))
 
 
 @pytest.mark.requirement("NET-UNDR-004")
-def test_routes_target_matching_peering(plan, facts, require):
-    require(judge_routes_to_regions(plan, facts.networks))
+def test_routes_lead_to_remote_vpcs(plan, facts, require):
+    require(judge_routes_to_regions(plan, node_networks(plan, facts)))
 
 
 @pytest.mark.requirement("NET-UNDR-005")
@@ -52,61 +58,61 @@ def test_peerings_allow_traffic(plan, facts, require):
 @pytest.mark.supplementary
 @pytest.mark.needs("cloud-network")
 def test_security_groups_allow_ping(plan, facts, require):
-    require(judge_ping_rules(plan, facts.networks))
+    require(judge_ping_rules(plan, node_networks(plan, facts)))
 
 
 @pytest.mark.requirement("NET-UNDR-009")
 @pytest.mark.supplementary
 @pytest.mark.needs("cloud-network")
 def test_security_groups_allow_bgp(plan, facts, require):
-    require(judge_bgp_rules(plan, facts.inventory, facts.networks))
+    require(judge_bgp_rules(plan, facts.inventory, node_networks(plan, facts)))
 
 
 @pytest.mark.requirement("NET-UNDR-010")
 @pytest.mark.supplementary
 @pytest.mark.needs("cloud-network")
 def test_security_groups_allow_tunnel(plan, facts, require):
-    require(judge_tunnel_rules(plan, facts.networks))
+    require(judge_tunnel_rules(plan, node_networks(plan, facts)))
 
 
 @pytest.mark.requirement("NET-UNDR-011")
 @pytest.mark.supplementary
 @pytest.mark.needs("cloud-network")
 def test_security_groups_allow_mesh_control_plane(plan, facts, require):
-    require(judge_mesh_control_plane_rules(plan, facts.inventory, facts.networks))
+    require(judge_mesh_control_plane_rules(plan, facts.inventory, node_networks(plan, facts)))
 
 
 @pytest.mark.requirement("NET-UNDR-013")
 def test_security_groups_are_as_planned(plan, facts, require):
-    require(judge_custom_rules(plan, facts.networks))
+    require(judge_custom_rules(plan, node_networks(plan, facts)))
 
 
 @pytest.mark.requirement("NET-UNDR-014")
 @pytest.mark.supplementary
 @pytest.mark.needs("cloud-network")
 def test_security_groups_deny_internet(plan, facts, require):
-    require(judge_rule_exposure(plan, facts.inventory, facts.networks))
+    require(judge_rule_exposure(plan, facts.inventory, node_networks(plan, facts)))
 
 
 @pytest.mark.requirement("NET-UNDR-015")
 def test_administration_is_limited_to_known_addresses(plan, facts, require):
-    require(judge_admin_sources(plan, facts.networks))
+    require(judge_admin_sources(plan, node_networks(plan, facts)))
 
 
 @pytest.mark.requirement("NET-UNDR-016")
 def test_source_dest_check_permits_pod_traffic(plan, facts, require):
-    require(judge_source_dest_check(plan, facts.networks, facts.addressing))
+    require(judge_source_dest_check(plan, node_networks(plan, facts), facts.addressing))
 
 
 @pytest.mark.requirement("NET-UNDR-018")
 @pytest.mark.supplementary
 @pytest.mark.needs("cloud-network")
 def test_security_groups_allow_intra_cluster_ports(plan, facts, require):
-    require(judge_intra_cluster_rules(plan, facts.inventory, facts.networks))
+    require(judge_intra_cluster_rules(plan, facts.inventory, node_networks(plan, facts)))
 
 
 @pytest.mark.requirement("NET-MTU-002")
 @pytest.mark.supplementary
 @pytest.mark.needs("cloud-network")
 def test_security_groups_allow_pmtu_discovery(plan, facts, require):
-    require(judge_pmtud_rules(plan, facts.networks))
+    require(judge_pmtud_rules(plan, node_networks(plan, facts)))

@@ -13,7 +13,7 @@ from itertools import chain
 
 from analysis.core.formatting import format_list
 from analysis.core.layer import Layer
-from analysis.core.plan import Cni, Encapsulation, Encryption, Plan
+from analysis.core.plan import Cni, DatabasePlan, Encapsulation, Encryption, Plan
 from analysis.core.verdict import Finding
 from analysis.facts import CloudNetworks, Instance, PortRole, SecurityGroup, SecurityRule
 from analysis.facts.findings import gap_findings
@@ -212,9 +212,12 @@ def encryption_ingress(plan: Plan) -> list[RequiredIngress]:
 
 
 def pod_ingress(plan: Plan) -> list[RequiredIngress]:
-    """Require TCP and UDP from all pod CIDRs: without encapsulation, security groups filter on pod addresses."""
+    """Require TCP and UDP from all pod CIDRs, or only SQL and RPC if `underlay.probe_traffic` is off."""
     pods = plan.pod_cidrs
     needed = union(flows(pods, protocol, (1, 65535)) for protocol in (TCP, UDP))
+    if not plan.underlay.probe_traffic:
+        database = plan.database or DatabasePlan()
+        needed = union(flows(pods, TCP, (port, port)) for port in database.ports if port != database.console_port)
     return [RequiredIngress(region.name, "pod traffic", needed) for region in plan.regions]
 
 

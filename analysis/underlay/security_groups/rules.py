@@ -58,7 +58,7 @@ def judge_tunnel_rules(plan: Plan, networks: CloudNetworks) -> Verdict:
     if plan.encrypted:
         return _judge_ingress(plan, networks, encryption_ingress(plan), "encrypted traffic between any two nodes")
     if plan.vpc_routes_pods:
-        return _judge_ingress(plan, networks, pod_ingress(plan), "TCP and UDP from the pod CIDRs of all regions")
+        return _judge_ingress(plan, networks, pod_ingress(plan), "traffic from the pod CIDRs of all regions")
     if plan.encapsulation is Encapsulation.NONE:
         return not_applicable("security groups allow tunnel traffic", "cni.encapsulation is none")
     return _judge_ingress(plan, networks, tunnel_ingress(plan), "tunnel traffic between any two nodes")
@@ -82,6 +82,8 @@ def judge_mesh_control_plane_rules(plan: Plan, inventory: Inventory, networks: C
 
 def judge_intra_cluster_rules(plan: Plan, inventory: Inventory, networks: CloudNetworks) -> Verdict:
     """Verify that security groups allow Kubernetes and CNI ports within each cluster (NET-UNDR-018)."""
+    if all(region.node_counts[-1] < 2 for region in plan.regions):
+        return not_applicable("ports are open between the nodes of a cluster", "every cluster has only one node")
     required = port_ingress(plan, plan_port_probes(plan, inventory), CLUSTER_PORT_ROLES, cross_region=False)
     return _judge_ingress(
         plan,

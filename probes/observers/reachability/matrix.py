@@ -61,6 +61,8 @@ def _listen_on_ipv6(mesh: Mesh, probe_set: ProbeSet) -> ProbeSet:
 def _probe_matrix(mesh: Mesh, probe_set: ProbeSet) -> ReachabilityMatrix:
     pods = probe_set.pods
     targets, sampling = choose_targets(pods, mesh.fleet.full_mesh_limit, mesh.run_id)
+    if not mesh.fleet.plan.underlay.probe_traffic:  # the drops would be diagnosed as a partition
+        targets = {a: tuple(b for b in chosen if pods[a].region == pods[b].region) for a, chosen in targets.items()}
 
     def run(cluster: Cluster, source: int) -> AgentRun:
         return _run(cluster, pods[source], [pods[target] for target in targets[source]])

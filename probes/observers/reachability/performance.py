@@ -67,8 +67,8 @@ def observe_performance(mesh: Mesh, probe_set: ProbeSet) -> PathPerformance:
     ]
     groups = [[end.pod for end in ends.values()], [end.host for end in ends.values() if end.host]]
     measured = {pair: result for group in groups for pair, result in _measure_all_rtts(mesh, group).items()}
-    for sources in zip(*groups, strict=False):
-        for source in sources:
+    for end in ends.values():
+        for source in filter(None, (end.pod, end.host)):
             targets = [target for (start, target), result in measured.items() if start == source and result.rtts]
             results = _transfer(mesh.cluster(source.region), source, targets)
             for target, (throughput, error) in zip(targets, results, strict=True):

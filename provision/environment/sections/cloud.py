@@ -35,6 +35,7 @@ class VpcEntry(Section):
     region: Word = Field(description="its region", examples=["us-east-1"])
     cidr: Cidr = Field(description="its CIDR", examples=["10.0.0.0/16"])
     subnets: tuple[Cidr, ...] = Field(default=(), description="its subnets", examples=[["10.0.1.0/24"]])
+    secondary_cidrs: tuple[Cidr, ...] = Field(default=(), description="its other CIDRs", examples=[["100.64.0.0/16"]])
 
 
 class RouteEntry(Section):
@@ -75,6 +76,27 @@ class GatewayEntry(Section):
     network_attached: StrictBool = Field(description="whether it is attached to the region's VPC", examples=["true"])
 
 
+class NatGatewayEntry(Section):
+    """A NAT gateway."""
+
+    region: Word = Field(description="its region", examples=["us-east-1"])
+    name: str = Field(description="its name in routes", examples=["nat-0a1b2c3d"])
+    state: str = Field(description="the state that the cloud API reports", examples=["available"])
+    subnet: Cidr | None = Field(description="the subnet that it is in", examples=["10.0.0.0/24"])
+    public: StrictBool = Field(default=True, description="whether it has a public address")
+
+
+class TransitAttachmentEntry(Section):
+    """An attachment of a transit gateway."""
+
+    region: Word = Field(description="the gateway's region", examples=["us-east-1"])
+    gateway: str = Field(description="the gateway's name in VPC routes", examples=["tgw-0a1b2c3d"])
+    name: str = Field(description="its name in the gateway's routes", examples=["tgw-attach-0a1b2c3d"])
+    state: str = Field(description="the state that the cloud API reports", examples=["available"])
+    local_vpc: StrictBool = Field(description="whether it attaches the region's VPC", examples=["true"])
+    routes: tuple[RouteEntry, ...] | None = Field(default=None, description="the routes of its associated table")
+
+
 class SecurityRuleEntry(Section):
     """An inbound rule."""
 
@@ -88,6 +110,7 @@ class SecurityRuleEntry(Section):
     )
     priority: int | None = Field(default=None, description="lower numbers take precedence (Azure)", examples=[100])
     builtin: StrictBool = Field(default=False, description="whether it is a default rule of the cloud")
+    source_group: str = Field(default="", description="the security group that the sources were resolved from")
 
 
 class SecurityGroupEntry(Section):
@@ -129,6 +152,10 @@ class CloudFactsFile(Section):
     route_tables: tuple[RouteTableEntry, ...] = Field(default=(), description="route tables")
     peerings: tuple[PeeringEntry, ...] = Field(default=(), description="both ends of every peering")
     gateways: tuple[GatewayEntry, ...] = Field(default=(), description="internet gateways (AWS)")
+    nat_gateways: tuple[NatGatewayEntry, ...] = Field(default=(), description="NAT gateways (AWS)")
+    transit_attachments: tuple[TransitAttachmentEntry, ...] = Field(
+        default=(), description="transit gateway attachments (AWS)"
+    )
     security_groups: tuple[SecurityGroupEntry, ...] = Field(default=(), description="security groups of the nodes")
     instances: tuple[InstanceEntry, ...] = Field(default=(), description="the nodes' virtual machines")
     gaps: tuple[GapEntry, ...] = Field(default=(), description="what could not be read")

@@ -177,6 +177,9 @@ class Underlay(Section):
     global_vpc: StrictBool | None = Field(
         default=None, description="whether all regions share one VPC, without peerings; by default on gcp only"
     )
+    probe_traffic: StrictBool = Field(
+        default=True, description="false if firewalls allow only the database and DNS between regions (native)"
+    )
     path_mtu: Annotated[int, IntRange(576, 65535)] = Field(
         default=UnderlayPlan().path_mtu,
         description="the path MTU between nodes of different regions, in bytes",

@@ -1,7 +1,6 @@
 about: The other regions are reached by a transit gateway. All probes get through.
 source: docs/guides/cloud-facts.md of the product names this limit
 version: EC2 API 2016-11-15
-xfail: Not supported yet, transit gateways.
 kind: aws
 right:
   NET-UNDR-004: [met, inconclusive, not-applicable]
