@@ -398,7 +398,7 @@ def judge_node_count(plan: Plan, inventory: Inventory) -> Verdict:
         warnings=[
             f"not verified ({format_list(reasons)}): {format_list(map(qualify_name, sorted(names)))}"
             for names, reasons in group_by_location(
-                ((node.region, node.name), node.reason) for node in inventory.excluded_nodes
+                ((each.node.region, each.node.name), each.reason) for each in inventory.excluded_nodes
             )
         ],
         violations=violations,

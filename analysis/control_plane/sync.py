@@ -24,7 +24,7 @@ _NOT_SYNCED = "the node is missing from its cluster's kvstore, or the agent has 
 def judge_known_nodes(plan: Plan, inventory: Inventory, addressing: Addressing, federation: Federation) -> Verdict:
     """Verify that every agent lists every remote node with its cluster, address and pod CIDRs (NET-ROUTE-019)."""
     regions = regions_by_mesh_name(plan)
-    present = {(node.region, node.name): node for node in inventory.nodes}
+    present = {(node.region, node.name): node for node in inventory.registered_nodes}
     blocks: defaultdict[NodeKey, set[IPv4Network]] = defaultdict(set)
     for block in addressing.blocks:
         # The node list shows neither the CIDRs of multi-pool IPAM nor the addresses that a VPC allocates.

@@ -42,8 +42,7 @@ class Node:
 class ExcludedNode:
     """A node that is not verified. `reason` is the label that excludes it, or "autoscaling"."""
 
-    region: str
-    name: str
+    node: Node
     reason: str
 
 
@@ -104,3 +103,8 @@ class Inventory:
     gaps: tuple[Gap, ...] = ()
     excluded_nodes: tuple[ExcludedNode, ...] = ()
     """These nodes and their pods are not in `nodes` and `pods`."""
+
+    @property
+    def registered_nodes(self) -> tuple[Node, ...]:
+        """All nodes. An excluded node that runs the CNI is still a valid peer and next hop."""
+        return (*self.nodes, *(each.node for each in self.excluded_nodes))

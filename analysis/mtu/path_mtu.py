@@ -416,7 +416,7 @@ def _adapts_to_path(plan: Plan, path: PathMtu) -> bool:
 
     The Amazon VPC CNI gives pods an MTU of 9001 by default, which no path between regions carries.
     """
-    if plan.encapsulation is not Encapsulation.NONE or path.largest is None:
+    if plan.encapsulation is not Encapsulation.NONE or plan.encrypted or path.largest is None:
         return False
     clamped = path.mss is not None and path.mss + TCP_HEADERS <= path.largest
     discovered = path.refusal is OversizeFailure.FRAGMENTATION_NEEDED

@@ -252,7 +252,7 @@ def _cluster_peerings(plan: Plan, inventory: Inventory, index: _SessionIndex) ->
 
 def judge_peer_addresses(plan: Plan, inventory: Inventory, configuration: MeshConfiguration) -> Verdict:
     """Verify that cross-cluster BGPPeers point to current border nodes of all remote clusters (NET-ROUTE-007)."""
-    owners = {node.internal_ip: node for node in inventory.nodes if node.internal_ip is not None}
+    owners = {node.internal_ip: node for node in inventory.registered_nodes if node.internal_ip is not None}
     planned = {region.name: region for region in plan.regions}
     violations: list[Finding] = []
     border = {node for name in planned for node in list_border_nodes(plan, inventory, name)}
@@ -305,7 +305,11 @@ def judge_sessions_established(plan: Plan, inventory: Inventory, routing: Routin
     planned = {region.name for region in plan.regions}
     sessions = [session for session in routing.sessions if session.region in planned]
     nodes = [node for node in inventory.nodes if node.region in planned]
-    owners = {node.internal_ip: qualify_name((node.region, node.name)) for node in inventory.nodes if node.internal_ip}
+    owners = {
+        node.internal_ip: qualify_name((node.region, node.name))
+        for node in inventory.registered_nodes
+        if node.internal_ip
+    }
     observed = {(session.region, session.node) for session in sessions}
     down: defaultdict[tuple[str, str, str | None], list[tuple[str, str]]] = defaultdict(list)
     for session in sessions:
@@ -337,7 +341,7 @@ def judge_declared_peers(
 ) -> Verdict:
     """Verify that every BGP session has a declared peer, and warn of BGPPeers without a password (MESH-CP-016)."""
     nodes = {(node.region, node.name): node for node in inventory.nodes}
-    owners = {node.internal_ip: node for node in inventory.nodes if node.internal_ip is not None}
+    owners = {node.internal_ip: node for node in inventory.registered_nodes if node.internal_ip is not None}
     meshed = {identity.region for identity in configuration.identities if identity.full_node_mesh}
     planned = {region.name for region in plan.regions}
     sessions = [session for session in routing.sessions if session.region in planned]

@@ -84,7 +84,7 @@ def remote_blocks(plan: Plan, inventory: Inventory, addressing: Addressing) -> d
 
     Blocks outside their cluster's pod CIDR are omitted; NET-ADDR-009 reports them.
     """
-    addresses = {(node.region, node.name): node.internal_ip for node in inventory.nodes}
+    addresses = {(node.region, node.name): node.internal_ip for node in inventory.registered_nodes}
     pod_cidrs = {region.name: region.pod_cidrs for region in plan.regions}
     owners: defaultdict[tuple[str, IPv4Network], list[str]] = defaultdict(list)
     for block in addressing.blocks:

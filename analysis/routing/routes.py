@@ -324,7 +324,7 @@ def judge_exchanged_prefixes(plan: Plan, inventory: Inventory, addressing: Addre
     """Verify that BGP carries only planned pod and service prefixes, each from its own AS (NET-ROUTE-016)."""
     prefixes = _PlannedPrefixes(plan, inventory, addressing)
     as_numbers = {region.name: region.as_number for region in plan.regions}
-    names = {node.internal_ip: qualify_name((node.region, node.name)) for node in inventory.nodes}
+    names = {node.internal_ip: qualify_name((node.region, node.name)) for node in inventory.registered_nodes}
     redistributed = _kernel_imports(routing)
     deviations: list[tuple[NodeKey, tuple[IPv4Network, str, str]]] = []
     sources: defaultdict[IPv4Network, set[IPv4Address]] = defaultdict(set)
@@ -364,7 +364,7 @@ def judge_exchanged_prefixes(plan: Plan, inventory: Inventory, addressing: Addre
 
 def judge_direct_paths(plan: Plan, inventory: Inventory, addressing: Addressing, routing: Routing) -> Verdict:
     """Verify that best paths between directly peered clusters have no transit AS (NET-ROUTE-018)."""
-    regions = {node.internal_ip: node.region for node in inventory.nodes if node.internal_ip is not None}
+    regions = {node.internal_ip: node.region for node in inventory.registered_nodes if node.internal_ip is not None}
     direct = {
         (session.region, regions[session.peer_address])
         for session in routing.sessions
@@ -436,7 +436,7 @@ class _Fib:
     @cached_property
     def hosts(self) -> dict[IPv4Address, Node]:
         """Nodes by InternalIP."""
-        return {node.internal_ip: node for node in self.inventory.nodes if node.internal_ip is not None}
+        return {node.internal_ip: node for node in self.inventory.registered_nodes if node.internal_ip is not None}
 
     @cached_property
     def blocks(self) -> dict[str, list[RemoteBlock]]:
@@ -659,7 +659,7 @@ class _PlannedPrefixes:
         self._plan = plan
         self._as_numbers = {region.name: region.as_number for region in plan.regions}
         self._owned = PrefixTable((block.cidr, block) for block in addressing.blocks if block.node is not None)
-        self._nodes = {(node.region, node.name): node.internal_ip for node in inventory.nodes}
+        self._nodes = {(node.region, node.name): node.internal_ip for node in inventory.registered_nodes}
         self._address_hosts = address_hosts(plan, inventory)
 
     def validate(self, route: RibRoute, origin: int | None) -> str | None:

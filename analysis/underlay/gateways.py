@@ -147,11 +147,11 @@ def _trace_transit(
                 )
                 continue
             ends = [each for each in networks.transit_attachments if each.name == route.via]
-            if peer := next((end for end in ends if end.gateway != ingress.gateway), None):
+            if inactive := next((end for end in ends if end.state not in FORWARDING_STATES), None):
+                yield _inactive(inactive)
+            elif peer := next((end for end in ends if end.gateway != ingress.gateway), None):
                 yield from _trace_transit(networks, (*path, peer), part, destination)
             elif not ends or not ends[0].local_vpc:
                 yield PathProblem(f"{gateway} sends {part} to {route.via}, outside the planned VPCs", unknown=True)
             elif ingress.region != destination:
                 yield PathProblem(f"{gateway} sends {part} to the VPC of {ingress.region}")
-            elif ends[0].state not in FORWARDING_STATES:
-                yield _inactive(ends[0])

@@ -47,13 +47,13 @@ def observe_inventory(mesh: Mesh, probe_set: ProbeSet) -> Inventory:
     pods = [(pod, read_pod(region, pod)) for region in mesh.regions for pod in objects[region, "pods"]]
     nodes = [(item, read_node(region, item)) for region in mesh.regions for item in objects[region, "nodes"]]
     excluded = {
-        (node.region, node.name): reason
+        (node.region, node.name): ExcludedNode(node, reason)
         for item, node in nodes
         if (reason := exclusion_reason(mesh.fleet.plan.region(node.region), item, probe_set))
     }
     return Inventory(
         nodes=tuple(node for _, node in nodes if (node.region, node.name) not in excluded),
-        excluded_nodes=tuple(ExcludedNode(*key, reason) for key, reason in excluded.items()),
+        excluded_nodes=tuple(excluded.values()),
         pods=tuple(
             pod for _, pod in pods if pod.phase not in TERMINAL_PHASES and (pod.region, pod.node) not in excluded
         ),

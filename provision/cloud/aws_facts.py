@@ -299,7 +299,8 @@ def _transit_routes(table: Json | None) -> tuple[CloudRoute, ...] | None:
         if route["State"] == "blackhole":
             routes.append(CloudRoute(IPv4Network(destination), RouteTarget.BLACKHOLE))
         else:
-            via = route["TransitGatewayAttachments"][0]["TransitGatewayAttachmentId"]
+            hops = (each["TransitGatewayAttachmentId"] for each in route.get("TransitGatewayAttachments", ()))
+            via = next(hops, "an unknown attachment")
             routes.append(CloudRoute(IPv4Network(destination), RouteTarget.TRANSIT, via))
     return tuple(routes)
 

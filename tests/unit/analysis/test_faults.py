@@ -743,6 +743,12 @@ PODS = [
         ("kube-dns of us-west-1 (172.22.0.10:53)", "no answer over"),
     ),
     FaultCase(
+        "another cluster responds at a routed ClusterIP",
+        lambda w: w.edit("paths", "services", lambda p: replace(p, answered_by=EAST), where(target_region=WEST)),
+        ("NET-POD-008",),
+        ("answered by the DNS of us-east-1",),
+    ),
+    FaultCase(
         "egress dropped",
         lambda w: w.edit("paths", "egress", lambda p: replace(p, outcome=ProbeOutcome.DROPPED, seen_source=None)),
         ("NET-POD-009",),

@@ -398,7 +398,7 @@ def _paths(topology: LabTopology, matrix: ReachabilityMatrix) -> Paths:
     pods = [end for end in matrix.endpoints if not end.on_host]
     addresses = {node.name: node.address for node in topology.nodes}
     services = tuple(
-        ServiceProbe(pod, region.name, region.dns_address, protocol, ProbeOutcome.OPEN, "coredns")
+        ServiceProbe(pod, region.name, region.dns_address, protocol, ProbeOutcome.OPEN, region.name)
         for pod in pods
         for region in topology.plan.others(pod.region)
         for protocol in (ProbeProtocol.TCP, ProbeProtocol.UDP)

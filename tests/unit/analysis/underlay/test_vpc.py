@@ -13,6 +13,7 @@ from analysis.core.plan import Encapsulation
 from analysis.core.verdict import Outcome
 from analysis.facts import CloudRoute, CloudVpc, Gap, Instance, RouteTarget, SecurityRule
 from analysis.underlay.security_groups.flow_sets import ICMP, IPIP, TCP, UDP
+from analysis.underlay.subnets import scope_to_nodes
 from tests.unit.analysis.underlay.cloud_world import ANY_SOURCE, JUDGES, CloudWorld, aws, azure, verdicts, violated
 from tests.unit.analysis.world import address, network, remove_item, where
 
@@ -106,10 +107,10 @@ FAULTS = [
     ),
     CloudFault(
         "no public address",
-        azure,
-        lambda w: w.edit("instances", lambda i: replace(i, public_address=None), where(node="crdb-westus-node2")),
+        aws,
+        lambda w: w.edit("instances", lambda i: replace(i, public_address=None), where(node="us-east-1-node-2")),
         ("NET-UNDR-002",),
-        ("crdb-westus-node2", "only the private address 10.2.1.5"),
+        ("us-east-1-node-2", "only the private address 10.0.1.11"),
     ),
     CloudFault(
         "no table for the subnet",
@@ -529,11 +530,15 @@ def test_tunnel_rule_not_applicable_without_encapsulation() -> None:
     assert verdicts(world)["NET-UNDR-010"].outcome is Outcome.NOT_APPLICABLE
 
 
-def test_private_bastion_violates_only_internet_access() -> None:
-    """A bastion host that is not a node is judged like one."""
+def test_bastion_is_not_judged_as_node() -> None:
     bastion = Instance(EAST, "", address("10.0.1.99"), None, ip_forwarding=True, groups=("mesh-nodes",))
     world = aws().with_facts(instances=(*aws().networks.instances, bastion))
     assert violated(world) == {"NET-UNDR-002"}
+    assert not violated(replace(world, networks=scope_to_nodes(world.plan, world.inventory, world.networks)))
+
+
+def test_azure_nodes_need_no_public_address() -> None:
+    assert not violated(azure().edit("instances", lambda i: replace(i, public_address=None)))
 
 
 def test_denied_ingress_is_in_underlay_layer() -> None:

@@ -19,7 +19,7 @@ from probes.observers.calico.configuration import observe_configuration, parse_a
 from probes.observers.calico.forwarding import observe_forwarding, read_sets
 from probes.observers.calico.routing import observe_routing, unsynchronized_peers
 from probes.observers.dns.discovery import find_cluster_dns
-from probes.observers.inventory import observe_inventory, read_service
+from probes.observers.inventory import observe_inventory, read_pod, read_service
 from probes.observers.mtu.path_mtu import observe_mtu, read_path, select_pmtu_targets
 from probes.observers.reachability.matrix import observe_reachability
 from probes.observers.reachability.paths import observe_paths, responding_region
@@ -111,6 +111,8 @@ def test_detects_leftover_pods(make_mesh, make_cluster):
         api_pod("current-run", labels={**labels, deploy.RUN: "run"}, annotations={deploy.EXPIRES: past}),
         api_pod("network-test-1"),
         api_pod("workload"),
+        api_pod("network-tester"),
+        named("network-test-0", {"nodeName": "n1"}, namespace="a", ownerReferences=[{"kind": "StatefulSet"}]),
     ]
     cluster = make_cluster("us-east-1", {"/api/v1/nodes": [], "/api/v1/services": [], "/api/v1/pods": pods})
     facts = observe_inventory(make_mesh(cluster), EMPTY)
@@ -589,3 +591,9 @@ def test_dns_query_name_is_cluster_specific(make_cluster):
     dns = find_cluster_dns(cluster)
     assert dns.endpoint == IPv4Address("10.10.0.9")
     assert dns.endpoint_name(dns.endpoint, "cluster.local") == "10-10-0-9.kube-dns.kube-system.svc.cluster.local"
+
+
+def test_init_container_request_includes_running_sidecars():
+    one_core = {"resources": {"requests": {"cpu": "1"}}}
+    spec = {"initContainers": [one_core | {"restartPolicy": "Always"}, one_core]}
+    assert read_pod("r", api_pod("a") | {"spec": spec}).cpu == 2000

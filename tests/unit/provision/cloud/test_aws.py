@@ -141,6 +141,12 @@ def test_reports_missing_credentials(aws, monkeypatch):
         query_aws(NAMES)
 
 
+def test_reports_unknown_profile(aws, monkeypatch):
+    monkeypatch.setenv("AWS_PROFILE", "typo")
+    with pytest.raises(ProvisionError, match="check AWS_PROFILE"):
+        query_aws(NAMES)
+
+
 def test_auth_failure_yields_gap_per_region(aws, server):
     """With authentication enabled, moto rejects the test's access key."""
     _call_moto_api(server, "reset-auth", "0")

@@ -280,7 +280,8 @@ def test_resolves_application_security_group(load_world, resources):
 
 def test_default_route_to_appliance_widens_virtual_network_tag(load_world, resources):
     resources.route(EAST, "0.0.0.0/0", "VirtualAppliance", "10.1.1.9")
-    assert violated(load_world()) == {"NET-UNDR-002", "NET-UNDR-014", "NET-UNDR-015"}
+    assert violated(world := load_world()) == {"NET-UNDR-014", "NET-UNDR-015"}
+    assert verdicts(world)["NET-UNDR-002"].outcome is Outcome.INCONCLUSIVE
 
 
 def test_detects_route_overriding_peering(load_world, resources):

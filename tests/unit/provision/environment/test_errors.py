@@ -11,6 +11,7 @@ import pytest
 
 from provision.environment.errors import EnvironmentFileError
 from provision.environment.file import load_environment
+from tests.cases.harness import plan_of
 
 VALID = """\
 name: prod
@@ -441,3 +442,20 @@ def test_accepts_former_keys(folder: Path) -> None:
     (folder / "new.yaml").write_text(VALID)
     (folder / "old.yaml").write_text(VALID.replace("administrators:", "operators:").replace("ca_file:", "authority:"))
     assert load_environment(folder / "old.yaml") == load_environment(folder / "new.yaml")
+
+
+@pytest.mark.parametrize("text", ["a: b\n  password: hunter2\n", "token=hunter2", "url: [pg://me:hunter2@db }"])
+def test_syntax_error_quotes_no_secret(text):
+    with pytest.raises(EnvironmentFileError) as error:
+        plan_of(text)
+    assert "hunter2" not in str(error.value)
+
+
+@pytest.mark.parametrize(
+    ("old", "new"), [("cluster_id: 2", 'cluster_id: "01"'), ("cluster_id: 2", "cluster_id: 2, cluster_name: r1")]
+)
+def test_detects_duplicates_in_other_spellings(old, new):
+    region = "- {name: rN, cluster_id: N, node_count: 1, node_cidr: 10.N.0.0/24, pod_cidr: 10.1N.0.0/16, "
+    regions = "".join(region.replace("N", n) + "service_cidr: 172.20.0.0/16}\n" for n in "12")
+    with pytest.raises(EnvironmentFileError, match="is also used by r1"):
+        plan_of("name: a\ncni: {kind: cilium-clustermesh}\nregions:\n" + regions.replace(old, new))

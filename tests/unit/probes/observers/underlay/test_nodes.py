@@ -118,6 +118,7 @@ def files(**contents):
         ({"/usr/lib/sysctl.d/50.conf": "net.ipv4.ip_forward=1", "/etc/sysctl.d/50.conf": ""}, None),
         ({"/etc/sysctl.conf": "net.ipv4.ip_forward=0\n", "/etc/sysctl.d/zz.conf": "net.ipv4.ip_forward=1"}, "0"),
         ({"/etc/systemd/system/k3s.service": "[Unit]\n"}, "1"),
+        ({"/etc/systemd/system/k3s.service": "", "/etc/sysctl.conf": "net.ipv4.ip_forward=0"}, "1"),
         ({}, None),
     ],
 )
