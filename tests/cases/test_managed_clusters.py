@@ -14,11 +14,13 @@ from analysis.core.catalogue import load_catalogue
 from analysis.core.fleet import Fleet, VantageKind
 from analysis.core.verdict import Outcome
 from analysis.facts import OversizeFailure, PortRole, ProbeOutcome, ProbeProtocol
+from kube.errors import ProbeError
 from probes.observers import native
 from probes.observers.inventory import observe_inventory
+from probes.observers.reachability.matrix import observe_reachability
 from probes.runtime.deploy import POD_TTL
 from probes.runtime.mesh import Mesh
-from probes.runtime.probe_pods import ProbeSet
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 from provision.errors import ProvisionError
 from tests.cases.harness import judge, plan_of
 from tests.unit.analysis.cilium_world import perfect_cilium
@@ -210,3 +212,13 @@ def test_provisioning_names_what_it_cannot_create():
 def test_rejects_inconsistent_keys(setup):
     with pytest.raises(ProvisionError, match=r"is empty|which overlap|is below node_count"):
         plan_for("eks", setup)
+
+
+def test_blocked_probes_are_not_sent(monkeypatch):
+    """Their loss would be diagnosed as a partition, which stops the database checks."""
+    pods = tuple(ProbePod(end.region, node, "a", node, False, end.address) for end in PODS for node in "xy")
+    fleet = Fleet(plan_for("eks", underlay={"probe_traffic": False}), "attach", (), frozenset())
+    mesh = Mesh(fleet, "run")
+    monkeypatch.setattr(mesh, "each", lambda items, *_: [(item, ProbeError("not run")) for item in items])
+    matrix = observe_reachability(mesh, ProbeSet("run", "a", "", pods))
+    assert {(probe.source, probe.target) for probe in matrix.probes} == {(0, 1), (1, 0), (2, 3), (3, 2)}

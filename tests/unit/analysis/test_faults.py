@@ -762,9 +762,9 @@ PODS = [
     ),
     FaultCase(
         "another node's address seen outside",
-        lambda w: w.edit("paths", "egress", lambda p: replace(p, seen_source=address("10.0.1.77"))),
+        lambda w: w.edit("paths", "egress", lambda p: replace(p, seen_source=address("10.0.1.11"))),
         ("NET-POD-009",),
-        ("SNAT to 10.0.1.77",),
+        ("SNAT to 10.0.1.11",),
     ),
     FaultCase(
         "slow pods",
