@@ -29,6 +29,7 @@ nav:
   - Guides:
       - guides/attach.md
       - guides/ci.md
+      - guides/cronjob.md
       - guides/cloud-facts.md
       - guides/native-routing.md
       - guides/cni-variants.md
@@ -44,6 +45,8 @@ nav:
       - reference/gate.md
       - reference/reports.md
       - reference/diagnosis.md
+      - reference/drift.md
+      - reference/metrics.md
       - reference/addons.md
       - reference/requirements/index.md  # generated
       - Areas:

@@ -21,6 +21,13 @@ COMMANDS = {
         "cloud-facts": "Export VPC, route and security group data from AWS or Azure.",
         "policy": "Lint network policy manifests.",
     },
+    "Automate": {
+        "nightly": "Run, then sign and publish the results.",
+        "diff": "Show what changed between two runs.",
+        "sign": "Sign the checksums of a run with an SSH key.",
+        "verify": "Check the checksums and the signature of a run.",
+        "upload": "Upload a run to S3.",
+    },
     "Provision": {
         "plan": "Show what `up` would create, and its estimated cost.",
         "up": "Create clusters on AWS, Azure or your own machines.",

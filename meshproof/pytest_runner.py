@@ -1,4 +1,4 @@
-"""Start pytest on the suites, for `run` and `replay`."""
+"""Start pytest on the suites, for `run`, `replay` and `nightly`."""
 
 import os
 import sys
@@ -26,7 +26,12 @@ REPORT_OPTIONS = (
 
 
 def exec_pytest(options: Mapping[str, str | bool | tuple[str, ...] | None], arguments: Sequence[str]) -> NoReturn:
-    """Replace this process with pytest, so that it receives signals directly and sets the exit code.
+    """Replace this process with pytest, so that it receives signals directly and sets the exit code."""
+    os.execv(sys.executable, pytest_command(options, arguments))  # noqa: S606
+
+
+def pytest_command(options: Mapping[str, str | bool | tuple[str, ...] | None], arguments: Sequence[str]) -> list[str]:
+    """Return the command line, and set the environment variable that it needs.
 
     Args:
         options: values of long options, by click's parameter name.
@@ -39,4 +44,4 @@ def exec_pytest(options: Mapping[str, str | bool | tuple[str, ...] | None], argu
         command += [flag if value is True else f"{flag}={value}" for value in values if value not in (None, False)]
     # The cache and assertion rewriting would write into site-packages. The variable also reaches nested pytest runs.
     os.environ["PYTEST_ADDOPTS"] = f"-p no:cacheprovider --assert=plain {os.environ.get('PYTEST_ADDOPTS', '')}"
-    os.execv(sys.executable, [*command, *arguments])  # noqa: S606
+    return [*command, *arguments]

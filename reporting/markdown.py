@@ -1,7 +1,8 @@
-"""Render compliance.md from templates/compliance.md.j2."""
+"""Render compliance.md and summary.md from their templates."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -15,6 +16,15 @@ EVIDENCE_FOLDER = "evidence"
 
 def render_markdown(run: FinishedRun) -> str:
     """Return the content of compliance.md."""
+    return _render("compliance.md.j2", run)
+
+
+def render_summary(run: FinishedRun) -> str:
+    """Return the content of summary.md: one screen without relative links, for the summary of a CI job."""
+    return _render("summary.md.j2", run)
+
+
+def _render(template: str, run: FinishedRun) -> str:
     from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
     environment = Environment(
@@ -24,8 +34,8 @@ def render_markdown(run: FinishedRun) -> str:
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    environment.filters |= {"cell": _cell, "links": _links}
-    return environment.get_template("compliance.md.j2").render(
+    environment.filters |= {"cell": _cell, "links": _links, "literal": _literal}
+    return environment.get_template(template).render(
         **dict(run.compliance),
         header=header_fields(run.compliance),
         causes_first=sorted(run.compliance.requirements, key=lambda row: len(row.follows_from)),
@@ -44,6 +54,11 @@ def _links(records: Iterable[EvidenceRecord]) -> str:
         else ", ".join(f"[{file.name}]({file})" for file in files)
         for folder, files in folders.items()
     )
+
+
+def _literal(text: object) -> str:
+    """Escape as `_cell` does, and disable links, images and emphasis."""
+    return _cell(re.sub(r"[\\`*_\[\]]", r"\\\g<0>", str(text)))
 
 
 def _cell(text: object) -> str:

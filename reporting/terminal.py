@@ -8,8 +8,10 @@ from typing import Any, Protocol
 from analysis.core.formatting import format_list
 from analysis.core.verdict import Finding, Outcome, Verdict
 from analysis.diagnosis.contradictions import Contradiction
+from analysis.drift.model import Drift
 from reporting.compliance import Report
 from reporting.diagnosis import root_cause_data
+from reporting.drift import format_drift
 from reporting.gate import WAIVER_LINE, Gate
 from storage.run_folder import count_retries
 
@@ -18,6 +20,7 @@ SHOWN_ROWS = 20
 SHOWN_SUBJECTS = 4
 SHOWN_EFFECTS = 8
 SHOWN_FINDINGS = 8
+SHOWN_CHANGES = 8
 
 
 class Terminal(Protocol):
@@ -27,7 +30,7 @@ class Terminal(Protocol):
         """Write one line; `markup` is any of bold, red and yellow."""
 
 
-def print_summary(terminal: Terminal, report: Report) -> None:
+def print_summary(terminal: Terminal, report: Report, drift: Drift | None = None) -> None:
     """Print the result, the diagnosis, violated and inconclusive requirements (causes first), and the counts."""
     terminal.write_line(report.headline, bold=True)
     results, problem = report.gate.results, report.problem
@@ -46,6 +49,8 @@ def print_summary(terminal: Terminal, report: Report) -> None:
         if len(rows) > SHOWN_ROWS:
             terminal.write_line(f"and {len(rows) - SHOWN_ROWS} more {verdict.value}")
     _print_gate(terminal, report.gate)
+    for line in format_drift(drift, SHOWN_CHANGES) if drift else ():
+        terminal.write_line(line)
     cause = results.root_cause
     if cause:
         terminal.write_line(f"fix first: {cause.requirement} (layer: {cause.layer.value})", bold=True)

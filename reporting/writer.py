@@ -7,9 +7,11 @@ from pathlib import Path
 
 from reporting.allure.results import render_results
 from reporting.errors import write_errors
+from reporting.integrity import CHECKSUMS, render_checksums
 from reporting.junit import render_junit
 from reporting.loader import COMPLIANCE_JSON, FinishedRun
-from reporting.markdown import render_markdown
+from reporting.markdown import render_markdown, render_summary
+from reporting.metrics import render_metrics
 from storage.files import write_files
 
 JUNIT = Path("junit.xml")
@@ -17,6 +19,8 @@ ALLURE_RESULTS = Path("allure-results")
 
 RENDERERS: dict[str, Callable[[FinishedRun], str]] = {
     "compliance.md": render_markdown,
+    "summary.md": render_summary,
+    "metrics.prom": render_metrics,
 }
 """By file name. Results and facts are already redacted; redacting escaped markup could corrupt it."""
 
@@ -34,6 +38,7 @@ def write_reports(run: FinishedRun, junit: Path | None = JUNIT, allure: Path | N
             files |= {run.folder / allure / name: content for name, content in render_results(run).items()}
         if not (marker := run.folder / COMPLIANCE_JSON).exists():  # last, because it marks the run as finished
             files[marker] = f"{run.compliance.model_dump_json(indent=2)}\n".encode()
+            files = {run.folder / CHECKSUMS: render_checksums(run.folder, files), **files}
         for folder in {path.parent for path in files}:
             folder.mkdir(parents=True, exist_ok=True)
         write_files(files)

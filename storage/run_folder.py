@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import json
 import os
+import re
 import secrets
 import shutil
 from dataclasses import dataclass
@@ -81,6 +82,13 @@ def begin_run(reports: Path, environment: str) -> Run:
     if usage.total and usage.free < MIN_FREE_BYTES:  # FUSE file systems may report no size
         raise OSError(errno.ENOSPC, f"the disk is full ({usage.free // 1000} kB free)")
     return run
+
+
+def list_runs(reports: Path, environment: str) -> list[Path]:
+    """Return the folders that `begin_run` created for an environment, newest first."""
+    pattern = re.compile(rf"\d{{8}}T\d{{6}}Z-{re.escape(environment)}-[0-9a-f]{{6}}")
+    folders = [path for path in reports.glob("*") if pattern.fullmatch(path.name) and not path.is_symlink()]
+    return sorted(folders, key=lambda path: (path.name.partition("-")[0], path.stat().st_mtime_ns), reverse=True)
 
 
 def point_latest_at(folder: Path) -> None:

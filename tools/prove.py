@@ -178,7 +178,8 @@ class TrialLab:
         latest = self._reports / "latest"
         if not (latest / "compliance.json").exists() or run.code not in (0, 1, 11):
             raise FaultError(f"pytest exited with {run.code}: {run.output[-2000:]}")
-        folder = latest.resolve()
+        # Renamed, so that the next run spends no time on drift.
+        folder = latest.resolve().rename(self._reports / f"trial-{latest.resolve().name}")
         latest.unlink()
         return SuiteRun(folder, json.loads((folder / "compliance.json").read_text()), run.cpu)
 

@@ -11,7 +11,7 @@ import io
 import json
 import os
 import tarfile
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -38,8 +38,11 @@ _CONFIGS: Mapping[str, Mapping[str, Any]] = {
 }
 
 
-def archive(configs: Mapping[str, Mapping[str, Any]] = _CONFIGS) -> bytes:
-    """Return a tar file in the OCI image layout; `configs` maps image names to execution parameters."""
+def archive(configs: Mapping[str, Mapping[str, Any]] = _CONFIGS, layers: Sequence[bytes] = ()) -> bytes:
+    """Return a tar file in the OCI image layout; `configs` maps image names to execution parameters.
+
+    `layers` are uncompressed tar files that each image has on top of the root file system.
+    """
     files = {"oci-layout": b'{"imageLayoutVersion": "1.0.0"}'}
 
     def blob(kind: str, content: bytes | dict[str, Any]) -> dict[str, Any]:
@@ -48,14 +51,15 @@ def archive(configs: Mapping[str, Mapping[str, Any]] = _CONFIGS) -> bytes:
         files[f"blobs/sha256/{digest}"] = data
         return {"mediaType": f"application/vnd.oci.image.{kind}", "digest": f"sha256:{digest}", "size": len(data)}
 
-    layer = blob("layer.v1.tar", _tar({"meshproof-placeholder": b""}))
-    common = {"architecture": "amd64", "os": "linux", "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]}}
+    stack = [blob("layer.v1.tar", layer) for layer in (_tar({"meshproof-placeholder": b""}), *layers)]
+    digests = [layer["digest"] for layer in stack]
+    common = {"architecture": "amd64", "os": "linux", "rootfs": {"type": "layers", "diff_ids": digests}}
     manifests = []
     for name, settings in configs.items():
         # The label makes image IDs unique; a pod's status could otherwise show another image's name.
         process = {"Env": ["PATH=/usr/local/bin:/usr/sbin:/usr/bin"], "Labels": {"name": name}, **settings}
         config = blob("config.v1+json", {**common, "config": process})
-        manifest = blob("manifest.v1+json", {"schemaVersion": 2, "config": config, "layers": [layer]})
+        manifest = blob("manifest.v1+json", {"schemaVersion": 2, "config": config, "layers": stack})
         manifests.append(manifest | {"annotations": {_NAME: name}})
     return _tar(files | {"index.json": json.dumps({"schemaVersion": 2, "manifests": manifests}).encode()})
 

@@ -1,5 +1,6 @@
 """`meshproof rbac`: generate the least-privilege RBAC manifest for an environment file."""
 
+import re
 from pathlib import Path
 
 import click
@@ -10,6 +11,14 @@ from probes.runtime.permissions import roles
 from probes.runtime.rbac import probe_namespace, rbac_objects
 from provision.environment.file import load_environment
 from provision.providers.attach import capabilities
+
+
+def _account(_context: click.Context, _parameter: click.Parameter, value: str | None) -> tuple[str, str] | None:
+    if value is None:
+        return None
+    if not (match := re.fullmatch(r"([a-z0-9-]+):([a-z0-9.-]+)", value)):
+        raise click.BadParameter("expected NAMESPACE:NAME, such as meshproof-nightly:runner")
+    return match[1], match[2]
 
 
 @click.command()
@@ -28,6 +37,12 @@ from provision.providers.attach import capabilities
     help="Where the CNI's agents run; overrides cni.namespace. Calico from manifests uses kube-system.",
 )
 @click.option("--no-namespace", is_flag=True, help="Omit the probe Namespace, because you manage it yourself.")
+@click.option(
+    "--serviceaccount",
+    metavar="NAMESPACE:NAME",
+    callback=_account,
+    help="Bind the roles to this ServiceAccount too, such as that of the CronJob.",
+)
 def rbac(
     file: Path,
     region: str | None,
@@ -35,6 +50,7 @@ def rbac(
     policy_dry_run: bool,
     cni_namespace: str | None,
     no_namespace: bool,
+    serviceaccount: tuple[str, str] | None,
 ) -> None:
     """Print the ServiceAccount, roles and bindings for the namespaces and features that FILE uses.
 
@@ -51,7 +67,7 @@ def rbac(
     if region not in by_region:
         raise click.BadParameter(f"{region!r} is not {choices}.", param_hint="--region")
     objects = [] if no_namespace else [probe_namespace(fleet)]
-    objects += rbac_objects(fleet, by_region[region])
+    objects += rbac_objects(fleet, by_region[region], serviceaccount)
     click.echo(yaml.safe_dump_all(objects, sort_keys=False, explicit_start=True, width=120), nl=False)
 
 

@@ -18,14 +18,20 @@ def probe_namespace(fleet: Fleet) -> dict[str, Any]:
     return {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": fleet.probe_namespace, "labels": labels}}
 
 
-def rbac_objects(fleet: Fleet, roles: Sequence[FeatureRole]) -> Iterator[dict[str, Any]]:
-    """Yield the ServiceAccounts, then a Role or ClusterRole and its binding for each scope of each role."""
+def rbac_objects(
+    fleet: Fleet, roles: Sequence[FeatureRole], runner: tuple[str, str] | None = None
+) -> Iterator[dict[str, Any]]:
+    """Yield the ServiceAccounts, then a Role or ClusterRole and its binding for each scope of each role.
+
+    `runner` is the (namespace, name) of another ServiceAccount that gets the verifier's roles.
+    """
     account_namespace = fleet.probe_namespace
     for account in dict.fromkeys(role.account for role in roles):
         yield _object("ServiceAccount", account, account_namespace) | {"apiVersion": "v1"}
     for role in roles:
         # Installations with different probe namespaces must not replace each other's bindings.
         name = f"meshproof-{role.name}" + ("" if account_namespace == "meshproof" else f"-{account_namespace}")
+        accounts = [(account_namespace, role.account), *([runner] if runner and role.account == "verifier" else [])]
         for namespace in dict.fromkeys(rule.namespace for rule in role.rules):
             kind = "Role" if namespace else "ClusterRole"
             rules = [rule for rule in role.rules if rule.namespace == namespace]
@@ -35,7 +41,7 @@ def rbac_objects(fleet: Fleet, roles: Sequence[FeatureRole]) -> Iterator[dict[st
             yield granted
             yield _object(f"{kind}Binding", name, namespace) | {
                 "roleRef": {"apiGroup": RBAC_GROUP, "kind": kind, "name": name},
-                "subjects": [{"kind": "ServiceAccount", "name": role.account, "namespace": account_namespace}],
+                "subjects": [{"kind": "ServiceAccount", "name": each, "namespace": home} for home, each in accounts],
             }
 
 

@@ -1,0 +1,85 @@
+# Copy to .github/workflows/ of a PRIVATE repository that has prod.yaml, and meshproof as the submodule vendor/meshproof.
+# See docs/guides/ci.md for the secrets and variables.
+name: meshproof
+
+on:
+  schedule:
+    - cron: "17 3 * * *"
+  workflow_dispatch:
+
+concurrency: meshproof-prod
+
+permissions:
+  contents: read
+  id-token: write # only for the AWS role
+
+jobs:
+  verify:
+    runs-on: ubuntu-latest # use a self-hosted runner if the API servers are private
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          submodules: true
+          persist-credentials: false
+
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+
+      - name: Install
+        run: pip install -c vendor/meshproof/requirements.txt './vendor/meshproof[aws,capture]'
+
+      - if: vars.AWS_ROLE_ARN != ''
+        uses: aws-actions/configure-aws-credentials@v5
+        with:
+          role-to-assume: ${{ vars.AWS_ROLE_ARN }}
+          aws-region: ${{ vars.AWS_REGION }}
+
+      - name: Restore earlier runs, for drift
+        uses: actions/cache/restore@v4
+        with:
+          path: reports/2*
+          key: meshproof-prod-${{ github.run_id }}-${{ github.run_attempt }}
+          restore-keys: meshproof-prod-
+
+      - name: Verify
+        env:
+          KUBECONFIG_DATA: ${{ secrets.MESHPROOF_KUBECONFIG }}
+          SIGNING_KEY_DATA: ${{ secrets.SIGNING_KEY }}
+          MESHPROOF_S3: ${{ vars.MESHPROOF_S3 }}
+          MESHPROOF_PUSHGATEWAY: ${{ vars.MESHPROOF_PUSHGATEWAY }}
+        run: |
+          umask 077
+          export KUBECONFIG="$RUNNER_TEMP/kubeconfig"
+          printenv KUBECONFIG_DATA >"$KUBECONFIG"
+          if [ -n "$SIGNING_KEY_DATA" ]; then
+            export MESHPROOF_SIGNING_KEY="$RUNNER_TEMP/signing-key"
+            printenv SIGNING_KEY_DATA >"$MESHPROOF_SIGNING_KEY"
+          fi
+          unset KUBECONFIG_DATA SIGNING_KEY_DATA
+          exec meshproof nightly prod.yaml --retain 2
+
+      - name: Summarize
+        id: summary
+        if: always()
+        run: |
+          if [ -f reports/latest/summary.md ]; then
+            cat reports/latest/summary.md >>"$GITHUB_STEP_SUMMARY"
+            echo "folder=$(realpath reports/latest)" >>"$GITHUB_OUTPUT"
+          else
+            echo '**FAILED: the run wrote no report.** See the log.' >>"$GITHUB_STEP_SUMMARY"
+          fi
+
+      - if: always() && steps.summary.outputs.folder != ''
+        uses: actions/upload-artifact@v5
+        with:
+          name: meshproof-prod-${{ github.run_attempt }}
+          path: ${{ steps.summary.outputs.folder }}
+          include-hidden-files: true # SHA256SUMS lists them
+
+      - if: always() && steps.summary.outputs.folder != ''
+        uses: actions/cache/save@v4
+        with:
+          path: reports/2*
+          key: meshproof-prod-${{ github.run_id }}-${{ github.run_attempt }}

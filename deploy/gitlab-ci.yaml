@@ -1,0 +1,33 @@
+# Include in .gitlab-ci.yml of a PRIVATE project that has prod.yaml, and meshproof as the submodule vendor/meshproof.
+# Then add a pipeline schedule. See docs/guides/ci.md for the variables.
+meshproof:
+  image: python:3.13 # not slim, which lacks ssh-keygen
+  rules:
+    - if: $CI_PIPELINE_SOURCE == "schedule" || $CI_PIPELINE_SOURCE == "web"
+  resource_group: meshproof-prod
+  timeout: 1h
+  variables:
+    GIT_SUBMODULE_STRATEGY: normal
+  cache: # earlier runs, for drift
+    key: meshproof-prod
+    paths: ["reports/2*"]
+    when: always
+  before_script:
+    - pip install -c vendor/meshproof/requirements.txt './vendor/meshproof[aws,capture]'
+  script:
+    - |
+      if [ -n "${SIGNING_KEY:-}" ]; then
+        chmod 600 "$SIGNING_KEY"
+        echo >>"$SIGNING_KEY" # OpenSSH requires a final newline
+        export MESHPROOF_SIGNING_KEY="$SIGNING_KEY"
+      fi
+    - KUBECONFIG="$MESHPROOF_KUBECONFIG" meshproof nightly prod.yaml --retain 2
+  after_script:
+    - cp -RH reports/latest meshproof-run
+  artifacts:
+    when: always
+    access: developer
+    expire_in: 90 days
+    paths: [meshproof-run/]
+    reports:
+      junit: meshproof-run/junit.xml

@@ -1,0 +1,85 @@
+"""`meshproof nightly`: the scheduled job that the templates in deploy/ run."""
+
+import shutil
+import signal
+import subprocess
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import click
+
+from meshproof.commands.sign import sign
+from meshproof.commands.upload import upload
+from meshproof.pytest_runner import PASS_THROUGH, pytest_command
+from provision.errors import ProvisionError
+from provision.provider import resolve_environment
+from reporting.errors import ReportError
+from reporting.loader import FinishedRun, load_run
+from reporting.metrics import push_metrics
+from storage.run_folder import list_runs
+
+_PATH = click.Path(path_type=Path, readable=False)
+_option = partial(click.option, show_envvar=True)
+
+
+@click.command(context_settings=PASS_THROUGH)
+@click.argument("file")
+@click.argument("arguments", nargs=-1, type=click.UNPROCESSED, metavar="[RUN_OPTION]...")
+@_option("--reports", type=_PATH, default="reports", help="Where to write reports. Keep it between jobs, for drift.")
+@_option("--signing-key", type=_PATH, envvar="MESHPROOF_SIGNING_KEY", help="Sign the run with this SSH key.")
+@_option("--s3", metavar="URL", envvar="MESHPROOF_S3", help="Upload the run to s3://BUCKET/PREFIX.")
+@_option("--pushgateway", metavar="URL", envvar="MESHPROOF_PUSHGATEWAY", help="Push the metrics to this Pushgateway.")
+@_option("--retain", type=click.IntRange(1), metavar="N", help="Delete all but the environment's last N local runs.")
+def nightly(file: str, arguments: tuple[str, ...], reports: Path, retain: int | None, **targets: Any) -> int:
+    """Verify the environment as `run` does, then sign and publish the results, even if the gate fails.
+
+    The exit code is the gate's. If the gate passes and publishing fails, it is 4.
+    """
+    # If this run does not start, later CI steps must not publish the previous result.
+    if (latest := reports / "latest").is_symlink() and not _attempt(latest.unlink):
+        return ProvisionError.exit_code
+    environment = resolve_environment(file).name
+    earlier = list_runs(reports, environment)
+    code = _run(pytest_command({"env": file, "reports": str(reports), "quiet": True}, arguments))
+    created = [folder for folder in list_runs(reports, environment) if folder not in earlier]
+    published = bool(created) and _attempt(lambda: _publish(load_run(created[0]), retain, **targets))
+    return code or (0 if published else ProvisionError.exit_code)
+
+
+def _run(command: list[str]) -> int:
+    """Run pytest, and forward termination signals once so that it deletes its probe pods."""
+    with subprocess.Popen(command, start_new_session=True) as process:
+        numbers = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+        handlers = {each: signal.signal(each, lambda number, _: process.send_signal(number)) for each in numbers}
+        code = process.wait()
+    for number, handler in handlers.items():
+        signal.signal(number, handler)
+    return code if code >= 0 else 128 - code
+
+
+def _publish(
+    run: FinishedRun, retain: int | None, signing_key: Path | None, s3: str | None, pushgateway: str | None
+) -> None:
+    invoke = click.get_current_context().invoke
+    succeeded = [
+        not signing_key or _attempt(partial(invoke, sign, run=run.folder, key=signing_key)),
+        not s3 or _attempt(partial(invoke, upload, run=run.folder, url=s3)),
+        not pushgateway or _attempt(partial(push_metrics, run, pushgateway)),
+    ]
+    if not all(succeeded):
+        raise ReportError(f"publishing failed; the results are in {run.folder}, and no earlier run was deleted")
+    needed = (run.folder.name, run.compliance.drift and run.compliance.drift.baseline)
+    for folder in list_runs(run.folder.parent, run.compliance.environment.name)[retain:] if retain else ():
+        if folder.name not in needed:
+            shutil.rmtree(folder)
+
+
+def _attempt(step: Callable[[], object]) -> bool:
+    try:
+        step()
+    except (ReportError, ProvisionError, OSError) as error:
+        click.echo(error, err=True)
+        return False
+    return True
