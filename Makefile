@@ -41,7 +41,7 @@ verify-all: ## Verify a lab of every profile; SHOULD requirements count too
 	@$(PYTEST) suites/ -n auto --env lab:kubeadm --gate all $(ARGS)
 
 test: ## Run the project's tests, then inject a sample of faults and verify that they are detected
-	@tools/setup.sh --dev
+	@tools/setup.sh --test
 	@$(PYTEST) $(TESTS) -n auto --dist worksteal $(ARGS)
 	@$(if $(ARGS),,$(PYTHON_BIN) tools/prove.py --sample 12 --narrow --reports reports/sample)
 	@$(if $(ARGS),,$(PYTHON_BIN) -m tools.sweep $(SWEEP_SAMPLE) --reports reports/sample)

@@ -17,9 +17,10 @@ from analysis.core.fleet import Capability, ClusterIdentity, Fleet
 from analysis.core.verdict import Outcome
 from analysis.core.version import VERSION
 from analysis.diagnosis.contradictions import Contradiction
-from analysis.facts import Components, Database
+from analysis.facts import Components, Database, Inventory
 from kube.redaction import redact
 from reporting.aggregation import RequirementResult
+from reporting.confirm import confirm_command
 from reporting.diagnosis import contradictions_of, root_cause_data
 from reporting.gate import Gate
 from reporting.loader import read_optional
@@ -63,6 +64,17 @@ class Report:
         """Disagreements between control plane and data path; computed only if a requirement is violated."""
         return contradictions_of(self.run, self.fleet) if self.gate.results.with_outcome(Outcome.VIOLATED) else ()
 
+    def confirm(self, row: RequirementResult) -> str:
+        """Return the command that confirms a violation; "" if there is none."""
+        check = row.deciding_check
+        if not (self.fleet and check and row.verdict is Outcome.VIOLATED):
+            return ""
+        return confirm_command(row.requirement.confirm, next(iter(check.subjects), ""), self.fleet, self._inventory)
+
+    @cached_property
+    def _inventory(self) -> Inventory:
+        return read_optional(facts_file(self.run.facts, "inventory"), Inventory) or Inventory((), (), ())
+
 
 def build_compliance(report: Report) -> Compliance:
     """Return the content of compliance.json, with credentials redacted."""
@@ -101,7 +113,7 @@ def _data(report: Report) -> dict[str, Any]:
         "environment": _environment(report.environment, fleet, run.facts),
         "counts": gate.results.counts,
         "areas": _areas(gate.results.rows),
-        "requirements": [_row(row, gate, plan) for row in gate.results.rows],
+        "requirements": [_row(row, report, plan) for row in gate.results.rows],
         "root_cause": root_cause_data(gate.results),
         "contradictions": report.contradictions,
         "outages": outages_data(fleet.plan, run) if fleet else [],
@@ -145,7 +157,7 @@ def _areas(rows: Sequence[RequirementResult]) -> list[AreaTotals]:
     ]
 
 
-def _row(row: RequirementResult, gate: Gate, plan: Sequence[EvidenceRecord]) -> RequirementEntry:
+def _row(row: RequirementResult, report: Report, plan: Sequence[EvidenceRecord]) -> RequirementEntry:
     requirement, deciding = row.requirement, row.deciding_check
     return RequirementEntry(
         id=requirement.id,
@@ -153,13 +165,14 @@ def _row(row: RequirementResult, gate: Gate, plan: Sequence[EvidenceRecord]) -> 
         area=requirement.area,
         severity=requirement.severity,
         level=requirement.level,
-        in_scope=gate.in_scope(row),
+        in_scope=report.gate.in_scope(row),
         verdict=row.verdict,
         expected=row.expected,
         reason=row.reason,
         method=requirement.method,
         cause=deciding.cause if deciding else "",
         remedy=deciding.remedy if deciding else "",
+        confirm=report.confirm(row),
         repeat=deciding.repeat if deciding else "",
         remarks=row.remarks,
         objects=row.objects,

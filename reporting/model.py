@@ -130,6 +130,7 @@ class RequirementEntry(_Model):
     method: Method | None
     cause: str
     remedy: str
+    confirm: str = Field(default="", description="A read-only command that shows the violating state, if there is one.")
     repeat: str = Field(description="The command that verifies only this requirement; empty if no check ended.")
     remarks: tuple[str, ...]
     objects: tuple[str, ...] = Field(description="The subjects of all findings, as a waiver must name them.")

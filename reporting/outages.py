@@ -28,11 +28,11 @@ SUFFIXES = ("svg", "csv", "network.csv")
 
 def write_report(plan: Plan, outage: Outage, folder: Path) -> list[Path]:
     """Write the timeline, operation table and network table unless they exist, and return their paths."""
-    from reporting.figures.outage_timeline import draw_timeline
-
     folder.mkdir(exist_ok=True)
     figure, table, network = files = _files(outage, folder)
     if not network.exists():
+        from reporting.figures.outage_timeline import draw_timeline
+
         write_text(figure, draw_timeline(plan, outage))
         write_text(table, history_as_csv(outage))
         write_text(network, network_as_csv(outage))

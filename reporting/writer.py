@@ -7,6 +7,7 @@ from pathlib import Path
 
 from reporting.allure.results import render_results
 from reporting.errors import write_errors
+from reporting.html.page import render_html
 from reporting.integrity import CHECKSUMS, render_checksums
 from reporting.junit import render_junit
 from reporting.loader import COMPLIANCE_JSON, FinishedRun
@@ -18,6 +19,7 @@ JUNIT = Path("junit.xml")
 ALLURE_RESULTS = Path("allure-results")
 
 RENDERERS: dict[str, Callable[[FinishedRun], str]] = {
+    "compliance.html": render_html,
     "compliance.md": render_markdown,
     "summary.md": render_summary,
     "metrics.prom": render_metrics,

@@ -56,3 +56,74 @@ failure_modes:
     description: Reads or writes fail in a region.
   failover-failure:
     description: The database does not recover from an outage within its budgets.
+
+# Read-only commands for the `confirm` field. A report shows the first alternative whose placeholders are all known.
+commands:
+  nodes: ["{kubectl} get nodes -o wide --show-labels"]
+  node: ["{kubectl} describe node {node}"]
+  pods: ["{kubectl} get pods -A -o wide"]
+  services: ["{kubectl} get services -A"]
+  namespaces: ["{kubectl} get namespaces"]
+  vpcs: ["{aws} ec2 describe-vpcs"]
+  subnets: ["{aws} ec2 describe-subnets"]
+  vpc-routes: ["{aws} ec2 describe-route-tables"]
+  vpc-peerings: ["{aws} ec2 describe-vpc-peering-connections"]
+  security-groups: ["{aws} ec2 describe-security-group-rules"]
+  ping: ["{ssh} ping -c 3 {peer_ip}"]
+  traceroute: ["{ssh} tracepath -n {peer_ip}"]
+  path-mtu: ["{ssh} ping -c 3 -M do -s {ping_size} {peer_ip}"]
+  clock: ["{ssh} timedatectl status"]
+  interfaces:
+    - "{calico} ip -d link show"
+    - "{cilium} ip -d link show"
+    - "{ssh} ip -d link show"
+  ip-pools:
+    - "{kubectl_calico} get ippools.crd.projectcalico.org -o yaml"
+    - "{kubectl_cilium} -n kube-system describe configmap cilium-config"
+  ipam-blocks:
+    - "{kubectl_calico} get blockaffinities.crd.projectcalico.org -o yaml"
+    - "{kubectl_cilium} get ciliumnodes -o yaml"
+  mesh-settings:
+    - "{kubectl_calico} get bgpconfigurations.crd.projectcalico.org -o yaml"
+    - "{kubectl_cilium} -n kube-system describe configmap cilium-config"
+  peers:
+    - "{kubectl_calico} get bgppeers.crd.projectcalico.org -o yaml"
+    - "{cilium} cilium-dbg troubleshoot clustermesh"
+  sessions:
+    - "{calico} birdcl -r -s /var/run/calico/bird.ctl show protocols all"
+    - "{cilium} cilium-dbg status --all-clusters"
+  rib:
+    - "{calico} birdcl -r -s /var/run/calico/bird.ctl show route all"
+    - "{cilium} cilium-dbg node list"
+  pod-routes:
+    - "{calico} ip route show"
+    - "{cilium} cilium-dbg bpf ipcache list"
+    - "{ssh} ip route show"
+  fib:
+    - "{calico} ip route show"
+    - "{cilium} ip route show"
+    - "{ssh} ip route show"
+  identities: ["{cilium} cilium-dbg identity list"]
+  remote-clusters:
+    - "{cilium} cilium-dbg troubleshoot clustermesh"
+    - "{kubectl_calico} get remoteclusterconfigurations.crd.projectcalico.org"
+  kvstore: ["{cilium} cilium-dbg troubleshoot clustermesh"]
+  cni-health:
+    - "{calico} birdcl -r -s /var/run/calico/bird.ctl show protocols"
+    - "{cilium} cilium-health status"
+  cni-pods:
+    - "{kubectl_calico} get pods -A -o wide -l 'k8s-app in (calico-node,calico-typha,calico-kube-controllers)'"
+    - "{kubectl_cilium} get pods -A -o wide -l app.kubernetes.io/part-of=cilium"
+  policies:
+    - "{kubectl_calico} get networkpolicies,globalnetworkpolicies.crd.projectcalico.org,networkpolicies.crd.projectcalico.org -o yaml -A"
+    - "{kubectl_cilium} get networkpolicies,ciliumnetworkpolicies,ciliumclusterwidenetworkpolicies -o yaml -A"
+    - "{kubectl} get networkpolicies -o yaml -A"
+  corefile: ["{kubectl_dns} get configmap {dns_config_maps} --ignore-not-found -o yaml"]
+  dns-logs: ["{kubectl_dns} logs -l k8s-app=kube-dns --prefix --tail 50"]
+  dns-pods: ["{kubectl_dns} get pods -l k8s-app=kube-dns -o wide"]
+  database-services: ["{kubectl_database} get services,endpointslices -o yaml"]
+  database-pods: ["{kubectl_database} get pods -o wide --show-labels"]
+  database-spec: ["{kubectl_database} describe pods"]
+  volumes: ["{kubectl_database} get storageclasses,persistentvolumeclaims"]
+  disruption-budgets: ["{kubectl_database} get poddisruptionbudgets"]
+  role-bindings: ["{kubectl_database} get rolebindings,clusterrolebindings -o wide"]

@@ -98,6 +98,8 @@ _METRICS = (
     Metric("history_s", "history check of 1,000,000 operations, CPU time", "s", 10.0),
     Metric("history_mb", "peak memory of the history check, history included", "MB", 1_000.0),
     Metric("survival_s", "`pytest suites/ -n auto`, all checks, region outages included", "s", 150.0),
+    Metric("reports_s", "the reports of that run, except Allure's: CPU time, imports included", "s", 3.0),
+    Metric("html_mb", "size of its compliance.html", "MB", 2.0),
 )
 METRICS = {metric.key: metric for metric in _METRICS}
 
@@ -250,9 +252,13 @@ def suite_experiment(key: str, workers: str, *, all_profiles: bool, disruption: 
             with tempfile.TemporaryDirectory(prefix="meshproof-bench-") as reports:
                 argv = [sys.executable, "-m", "pytest", "suites/", "-n", workers]
                 markers = [] if disruption else ["-m", "not disruptive"]
-                yield {key: time_command([*argv, *markers, "--env", f"lab:{profile}", "--reports", reports])}
+                sample = {key: time_command([*argv, *markers, "--env", f"lab:{profile}", "--reports", reports])}
+                if disruption:
+                    command = [sys.executable, "-m", "tools.bench_reports", f"{reports}/latest"]
+                    sample |= json.loads(subprocess.check_output(command, cwd=ROOT))
+                yield sample
 
-    return Experiment((key,), 2, measure, all_profiles=all_profiles)
+    return Experiment((key, "reports_s", "html_mb") if disruption else (key,), 2, measure, all_profiles=all_profiles)
 
 
 EXPERIMENTS = (

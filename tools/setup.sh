@@ -3,6 +3,7 @@
 #
 #     tools/setup.sh              everything that the suites and the lab need
 #     tools/setup.sh --dev        also the tools that check and test this project
+#     tools/setup.sh --test       as --dev, and a headless Chromium for the tests of the HTML reports
 #     tools/setup.sh --env ENV    only the dependencies of ENV: no apt, sudo or lab package unless it is a lab
 #
 # PYTHON selects the interpreter for .venv. The system Python is preferred, because the lab's pods run under UIDs that
@@ -14,7 +15,8 @@ cd "$(dirname "$0")/.."
 TOOLS='ip:iproute2 nft:nftables bird:bird2 birdc:bird2 ping:iputils-ping dnsmasq:dnsmasq-base pdns_recursor:pdns-recursor
        unshare:util-linux nsenter:util-linux setpriv:util-linux etcd:etcd-server etcdctl:etcd-client postgres:postgresql'
 REQUIREMENTS=requirements.txt
-[ "${1-}" = --dev ] && REQUIREMENTS="$REQUIREMENTS requirements-dev.txt"
+MODE=${1-}
+case $MODE in --dev | --test) REQUIREMENTS="$REQUIREMENTS requirements-dev.txt" ;; esac
 ENVIRONMENT=lab
 [ "${1-}" = --dev ] && TOOLS="$TOOLS wg:wireguard-tools wireguard-go:wireguard-go"
 [ "${1-}" = --env ] && ENVIRONMENT=$2
@@ -171,6 +173,11 @@ ok=true
 packages="$(missing_tools && missing_for_kubeadm) $(missing_venv)"
 # shellcheck disable=SC2086 # one word for each package
 [ "$packages" = " " ] || install_packages $packages
+
+# Installed separately: Ubuntu has no such package, and that must not keep the lab's tools from being installed.
+if [ "$MODE" = --test ]; then
+    have chromium-headless-shell || have chromium || have google-chrome || install_packages chromium-headless-shell
+fi
 
 if has_venv || make_venv; then
     install_requirements

@@ -68,6 +68,7 @@ class Requirement:
         area: the prefix of its id ("NET-ROUTE").
         area_name: the title of the area ("Route exchange").
         suite: the area's folder in suites/ ("routing").
+        confirm: the templates of the command that the entry names.
         higher_layer_effects: `causes`, resolved to requirement ids.
         direct_effects: `explains`, resolved to requirement ids, and the requirements that are a `symptom_of` this one.
     """
@@ -87,6 +88,7 @@ class Requirement:
     two_regions: bool = False
     method: Method | None = None
     remedy: str = ""
+    confirm: tuple[str, ...] = ()
     affects_service: bool = True
     per_path: bool = False
     symptom_of: tuple[str, ...] = ()
@@ -193,22 +195,24 @@ def load_catalogue(suites: Path = _SUITES) -> Catalogue:
 @cache
 def _load(suites: Path) -> Catalogue:
     with _error_context(path := suites / "catalogue.yaml"):
-        index = _fields(yaml.load(path.read_bytes(), _LOADER), _INDEX, _INDEX)  # noqa: S506 - a safe loader
+        index = _fields(yaml.load(path.read_bytes(), _LOADER), _INDEX, ("areas", "failure_modes"))  # noqa: S506
         if unlisted := {file.parent.name for file in suites.glob("*/requirements.yaml")} - set(index["areas"]):
             raise CatalogueError(f"areas: {min(unlisted)} is missing")
-    requirements = [item for suite in index["areas"] for item in _read_area(suites / suite / "requirements.yaml")]
+    files = (suites / suite / "requirements.yaml" for suite in index["areas"])
+    requirements = [item for file in files for item in _read_area(file, index.get("commands", {}))]
     modes = index["failure_modes"]
     return Catalogue(tuple(_link(suites, requirements, modes)), modes)
 
 
-def _read_area(path: Path) -> Iterator[Requirement]:
+def _read_area(path: Path, commands: Mapping[str, tuple[str, ...]]) -> Iterator[Requirement]:
+    parsers: _Parsers = {**_ENTRY, "confirm": lambda name: commands.get(_name(name, commands), ())}
     with _error_context(path):
         area = _fields(yaml.load(path.read_bytes(), _LOADER), _AREA, ("area", "name", "requirements"))  # noqa: S506
         for identifier, entry in area["requirements"].items():
             with _error_context(identifier):
                 if str(identifier).rpartition("-")[0] != area["area"]:
                     raise CatalogueError(f"expected an id of the area {area['area']}")
-                values = _fields(entry, _ENTRY, _REQUIRED)
+                values = _fields(entry, parsers, _REQUIRED)
             dependencies = (*area.get("depends_on", ()), *values.get("depends_on", ()))
             values["depends_on"] = tuple(other for other in dependencies if other != identifier)
             yield Requirement(identifier, area["area"], area["name"], path.parent.name, **values)
@@ -289,7 +293,11 @@ def _cni_name(cni: Cni) -> str:
 # The file format. Not pydantic models: `analysis` may not import pydantic.
 _Parsers = Mapping[str, Callable[[Any], object]]
 _text = partial(_typed, str)
-_INDEX: _Parsers = {"areas": _names, "failure_modes": _failure_modes}
+_INDEX: _Parsers = {
+    "areas": _names,
+    "failure_modes": _failure_modes,
+    "commands": lambda data: {name: _names(templates) for name, templates in _typed(dict, data).items()},
+}
 _AREA: _Parsers = {"area": _text, "name": _text, "depends_on": _names, "requirements": partial(_typed, dict)}
 _METHOD: _Parsers = {field.name: _text for field in fields(Method)}
 _ENTRY: _Parsers = {

@@ -7,6 +7,7 @@ requirements:
   NET-ADDR-001:
     title: The VPC CIDRs that the regions use do not overlap.
     severity: blocker
+    confirm: vpcs
     needs: [cloud-network]
     method:
       observation: >-
@@ -23,6 +24,7 @@ requirements:
   NET-ADDR-002:
     title: Each region's VPC has a subnet in every planned node CIDR, and all its subnets lie inside its CIDRs.
     severity: critical
+    confirm: subnets
     needs: [cloud-network]
     method:
       observation: >-
@@ -42,6 +44,7 @@ requirements:
   NET-ADDR-003:
     title: The enabled IP pools of different clusters do not overlap.
     severity: blocker
+    confirm: ip-pools
     method:
       observation: >-
         Reads the IP pools of every cluster: Calico's enabled IPPools, Cilium's `cluster-pool-ipv4-cidr` or, with native
@@ -58,6 +61,7 @@ requirements:
   NET-ADDR-004:
     title: Routed service CIDRs do not overlap; if they are not routed, DNS forwards to no remote ClusterIP.
     severity: critical
+    confirm: services
     method:
       observation: >-
         Compares the planned service CIDRs and those that Calico advertises (`serviceClusterIPs` in BGPConfiguration).
@@ -77,6 +81,7 @@ requirements:
   NET-ADDR-005:
     title: No node, pod or service CIDR overlaps another, except service CIDRs that are not routed.
     severity: blocker
+    confirm: ip-pools
     method:
       observation: >-
         Compares the planned node, pod and service CIDRs, the enabled IP pools and the advertised service CIDRs of all
@@ -95,6 +100,7 @@ requirements:
   NET-ADDR-006:
     title: Every pod address outside the host network lies in its own cluster's pod CIDR.
     severity: critical
+    confirm: pods
     method:
       observation: Lists the pods of every cluster. Pods on the host network and pods without an IP address are ignored.
       met: Every pod IP lies in `regions[].pod_cidr` of its cluster.
@@ -109,6 +115,7 @@ requirements:
   NET-ADDR-007:
     title: Every ClusterIP lies in its cluster's service CIDR, and kube-dns has the planned address.
     severity: critical
+    confirm: services
     method:
       observation: Lists the Services of every cluster. Services without a ClusterIP are ignored.
       met: >-
@@ -125,6 +132,7 @@ requirements:
   NET-ADDR-008:
     title: Every node's InternalIP lies in the node subnet of its region.
     severity: critical
+    confirm: nodes
     method:
       observation: Lists the nodes of every cluster and reads their InternalIP addresses.
       met: Every InternalIP lies in `regions[].node_cidr` of its region.
@@ -139,6 +147,7 @@ requirements:
   NET-ADDR-009:
     title: Every allocated IPAM block lies in its own cluster's pod CIDR.
     severity: blocker
+    confirm: ipam-blocks
     method:
       observation: >-
         Reads the blocks of every cluster: Calico's IPAMBlocks and BlockAffinities, the pod CIDRs of CiliumNodes or,
@@ -155,6 +164,7 @@ requirements:
   NET-ADDR-010:
     title: No IPAM block has more than one owner across all clusters.
     severity: blocker
+    confirm: ipam-blocks
     method:
       observation: >-
         Reads the blocks of every cluster: Calico's IPAMBlocks and BlockAffinities, the pod CIDRs of CiliumNodes or,
@@ -172,6 +182,7 @@ requirements:
   NET-ADDR-011:
     title: IPAM blocks and enabled IP pools, except Cilium's additional pools, have the planned block size.
     severity: normal
+    confirm: ipam-blocks
     method:
       observation: >-
         Reads the blocks of every cluster: Calico's IPAMBlocks and BlockAffinities, the pod CIDRs of CiliumNodes or,
@@ -191,6 +202,7 @@ requirements:
   NET-ADDR-012:
     title: Node names are unique across all clusters.
     severity: normal
+    confirm: nodes
     method:
       observation: Lists the nodes of every cluster and compares their names.
       met: All node names are distinct.
@@ -205,6 +217,7 @@ requirements:
   NET-ADDR-013:
     title: Apart from excluded nodes, every region has a planned number of nodes and all of them are Ready.
     severity: critical
+    confirm: nodes
     method:
       observation: >-
         Lists the nodes of every cluster, control plane included, and reads their Ready condition. Windows, Fargate and

@@ -7,6 +7,7 @@ requirements:
   MESH-CP-001:
     title: The CNI components are healthy in every cluster.
     severity: critical
+    confirm: cni-pods
     cni: [calico, cilium]
     method:
       observation: >-
@@ -27,6 +28,7 @@ requirements:
   MESH-CP-002:
     title: Every cluster is connected to the datastore of every other cluster.
     severity: blocker
+    confirm: kvstore
     needs: [federation]
     method:
       observation: >-
@@ -103,6 +105,7 @@ requirements:
   MESH-CP-006:
     title: Every datastore's server certificate is trusted and valid for the name that remote clusters use.
     severity: critical
+    confirm: kvstore
     needs: [federation]
     method:
       observation: >-
@@ -121,6 +124,7 @@ requirements:
   MESH-CP-007:
     title: All clusters trust a common CA or each other's CAs.
     severity: critical
+    confirm: kvstore
     cni: [cilium]
     needs: [federation]
     method:
@@ -141,6 +145,7 @@ requirements:
   MESH-CP-008:
     title: Every cluster has an endpoint configured for each other cluster, and for no unplanned one.
     severity: critical
+    confirm: remote-clusters
     needs: [federation]
     method:
       observation: >-
@@ -158,6 +163,7 @@ requirements:
   MESH-CP-009:
     title: Every configured remote cluster has a CA certificate, and a client key pair or a token.
     severity: critical
+    confirm: kvstore
     needs: [federation]
     method:
       observation: >-
@@ -215,6 +221,7 @@ requirements:
   MESH-CP-012:
     title: Every node can connect to the datastore of every other cluster at its configured addresses.
     severity: critical
+    confirm: kvstore
     needs: [federation]
     method:
       observation: >-
@@ -250,6 +257,7 @@ requirements:
   MESH-CP-014:
     title: All nodes use the same datapath settings, and CNI versions differ by at most one minor version.
     severity: normal
+    confirm: interfaces
     cni: [calico, cilium]
     method:
       observation: >-
@@ -270,6 +278,7 @@ requirements:
   MESH-CP-015:
     title: All cilium-health probes succeed, or all of Calico's BGP sessions are established.
     severity: critical
+    confirm: cni-health
     cni: [calico, cilium]
     method:
       observation: >-
@@ -288,6 +297,7 @@ requirements:
   MESH-CP-016:
     title: Every BGP session is with a declared peer.
     severity: critical
+    confirm: peers
     cni: [calico]
     needs: [bgp]
     method:
@@ -305,6 +315,7 @@ requirements:
   MESH-CP-017:
     title: No node has pods, interfaces or settings of another known CNI plugin.
     severity: critical
+    confirm: interfaces
     method:
       observation: >-
         Matches interface names and host-network pod names against known CNI plugins, and reads the Flannel and k3s
@@ -349,6 +360,7 @@ requirements:
   MESH-CP-019:
     title: All k3s servers are voting etcd members, and quorum survives the loss of one.
     severity: critical
+    confirm: nodes
     cni: [cilium]
     method:
       observation: >-

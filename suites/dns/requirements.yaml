@@ -7,6 +7,7 @@ requirements:
   NET-DNS-001:
     title: Within the cluster domains, every cluster forwards the zones of the other regions and no unplanned zone.
     severity: blocker
+    confirm: corefile
     method:
       observation: >-
         Parses the Corefile or `stubDomains` that each cluster's DNS servers and NodeLocal DNSCache mount. A region's
@@ -29,6 +30,7 @@ requirements:
   NET-DNS-002:
     title: No cluster forwards queries for existing names of its own zone, and clusters form no forwarding loop.
     severity: critical
+    confirm: corefile
     method:
       observation: >-
         Parses the Corefile or `stubDomains` that each cluster's DNS servers and NodeLocal DNSCache mount. Follows each
@@ -49,6 +51,7 @@ requirements:
   NET-DNS-003:
     title: Every forwarded zone in a cluster domain covers a namespace that exists in its region.
     severity: critical
+    confirm: corefile
     method:
       observation: >-
         Parses the Corefile or `stubDomains` that each cluster's DNS servers and NodeLocal DNSCache mount. Looks up the
@@ -68,6 +71,7 @@ requirements:
   NET-DNS-004:
     title: The DNS configuration parses, and the DNS servers are Ready and log no CoreDNS configuration error.
     severity: blocker
+    confirm: dns-logs
     method:
       observation: >-
         Parses the Corefile or `stubDomains` that each cluster's DNS servers and NodeLocal DNSCache mount. Validates it
@@ -87,6 +91,7 @@ requirements:
   NET-DNS-005:
     title: Every upstream of a remote zone is a current DNS address of that cluster and responds.
     severity: blocker
+    confirm: corefile
     method:
       observation: >-
         Compares the upstreams of each remote zone with the NodePorts and load balancers of the remote DNS Services and,
@@ -168,6 +173,7 @@ requirements:
   NET-DNS-009:
     title: The names of database pods resolve before the pods are Ready.
     severity: critical
+    confirm: database-services
     needs: [database-pods]
     method:
       observation: >-
@@ -187,6 +193,7 @@ requirements:
   NET-DNS-010:
     title: A nonexistent remote name returns NXDOMAIN within the DNS latency budget.
     severity: normal
+    confirm: dns-logs
     method:
       observation: >-
         One probe pod per region queries its cluster DNS over UDP for a random name in each remote zone. A query that
@@ -224,6 +231,7 @@ requirements:
   NET-DNS-012:
     title: Local names resolve in every cluster, and so does the external name if one is declared.
     severity: critical
+    confirm: dns-logs
     method:
       observation: >-
         One probe pod per region queries its cluster DNS over UDP for `kubernetes.default.svc.DOMAIN` and for
@@ -243,6 +251,7 @@ requirements:
   NET-DNS-013:
     title: Remote zones can be queried over TCP.
     severity: minor
+    confirm: dns-logs
     level: should
     method:
       observation: >-
@@ -259,6 +268,7 @@ requirements:
   NET-DNS-014:
     title: DNS servers and upstreams are spread over several nodes, and resolution survives the loss of one server.
     severity: critical
+    confirm: dns-pods
     needs: [disruption]
     method:
       observation: >-
@@ -299,6 +309,7 @@ requirements:
   NET-DNS-016:
     title: Forwarding survives a restart of the DNS servers, and neither k3s nor the add-on manager reverts it.
     severity: normal
+    confirm: corefile
     needs: [disruption]
     method:
       observation: >-
@@ -339,6 +350,7 @@ requirements:
   NET-DNS-018:
     title: Names in the kube-system namespace of a remote cluster with the same cluster domain do not resolve.
     severity: normal
+    confirm: corefile
     method:
       observation: >-
         One probe pod per region queries its cluster DNS over UDP for the record of one kube-dns endpoint of each remote

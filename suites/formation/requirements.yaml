@@ -7,6 +7,7 @@ requirements:
   DB-FORM-001:
     title: Every region has exactly the planned number of live database nodes.
     severity: blocker
+    confirm: database-pods
     needs: [database]
     method:
       observation: >-
@@ -50,6 +51,7 @@ requirements:
   DB-FORM-003:
     title: Every live database node's locality names its region, and the database has exactly the planned regions.
     severity: critical
+    confirm: database-spec
     needs: [database]
     method:
       observation: >-
@@ -71,6 +73,7 @@ requirements:
   DB-FORM-004:
     title: Every region's StatefulSet has the planned number of pods, all Ready.
     severity: critical
+    confirm: database-pods
     needs: [database-workload]
     method:
       observation: Reads the StatefulSet `database.service` in every region's database namespace.
@@ -127,6 +130,7 @@ requirements:
   DB-FORM-007:
     title: Every join list names planned nodes only, and at least two of each region, or its only one.
     severity: critical
+    confirm: database-spec
     needs: [database-workload]
     method:
       observation: >-
@@ -153,6 +157,7 @@ requirements:
   DB-FORM-008:
     title: Every live database node advertises its pod's FQDN and the SQL port.
     severity: critical
+    confirm: database-spec
     needs: [database]
     method:
       observation: Reads the advertised addresses from the membership list. Replaced nodes are ignored.
@@ -170,6 +175,7 @@ requirements:
   DB-FORM-009:
     title: All live database nodes run the same version, from the same pinned image.
     severity: critical
+    confirm: database-spec
     needs: [database]
     method:
       observation: >-
@@ -288,6 +294,7 @@ requirements:
   DB-FORM-015:
     title: No two database pods share a node.
     severity: normal
+    confirm: database-pods
     level: should
     needs: [database-workload]
     method:
@@ -301,6 +308,7 @@ requirements:
   DB-FORM-016:
     title: A default StorageClass exists, all database volumes are bound, and stores have the planned size, if any.
     severity: critical
+    confirm: volumes
     needs: [database-workload]
     method:
       observation: >-
@@ -322,6 +330,7 @@ requirements:
   DB-FORM-017:
     title: The nodes have allocatable CPU and memory for the requests of all planned database pods.
     severity: critical
+    confirm: node
     needs: [database-workload]
     method:
       observation: >-
@@ -341,6 +350,7 @@ requirements:
   DB-FORM-018:
     title: SQL is reachable in every region, at the public Service or at the declared address.
     severity: critical
+    confirm: database-services
     needs: [database]
     method:
       observation: >-
@@ -361,6 +371,7 @@ requirements:
   DB-FORM-019:
     title: The liveness and readiness endpoints of every database pod return 200 over HTTPS.
     severity: normal
+    confirm: database-pods
     needs: [database]
     method:
       observation: >-
@@ -380,6 +391,7 @@ requirements:
   DB-FORM-020:
     title: In every region, a PodDisruptionBudget allows at most one database pod to be evicted at a time.
     severity: normal
+    confirm: disruption-budgets
     needs: [database-workload]
     method:
       observation: >-
@@ -397,6 +409,7 @@ requirements:
   DB-FORM-021:
     title: Every cluster has its planned database namespace, and none that is planned only for other regions.
     severity: critical
+    confirm: namespaces
     needs: [database-workload]
     method:
       observation: Looks up the database namespaces of all regions in every cluster.
@@ -414,6 +427,7 @@ requirements:
   DB-FORM-022:
     title: Clock offsets stay below 80 % of the database's maximum, or below the clock offset budget if it has none.
     severity: critical
+    confirm: clock
     needs: [database]
     method:
       observation: >-
@@ -435,6 +449,7 @@ requirements:
   DB-FORM-023:
     title: Role bindings of the database's ServiceAccount name the namespace in which the database runs.
     severity: minor
+    confirm: role-bindings
     level: should
     needs: [database-workload]
     method:

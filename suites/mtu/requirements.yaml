@@ -7,6 +7,7 @@ requirements:
   NET-MTU-001:
     title: The pod MTU plus the overhead fits the declared and measured path MTUs, or unencapsulated TCP adapts to them.
     severity: critical
+    confirm: interfaces
     needs: [probe-traffic]
     method:
       observation: >-
@@ -36,6 +37,7 @@ requirements:
       Packets of the pod MTU cross all regions and larger ones return an error, or unencapsulated TCP adapts to the
       path.
     severity: critical
+    confirm: path-mtu
     needs: [probe-traffic]
     method:
       observation: >-
@@ -65,6 +67,7 @@ requirements:
   NET-MTU-003:
     title: A bulk transfer between any two regions finishes in both directions, with no stall over the budget.
     severity: critical
+    confirm: path-mtu
     needs: [probe-traffic]
     method:
       observation: >-
@@ -86,6 +89,7 @@ requirements:
   NET-MTU-004:
     title: Captured probes between clusters are encapsulated as planned, with node addresses in the outer header.
     severity: critical
+    confirm: fib
     cni: [calico, cilium]
     needs: [node-probes, packet-capture]
     method:
@@ -110,6 +114,7 @@ requirements:
   NET-MTU-005:
     title: Where encapsulation is planned, no captured packet has a pod address in its outer header.
     severity: critical
+    confirm: fib
     cni: [calico, cilium]
     needs: [node-probes, packet-capture]
     method:
@@ -133,6 +138,7 @@ requirements:
   NET-MTU-006:
     title: All clusters use the planned encapsulation, in the same mode.
     severity: critical
+    confirm: interfaces
     method:
       observation: >-
         Reads the encapsulation of each node's datapath, and of the enabled IP pools that overlap their cluster's pod
@@ -149,6 +155,7 @@ requirements:
   NET-MTU-007:
     title: IP-in-IP is not used on Azure, which drops it.
     severity: critical
+    confirm: interfaces
     method:
       observation: >-
         Reads `cni.encapsulation` and the encapsulation of every node and IP pool, including disabled pools. Applies
@@ -165,6 +172,7 @@ requirements:
   NET-MTU-008:
     title: Newly started pods have the same MTU in all clusters.
     severity: normal
+    confirm: interfaces
     level: should
     needs: [probe-traffic]
     method:
@@ -216,6 +224,7 @@ requirements:
   NET-MTU-011:
     title: No node has a Flannel device, pod, annotation or k3s setting.
     severity: normal
+    confirm: interfaces
     cni: [cilium]
     method:
       observation: >-

@@ -25,6 +25,7 @@ requirements:
   NET-POL-002:
     title: Database pods and their pod templates have the role and region labels.
     severity: critical
+    confirm: database-pods
     needs: [database-pods]
     method:
       observation: >-
@@ -44,6 +45,7 @@ requirements:
   NET-POL-003:
     title: No evaluated policy or rule has unsatisfiable selectors.
     severity: critical
+    confirm: policies
     needs: [policy]
     method:
       observation: >-
@@ -64,6 +66,7 @@ requirements:
   NET-POL-004:
     title: Every evaluated policy and rule with satisfiable selectors matches an endpoint, network set or declared role.
     severity: normal
+    confirm: policies
     needs: [policy]
     method:
       observation: >-
@@ -83,6 +86,7 @@ requirements:
   NET-POL-005:
     title: Database pods reach each other between regions on the declared SQL and RPC ports.
     severity: blocker
+    confirm: policies
     needs: [policy]
     method:
       observation: >-
@@ -104,6 +108,7 @@ requirements:
   NET-POL-006:
     title: Database pods reach each other between regions on the declared HTTP port.
     severity: critical
+    confirm: policies
     needs: [policy]
     method:
       observation: >-
@@ -126,6 +131,7 @@ requirements:
   NET-POL-007:
     title: Between database pods, ingress and egress policy each allow only the declared ports.
     severity: critical
+    confirm: policies
     needs: [policy]
     method:
       observation: >-
@@ -148,6 +154,7 @@ requirements:
   NET-POL-008:
     title: Database pods of one region reach each other on the declared ports.
     severity: blocker
+    confirm: policies
     needs: [policy]
     method:
       observation: >-
@@ -169,6 +176,7 @@ requirements:
   NET-POL-009:
     title: Database pods reach their cluster DNS over UDP and TCP.
     severity: blocker
+    confirm: policies
     needs: [policy]
     method:
       observation: Sends DNS queries from database test pods to their cluster's DNS Service over UDP and TCP.
@@ -188,6 +196,7 @@ requirements:
   NET-POL-010:
     title: Readiness probes pass under the policy.
     severity: critical
+    confirm: database-pods
     needs: [policy, database]
     method:
       observation: >-
@@ -205,6 +214,7 @@ requirements:
   NET-POL-011:
     title: Ingress to database pods is limited to the declared roles and ports, and to the pod's own node.
     severity: critical
+    confirm: policies
     needs: [policy]
     method:
       observation: >-
@@ -230,6 +240,7 @@ requirements:
   NET-POL-012:
     title: Every declared client role reaches the database on its declared ports.
     severity: critical
+    confirm: policies
     needs: [policy]
     method:
       observation: >-
@@ -251,6 +262,7 @@ requirements:
   NET-POL-013:
     title: Egress from database pods is limited to the declared roles and ports, and to cluster DNS.
     severity: critical
+    confirm: policies
     needs: [policy]
     method:
       observation: >-
@@ -271,6 +283,7 @@ requirements:
   NET-POL-014:
     title: Every cluster has ingress and egress policy that selects its region's database labels.
     severity: critical
+    confirm: policies
     needs: [policy]
     method:
       observation: >-
@@ -311,6 +324,7 @@ requirements:
   NET-POL-016:
     title: Each cluster's policy engine can identify the database pods of the other clusters.
     severity: critical
+    confirm: identities
     cni: [calico, cilium]
     needs: [policy]
     method:
@@ -368,6 +382,7 @@ requirements:
   NET-POL-019:
     title: Peer selectors in the database's Cilium policies state their cluster scope explicitly.
     severity: normal
+    confirm: policies
     needs: [policy]
     cni: [cilium]
     method:
@@ -386,6 +401,7 @@ requirements:
   NET-POL-020:
     title: Peer selectors in the database's Cilium policies state their namespace scope explicitly.
     severity: normal
+    confirm: policies
     needs: [policy]
     cni: [cilium]
     method:

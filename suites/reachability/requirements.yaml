@@ -70,6 +70,7 @@ requirements:
   NET-POD-004:
     title: Pod traffic between clusters keeps the pod IP as its source address (no SNAT).
     severity: critical
+    confirm: ip-pools
     needs: [probe-traffic]
     method:
       observation: >-
@@ -131,6 +132,7 @@ requirements:
   NET-POD-007:
     title: Pod traffic between clusters takes no more hops than the tunnel or, if routed natively, the underlay.
     severity: normal
+    confirm: fib
     needs: [probe-traffic]
     method:
       observation: >-
@@ -173,6 +175,7 @@ requirements:
   NET-POD-009:
     title: Pods reach the egress target with SNAT, to an address that belongs to no other node.
     severity: critical
+    confirm: ip-pools
     needs: [egress-target]
     method:
       observation: >-
@@ -266,6 +269,7 @@ requirements:
   NET-POD-014:
     title: No expired or finished test pod of an earlier run is left behind.
     severity: minor
+    confirm: pods
     method:
       observation: Lists the pods of every cluster. Terminating pods and the live pods of concurrent runs are ignored.
       met: >-

@@ -7,6 +7,7 @@ requirements:
   NET-ROUTE-001:
     title: Every cluster has its planned ASN, or its planned and unique Cilium cluster name and id.
     severity: blocker
+    confirm: mesh-settings
     cni: [calico, cilium]
     method:
       observation: >-
@@ -27,6 +28,7 @@ requirements:
   NET-ROUTE-002:
     title: Calico's node-to-node mesh is disabled in every cluster, and no mesh session remains.
     severity: critical
+    confirm: mesh-settings
     cni: [calico]
     needs: [bgp]
     method:
@@ -45,6 +47,7 @@ requirements:
   NET-ROUTE-003:
     title: Every cluster has a route reflector with a cluster id that no other cluster uses.
     severity: blocker
+    confirm: node
     cni: [calico]
     needs: [bgp]
     method:
@@ -87,6 +90,7 @@ requirements:
   NET-ROUTE-005:
     title: Every iBGP session that the planned topology needs is Established, or every Cilium agent is healthy.
     severity: blocker
+    confirm: sessions
     cni: [calico, cilium]
     method:
       observation: >-
@@ -112,6 +116,7 @@ requirements:
   NET-ROUTE-006:
     title: Every route reflector, full-mesh cluster or Cilium agent is connected to each remote cluster as planned.
     severity: blocker
+    confirm: sessions
     cni: [calico, cilium]
     method:
       observation: >-
@@ -137,6 +142,7 @@ requirements:
   NET-ROUTE-007:
     title: Every cross-cluster peering uses current addresses of a remote BGP speaker or clustermesh-apiserver.
     severity: critical
+    confirm: peers
     cni: [calico, cilium]
     method:
       observation: >-
@@ -161,6 +167,7 @@ requirements:
   NET-ROUTE-008:
     title: Every node has a route to every IPAM block that a remote node owns in its cluster's pod CIDR.
     severity: blocker
+    confirm: pod-routes
     needs: [node-probes]
     method:
       observation: >-
@@ -183,6 +190,7 @@ requirements:
   NET-ROUTE-009:
     title: The next hop of a remote pod route is the node that owns the block or hosts the address.
     severity: critical
+    confirm: pod-routes
     needs: [node-probes]
     method:
       observation: >-
@@ -211,6 +219,7 @@ requirements:
   NET-ROUTE-010:
     title: Routes to remote IPAM blocks use a tunnel device of the planned type.
     severity: critical
+    confirm: fib
     cni: [calico, cilium]
     needs: [node-probes]
     method:
@@ -236,6 +245,7 @@ requirements:
   NET-ROUTE-011:
     title: Nodes have routes to all remote service CIDRs if services are routed, and to none otherwise.
     severity: critical
+    confirm: fib
     needs: [node-probes]
     method:
       observation: >-
@@ -262,6 +272,7 @@ requirements:
   NET-ROUTE-012:
     title: No node installs a BGP route to its own cluster's service CIDR.
     severity: normal
+    confirm: fib
     cni: [calico]
     needs: [bgp, node-probes]
     method:
@@ -278,6 +289,7 @@ requirements:
   NET-ROUTE-013:
     title: Every remote pod or routed service CIDR has a disabled IPPool with matching encapsulation and no SNAT.
     severity: critical
+    confirm: ip-pools
     cni: [calico]
     needs: [bgp]
     method:
@@ -298,6 +310,7 @@ requirements:
   NET-ROUTE-014:
     title: The CNI applies SNAT neither to remote IP pools nor to traffic for pods of another cluster.
     severity: critical
+    confirm: ip-pools
     needs: [probe-traffic]
     method:
       observation: >-
@@ -346,6 +359,7 @@ requirements:
   NET-ROUTE-016:
     title: BGP carries only planned pod and service prefixes, each originated in its own cluster's AS.
     severity: blocker
+    confirm: rib
     cni: [calico]
     needs: [bgp]
     method:
@@ -394,6 +408,7 @@ requirements:
   NET-ROUTE-018:
     title: Between clusters with an Established BGP session, the best paths have no transit AS.
     severity: normal
+    confirm: rib
     cni: [calico]
     needs: [bgp]
     method:
@@ -414,6 +429,7 @@ requirements:
   NET-ROUTE-019:
     title: Every Cilium agent lists every remote node with its current address and its `podCIDRs`, if any.
     severity: critical
+    confirm: rib
     cni: [cilium]
     needs: [tunnel-map]
     method:
@@ -434,6 +450,7 @@ requirements:
   NET-ROUTE-020:
     title: Every Cilium agent has the security identities of all clusters, under the correct cluster name.
     severity: normal
+    confirm: identities
     cni: [cilium]
     needs: [federation]
     method:
@@ -457,6 +474,7 @@ requirements:
   NET-ROUTE-021:
     title: Sessions and routes recover automatically after a node's CNI agent restarts.
     severity: critical
+    confirm: sessions
     cni: [calico, cilium]
     needs: [disruption, node-probes]
     method:

@@ -204,6 +204,7 @@ requirements:
   DB-SURV-010:
     title: Database pods in healthy regions do not restart during an outage of another region.
     severity: critical
+    confirm: database-pods
     needs: [database, disruption]
     method:
       observation: >-

@@ -192,6 +192,7 @@ requirements:
   SEC-TLS-011:
     title: The root client's key is not mounted in database pods.
     severity: normal
+    confirm: database-spec
     level: should
     needs: [database-workload]
     method:

@@ -7,6 +7,7 @@ requirements:
   NET-UNDR-001:
     title: Each region has exactly one VPC, and the regions are distinct.
     severity: blocker
+    confirm: vpcs
     needs: [cloud-network]
     method:
       observation: >-
@@ -23,6 +24,7 @@ requirements:
   NET-UNDR-002:
     title: Every node subnet has a default route to the internet, directly or through a NAT gateway.
     severity: critical
+    confirm: vpc-routes
     needs: [cloud-network]
     method:
       observation: >-
@@ -47,6 +49,7 @@ requirements:
   NET-UNDR-003:
     title: For every other region, each VPC has an active peering or an active transit gateway attachment.
     severity: blocker
+    confirm: vpc-peerings
     needs: [cloud-network]
     method:
       observation: >-
@@ -69,6 +72,7 @@ requirements:
   NET-UNDR-004:
     title: Every node and pod subnet routes remote node subnets to their VPC, and has no stale blackhole route.
     severity: blocker
+    confirm: vpc-routes
     needs: [cloud-network]
     method:
       observation: >-
@@ -113,6 +117,7 @@ requirements:
   NET-UNDR-006:
     title: Every node replies to pings from every node of the other regions at its private address.
     severity: blocker
+    confirm: ping
     needs: [node-probes, probe-traffic]
     method:
       observation: >-
@@ -133,6 +138,7 @@ requirements:
   NET-UNDR-007:
     title: No hop that responds to a traceroute between two regions has a public address.
     severity: critical
+    confirm: traceroute
     needs: [node-probes, probe-traffic]
     method:
       observation: >-
@@ -169,6 +175,7 @@ requirements:
   NET-UNDR-009:
     title: The BGP port is not filtered between route reflectors, or full-mesh nodes, of different regions.
     severity: blocker
+    confirm: sessions
     cni: [calico]
     needs: [bgp, node-probes]
     method:
@@ -192,6 +199,7 @@ requirements:
   NET-UNDR-010:
     title: The underlay allows the planned pod traffic, encapsulated as planned, between any two nodes.
     severity: blocker
+    confirm: security-groups
     needs: [node-probes]
     method:
       observation: >-
@@ -218,6 +226,7 @@ requirements:
   NET-UNDR-011:
     title: The mesh's control-plane port is not filtered between any node and the other regions.
     severity: critical
+    confirm: kvstore
     cni: [calico, cilium]
     needs: [node-probes]
     method:
@@ -239,6 +248,7 @@ requirements:
   NET-UNDR-012:
     title: An administrator can connect to the Kubernetes API of every region, and to SSH if it is planned.
     severity: normal
+    confirm: security-groups
     method:
       observation: >-
         Connects from the administrator's host to TCP 22 on every node's public address, and to TCP 6443 on control
@@ -277,6 +287,7 @@ requirements:
   NET-UNDR-014:
     title: Tunnel, BGP, etcd and database ports are closed to the internet.
     severity: critical
+    confirm: security-groups
     level: should
     method:
       observation: >-
@@ -302,6 +313,7 @@ requirements:
   NET-UNDR-015:
     title: Security groups limit SSH and the Kubernetes API to administrator and mesh CIDRs.
     severity: normal
+    confirm: security-groups
     level: should
     needs: [cloud-network]
     method:
@@ -360,6 +372,7 @@ requirements:
   NET-UNDR-018:
     title: Kubernetes and CNI ports are not filtered between the nodes of a cluster.
     severity: critical
+    confirm: security-groups
     needs: [node-probes]
     method:
       observation: >-
@@ -381,6 +394,7 @@ requirements:
   NET-UNDR-019:
     title: Every schedulable node has allocatable capacity for a database pod in addition to its other pods.
     severity: critical
+    confirm: node
     method:
       observation: >-
         Subtracts the pods' resource requests from the allocatable CPU and memory of each schedulable node. Database and
@@ -398,6 +412,7 @@ requirements:
   NET-UNDR-020:
     title: The clocks of any two nodes differ by less than the clock offset budget.
     severity: normal
+    confirm: clock
     level: should
     method:
       observation: >-

@@ -75,9 +75,9 @@ def _row(plan: Plan, predictor: PolicyPredictor, pair: tuple[str, str], group: l
     decided = [(flow, decision) for flow in group if (decision := predictor.decide(flow)) is not None]
     return _Row(
         *pair,
-        intended=_format_ports(flow for flow, allowed in specified if allowed) if specified else "",
-        predicted=_format_ports(flow for flow, decision in decided if decision.allowed) if decided else "",
-        observed=_format_ports(flow for flow in group if flow.result is FlowResult.PASSED),
+        intended=format_open_ports(flow for flow, allowed in specified if allowed) if specified else "",
+        predicted=format_open_ports(flow for flow, decision in decided if decision.allowed) if decided else "",
+        observed=format_open_ports(flow for flow in group if flow.result is FlowResult.PASSED),
         probes=f"{len(group)}{_inconclusive_note(group)}",
     )
 
@@ -99,7 +99,7 @@ def _inconclusive_note(group: list[ObservedFlow]) -> str:
     return f", {inconclusive} inconclusive" if inconclusive else ""
 
 
-def _format_ports(flows: Iterable[ObservedFlow]) -> str:
+def format_open_ports(flows: Iterable[ObservedFlow]) -> str:
     """Format as "TCP 8080, 26257; UDP 53"."""
     ports: defaultdict[str, set[int]] = defaultdict(set)
     for flow in flows:

@@ -2,6 +2,7 @@
 
 import csv
 from dataclasses import replace
+from xml.etree import ElementTree
 
 import pytest
 
@@ -62,10 +63,16 @@ def test_network_csv_has_every_sample():
 
 
 def test_timeline_lanes_and_remarks():
-    figure = draw_timeline(PLAN, replace(OUTAGE, remarks=("the machine was busy",)))
-    assert figure.index(">Paths<") < figure.index(">Routes<") < figure.index(">Names<")
-    assert "SERVFAIL" in figure
-    assert "the machine was busy" in figure
+    remark = r"<busy> & $\slow$"
+    figure = draw_timeline(PLAN, replace(OUTAGE, remarks=(remark,)))
+    texts = list(ElementTree.fromstring(figure).itertext())
+    assert {"TCP: 1 of 1 affected", "Routes: 1 of 2 affected", "DNS: 2 of 2 affected", remark} <= set(texts)
+    assert (texts.count(f"{B} → {A}"), texts.count(f"{B} → {C}")) == (3, 0)
+    assert texts.count("writes: RTO 4.00 s (budget 30 s)") == 2
+
+
+def test_timeline_of_an_outage_without_samples():
+    assert OUTAGE.name in draw_timeline(PLAN, replace(OUTAGE, events=(), operations=()))
 
 
 @pytest.mark.parametrize(

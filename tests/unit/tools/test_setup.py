@@ -66,6 +66,15 @@ def test_second_run_installs_nothing(checkout: Path) -> None:
     assert run_setup(checkout, "--dev") == (0, [])
 
 
+@pytest.mark.parametrize(("mode", "installed"), [("--test", True), ("--dev", False)])
+def test_only_tests_install_a_browser(checkout: Path, mode: str, installed: bool) -> None:
+    script = checkout / "tools/setup.sh"
+    text = script.read_text().replace("have chrom", "have no-chrom").replace("have google", "have no-google")
+    script.write_text(text.replace("install_packages() {", 'install_packages() { touch "$@"; return'))
+    assert run_setup(checkout, mode)[0] == 0
+    assert (checkout / "chromium-headless-shell").exists() == installed
+
+
 def test_default_omits_development_tools(checkout: Path) -> None:
     _, calls = run_setup(checkout)
     assert [call.rpartition(" ")[2] for call in calls] == ["requirements.txt"]

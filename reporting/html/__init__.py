@@ -1,0 +1,1 @@
+"""compliance.html: a self-contained page, rendered from templates/html/."""

@@ -1,0 +1,67 @@
+"""Finished runs for the tests of compliance.html, built without running pytest."""
+
+import shutil
+from datetime import UTC, datetime
+from ipaddress import IPv4Address
+from pathlib import Path
+
+from analysis.core.catalogue import load_catalogue
+from analysis.core.fleet import Fleet
+from analysis.core.plan import GateScope
+from analysis.core.verdict import Outcome
+from analysis.facts import AgentHealth, Probe, ProbeEndpoint, ProbeOutcome, ProbeProtocol, ReachabilityMatrix
+from reporting.aggregation import aggregate_results
+from reporting.compliance import Report, build_compliance
+from reporting.gate import Gate
+from reporting.loader import FinishedRun, read_optional
+from reporting.outages import REPORTS, write_report
+from reporting.results import CheckResult
+from storage.evidence import describe_file
+from storage.facts import facts_file, read_facts, write_facts
+from storage.run_folder import Run
+from storage.selection import SelectedCheck
+
+RECORDINGS = Path(__file__).parents[2] / "recordings"
+PLAN = read_facts(RECORDINGS / "aws-calico/fleet.json", Fleet).plan
+A, B, C = (region.name for region in PLAN.regions)
+
+
+def finished_run(folder, violated=None, *, problem=None, outage=None, **facts):
+    """Return a run with the aws-calico recording's facts, or with none if there is a `problem`.
+
+    `violated` maps requirement ids to the subject of their finding; all others are met.
+    """
+    run, catalogue, evidence = Run("run-1", folder, datetime.now(UTC)), load_catalogue(), ()
+    if not problem:
+        shutil.copytree(RECORDINGS / "aws-calico", folder, dirs_exist_ok=True)
+    if outage:
+        facts[f"outage-{outage.name}"] = outage
+        evidence = tuple(describe_file(run, path) for path in write_report(PLAN, outage, folder / REPORTS))
+    for family, value in facts.items():
+        write_facts(facts_file(run.facts, family), value)
+    ids = [each.id for each in catalogue.requirements]
+    checks = [
+        CheckResult(name, name, "call", Outcome.VIOLATED, text, 0, text, text, (text,), remedy=text, subjects=(text,))
+        if (text := (violated or {}).get(name))
+        else CheckResult(name, name, "call", Outcome.MET, "fine", 0, evidence=evidence)
+        for name in (() if problem else ids)
+    ]
+    fleet, selected = read_optional(run.fleet, Fleet), [SelectedCheck(name, name, False) for name in ids]
+    results = aggregate_results(catalogue, selected, checks, lost={}, fleet=fleet, narrowed=False, problem=problem)
+    gate = Gate(results, "must", GateScope(), (), run.started.date())
+    return FinishedRun(folder, build_compliance(Report(run, "prod", fleet, gate, gate.exit_code, problem)))
+
+
+def probe_matrix(nodes, broken=None, *, healthy=True, prefix="node"):
+    """Return probes from every node to a few of each region. Node number `broken` of A does not reach B."""
+    address = IPv4Address("192.0.2.1")
+    ends = [ProbeEndpoint(region, f"{prefix}-{n}", "probe", address) for region in (A, B, C) for n in range(nodes)]
+    probes = [
+        Probe(source, target, ProbeProtocol.TCP, 80, ProbeOutcome.DROPPED)
+        if source == broken and ends[target].region == B
+        else Probe(source, target, ProbeProtocol.TCP, 80, ProbeOutcome.OPEN, 0.012)
+        for source in range(len(ends))
+        for target in (0, 1, nodes, nodes + 1, 2 * nodes, 2 * nodes + 1)
+    ]
+    agents = [AgentHealth(index, healthy or index != broken) for index in range(len(ends))]
+    return ReachabilityMatrix(tuple(ends), tuple(probes), tuple(agents))

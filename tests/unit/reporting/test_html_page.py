@@ -1,0 +1,93 @@
+"""compliance.html in headless Chromium."""
+
+from dataclasses import replace
+
+import pytest
+
+from analysis.core.catalogue import load_catalogue
+from analysis.drift.model import Category, Change, Drift
+from reporting.html.page import render_html
+from tests.browser import chromium
+from tests.unit.analysis.survival.outage_samples import outage
+from tests.unit.reporting.html_samples import finished_run, probe_matrix
+
+MARKUP = '"></title></script><img class=injected src="https://example.invalid/a"> `<b class=injected>`'
+IDS = [each.id for each in load_catalogue().requirements]
+ROWS = "#requirements summary .id"
+
+
+def write_page(run, *changes):
+    drift = Drift("run-0", changes) if changes else None
+    path = run.folder / "compliance.html"
+    path.write_bytes(render_html(replace(run, compliance=run.compliance.model_copy(update={"drift": drift}))).encode())
+    return path
+
+
+@pytest.fixture(scope="module")
+def browser(tmp_path_factory):
+    with chromium(tmp_path_factory.mktemp("profile")) as instance:
+        yield instance
+
+
+@pytest.fixture(scope="module")
+def red(tmp_path_factory):
+    violated = {"NET-ROUTE-008": "us-east-1-node-1 -> 192.168.64.0/26", "NET-POD-002": MARKUP}
+    facts = {"outage": outage(primary=MARKUP, remarks=(MARKUP,)), "reachability": probe_matrix(2, 1, prefix=MARKUP)}
+    run = finished_run(tmp_path_factory.mktemp("red"), violated, **facts)
+    return write_page(run, Change(Category.ROUTES, MARKUP, "present", "absent", True))
+
+
+def search(browser, text):
+    browser.evaluate("document.getElementById('search').focus(); document.activeElement.select()")
+    browser.call("Input.insertText", text=text)
+    return browser.texts(ROWS)
+
+
+def test_first_screen_and_sections(browser, red):
+    browser.open(red)
+    assert browser.texts("h1 strong, #cause .lead a") == ["FAILED", "NET-ROUTE-008"]
+    assert browser.texts("#cause .command")[0].startswith("kubectl --context us-east-1 ")
+    assert browser.texts("#changes p") == ["1 change since run-0 (routes 1)"]
+    assert browser.evaluate("document.querySelector('.overview').getBoundingClientRect().bottom <= innerHeight")
+    assert browser.texts("#topology svg .failed") == ["✕ Pods"]
+    assert browser.texts("#outages .ok") == ["4.0 s (budget 30 s)", "0"]
+    assert browser.evaluate("document.querySelector('#outages img').naturalWidth")
+
+
+def test_search_filter_and_links(browser, red):
+    browser.open(red)
+    assert browser.texts(ROWS) == IDS
+    assert search(browser, "192.168.64.0/26 US-EAST-1-node-1") == ["NET-ROUTE-008"]
+    assert search(browser, "no-such-(word") == []
+    assert browser.texts("#shown") == [f"0 of {len(IDS)} shown"]
+    browser.evaluate("document.querySelector('#cause .lead a').click()")
+    assert browser.texts("#NET-ROUTE-008 .command")
+    browser.evaluate("document.getElementById('verdict').value = 'violated'")
+    assert search(browser, " ") == ["NET-ROUTE-008", "NET-POD-002"]
+
+
+def test_text_is_escaped_and_nothing_is_requested(browser, red):
+    browser.open(red)
+    browser.evaluate("document.getElementById('expand').click()")
+    assert browser.evaluate("document.querySelectorAll('.injected').length") == 0
+    for section in ("#changes", "#nodes-pods", "#outages", "#NET-POD-002 dl"):
+        assert "<img class=injected" in browser.texts(section)[0]
+    assert (browser.requests, browser.errors) == ([red.as_uri()], [])
+
+
+def test_fits_a_phone_and_prints_violations_in_full(browser, red):
+    browser.open(red, 360, 740)
+    browser.evaluate("dispatchEvent(new Event('beforeprint'))")
+    assert browser.evaluate("document.documentElement.scrollWidth") == 360
+    assert len(browser.texts("#requirements dl")) == 2
+
+
+def test_run_without_facts(browser, tmp_path):
+    browser.open(write_page(finished_run(tmp_path, problem="no such context")))
+    assert browser.texts("h1 strong, #cause dd")[:2] == ["FAILED", "no such context"]
+    assert (browser.texts(".ok"), browser.errors) == ([], [])
+
+
+def test_size_of_a_large_mesh_where_everything_fails(tmp_path):
+    run = finished_run(tmp_path, dict.fromkeys(IDS, "x" * 1000), reachability=probe_matrix(500, 1))
+    assert write_page(run, *[Change(Category.ROUTES, "x" * 1000, "a", "b")] * 5000).stat().st_size < 2_000_000

@@ -1,0 +1,81 @@
+"""What the matrices, links, policy table and outage table of compliance.html claim."""
+
+from dataclasses import replace
+
+import pytest
+
+from analysis.facts import Enforcement, Mtu, PathPerformance, ProbeOutcome, RegionPairPerformance, Routing
+from reporting.html import outages
+from reporting.html.matrices import MAX_ROWS, Cell, build_matrices
+from reporting.html.policy import access_rows
+from reporting.html.topology import build_links
+from storage.facts import facts_file, read_facts
+from tests.unit.analysis.survival.outage_samples import UNTIL_HEALED, outage
+from tests.unit.reporting.html_samples import PLAN, RECORDINGS, A, B, C, finished_run, probe_matrix
+
+
+def recorded(kind):
+    return read_facts(facts_file(RECORDINGS / "aws-calico/facts", kind.__name__.lower()), kind)
+
+
+def test_failing_node_among_500_has_its_own_row():
+    matrix = build_matrices(PLAN, probe_matrix(500, 487), None, None)["pods"]
+    assert len(matrix.rows) == MAX_ROWS
+    assert (A, "493 other nodes") in matrix.rows
+    assert {source for (source, _), cell in matrix.nodes.items() if cell.status != "ok"} == {(A, "node-487")}
+    assert matrix.regions[A, B] == Cell("failed", "998/1000", "2 TCP dropped")
+
+
+@pytest.mark.parametrize(("healthy", "status"), [(True, "failed"), (False, "unknown")])
+def test_loss_breaks_a_link_only_between_healthy_agents(healthy, status):
+    links = build_links(PLAN, build_matrices(PLAN, probe_matrix(2, 1, healthy=healthy), None, None), None, None)
+    assert {link.ends: link.status for link in links} == {(A, B): status, (A, C): "ok", (B, C): "ok"}
+
+
+def test_sessions_can_break_a_link_but_not_prove_it():
+    sessions = [
+        replace(each, state="Active") if (each.region, each.peer_as) == (C, PLAN.region(B).as_number) else each
+        for each in recorded(Routing).sessions
+    ]
+    links = build_links(PLAN, {}, Routing(tuple(sessions), ()), None)
+    assert (links[0].ends, links[0].broken) == ((B, C), ["BGP"])
+    assert [link.status for link in links] == ["failed", "unknown", "unknown"]
+
+
+@pytest.mark.parametrize(("largest", "status"), [(1450, "ok"), (1300, "failed"), (None, "unknown")])
+def test_one_path_decides_the_mtu_cell(largest, status):
+    path = next(path for path in recorded(Mtu).paths if not path.source.on_host)
+    (cell,) = build_matrices(PLAN, None, None, Mtu((path, replace(path, largest=largest))))["mtu"].regions.values()
+    assert (cell.status, cell.text) == (status, str(largest or 1450))
+
+
+@pytest.mark.parametrize(("node_rtt", "status"), [(0.0615, "ok"), (0.05, "failed"), (None, "unknown")])
+def test_latency_is_compared_with_the_underlay(node_rtt, status):
+    performance = PathPerformance((RegionPairPerformance(A, B, 9, 0.062, node_rtt),))
+    cell = build_matrices(PLAN, None, performance, None)["latency"].regions[A, B]
+    assert (cell.status, cell.text) == (status, "62.0")
+
+
+@pytest.mark.parametrize(
+    ("changes", "status", "text"),
+    [
+        ({}, "ok", "as intended"),
+        ({"outcome": ProbeOutcome.OPEN}, "failed", "not denied: TCP 26257"),
+        ({"outcome": ProbeOutcome.DROPPED, "received": False}, "failed", "blocked: TCP 26257"),
+        ({"control": False}, "unknown", "inconclusive: TCP 26257"),
+    ],
+)
+def test_worst_policy_row_is_first(changes, status, text):
+    facts = recorded(Enforcement)
+    trials = tuple(replace(trial, **changes) if trial.port == 26257 else trial for trial in facts.trials)
+    result = access_rows(PLAN.policy, replace(facts, trials=trials))[0].result
+    assert result.status == status
+    assert text in result.text
+
+
+@pytest.mark.parametrize(("anomaly", "rpo"), [("lost write", "writes lost"), ("stale read", "not confirmed")])
+def test_failed_outage(tmp_path, monkeypatch, anomaly, rpo):
+    record = outage(downtime={B: UNTIL_HEALED})
+    monkeypatch.setattr(outages, "MAX_EMBEDDED_BYTES", 100)
+    (row,) = outages.outage_rows(finished_run(tmp_path, {"DB-SURV-005": f"{record.name}: {anomaly}"}, outage=record))
+    assert (row.rto.status, row.rto.text[0], row.rpo.text, row.timeline) == ("failed", "≥", rpo, "")
