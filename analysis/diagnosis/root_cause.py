@@ -65,9 +65,10 @@ def find_root_cause(violated: Sequence[Violation]) -> RootCause | None:
     """Return the root cause, or None if there is no violation. Input (catalogue) order breaks remaining ties."""
     if not violated:
         return None
+    causes = {item.requirement.id: set(find_causes(item, violated)) for item in violated}
     # Direct links ignore the layers and can form a cycle; every violation is then a candidate.
-    unexplained = [item for item in violated if not _causes(item, violated)] or violated
-    effects = {item.requirement.id: _transitive_effects(item, violated) for item in unexplained}
+    unexplained = [item for item in violated if not causes[item.requirement.id]] or violated
+    effects = {item.requirement.id: _transitive_effects(item.requirement.id, causes) for item in unexplained}
     first = min(
         unexplained,
         key=lambda item: (-len(effects[item.requirement.id]), not item.requirement.affects_service, item.layer_index),
@@ -182,13 +183,8 @@ def _same_objects(cause: Violation, effect: Violation) -> bool:
     return not any(left and right and left.isdisjoint(right) for left, right in named)
 
 
-def _transitive_effects(cause: Violation, violated: Sequence[Violation]) -> set[str]:
-    reached: dict[str, Violation] = {}
-    pending = [cause]
-    while pending:
-        current = pending.pop()
-        for other in violated:
-            if other is not cause and other.requirement.id not in reached and current in _causes(other, violated):
-                reached[other.requirement.id] = other
-                pending.append(other)
-    return set(reached)
+def _transitive_effects(cause: str, causes: dict[str, set[str]]) -> set[str]:
+    reached = {cause}
+    while further := {effect for effect in causes.keys() - reached if causes[effect] & reached}:
+        reached |= further
+    return reached - {cause}
