@@ -44,6 +44,7 @@ nav:
       - reference/environment.md
       - reference/gate.md
       - reference/reports.md
+      - reference/html-report.md
       - reference/diagnosis.md
       - reference/drift.md
       - reference/metrics.md

@@ -21,6 +21,7 @@ def measure(folder: Path) -> dict[str, float]:
     """Render the reports again, leaving the folder unchanged. Use a new process, so that imports count."""
     outages = read_outages(folder / "facts")  # in a run, the checks have already loaded them
     started = time.process_time()
+    from reporting.junit import render_junit
     from reporting.writer import RENDERERS
 
     run = load_run(folder)
@@ -29,6 +30,7 @@ def measure(folder: Path) -> dict[str, float]:
         for outage in outages:
             write_report(run.fleet.plan, outage, Path(scratch))
     outages_data(run.fleet.plan, Run(folder.name, folder, run.compliance.run.start))
+    render_junit(run.compliance)
     sizes = {name: len(render(run).encode()) for name, render in RENDERERS.items()}
     return {"reports_s": time.process_time() - started, "html_mb": sizes["compliance.html"] / 1e6}
 

@@ -136,7 +136,7 @@ class _Timeline:
         for line, (milestone, name) in enumerate(MILESTONES.items(), -len(MILESTONES)):
             if (at := times.get(milestone)) is not None:
                 self.axes.plot([at, at], [line, self.y + 0.5], ":", color=MUTED, linewidth=0.8, clip_on=False)
-                self.axes.text(at, line + 0.7, f" {name}, {at:.1f} s" if at else f" {name}")
+                self.axes.text(at, line + 0.7, f"\N{NBSP}{name}" + (f", {at:.1f} s" if at else ""))
 
     def svg(self) -> str:
         """Size the figure to its lanes, add the title, legend and remarks, and render it."""

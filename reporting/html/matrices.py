@@ -10,7 +10,7 @@ from typing import Literal, TypeAlias, TypeVar
 
 from analysis.core.formatting import NodeKey
 from analysis.core.plan import Plan
-from analysis.facts import Mtu, PathMtu, PathPerformance, Probe, ProbeOutcome, ReachabilityMatrix
+from analysis.facts import Mtu, PathMtu, PathPerformance, Probe, ProbeOutcome, ProbeProtocol, ReachabilityMatrix
 
 MAX_ROWS = 24
 """Of a node matrix, unless that leaves fewer than two per region."""
@@ -74,6 +74,8 @@ def _group_probes(
 ) -> tuple[Iterable[NodeKey], dict[tuple[NodeKey, NodeKey], list[Probe]]]:
     nodes = {index: (end.region, end.node) for index, end in enumerate(matrix.endpoints) if end.on_host == on_host}
     probes = [probe for probe in matrix.probes if probe.source in nodes and probe.target in nodes]
+    if on_host:  # as in NET-UNDR-006: security groups may filter the TCP probe's port
+        probes = [probe for probe in probes if probe.protocol is ProbeProtocol.ICMP]
     failures = Counter(nodes[end] for probe in _lost(probes) for end in (probe.source, probe.target))
     rows = _assign_rows(plan, set(nodes.values()), failures)
     row_of = {index: rows[node] for index, node in nodes.items()}

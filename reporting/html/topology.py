@@ -39,10 +39,11 @@ def build_links(
     by_asn = {region.as_number: region.name for region in plan.regions if region.as_number}
     by_name = {name: region.name for name, region in regions_by_mesh_name(plan).items()}
     sessions, remotes = routing.sessions if routing else (), federation.remotes if federation else ()
+    external = [each for each in sessions if each.peer_as != each.local_as]
     measured = {name: matrix.regions for name, matrix in matrices.items()}
     layers = {
         "Underlay": measured.get("underlay"),
-        "BGP": _sessions((each.region, by_asn.get(each.peer_as or 0), each.established) for each in sessions),
+        "BGP": _sessions((each.region, by_asn.get(each.peer_as or 0), each.established) for each in external),
         "Datastore": _sessions((each.region, by_name.get(each.remote), each.ready) for each in remotes),
         "Pods": measured.get("pods"),
         "MTU": measured.get("mtu"),

@@ -32,6 +32,12 @@ def test_loss_breaks_a_link_only_between_healthy_agents(healthy, status):
     assert {link.ends: link.status for link in links} == {(A, B): status, (A, C): "ok", (B, C): "ok"}
 
 
+def test_filtered_tcp_port_is_not_an_underlay_failure():
+    matrix = probe_matrix(2, 1)
+    hosts = replace(matrix, endpoints=tuple(replace(end, on_host=True) for end in matrix.endpoints))
+    assert not build_matrices(PLAN, hosts, None, None)
+
+
 def test_sessions_can_break_a_link_but_not_prove_it():
     sessions = [
         replace(each, state="Active") if (each.region, each.peer_as) == (C, PLAN.region(B).as_number) else each
@@ -67,7 +73,9 @@ def test_latency_is_compared_with_the_underlay(node_rtt, status):
 )
 def test_worst_policy_row_is_first(changes, status, text):
     facts = recorded(Enforcement)
-    trials = tuple(replace(trial, **changes) if trial.port == 26257 else trial for trial in facts.trials)
+    trials = tuple(
+        replace(trial, **changes) if (trial.protocol, trial.port) == ("TCP", 26257) else trial for trial in facts.trials
+    )
     result = access_rows(PLAN.policy, replace(facts, trials=trials))[0].result
     assert result.status == status
     assert text in result.text
