@@ -44,7 +44,7 @@ class Matrix:
 def build_matrices(
     plan: Plan, probes: ReachabilityMatrix | None, performance: PathPerformance | None, mtu: Mtu | None
 ) -> dict[str, Matrix]:
-    """Return those of the matrices "pods", "underlay", "latency" and "mtu" that have a cell."""
+    """Return those of the matrices "pods", "underlay", "latency", "mtu" and "ipv6" that have a cell."""
     probes = probes or ReachabilityMatrix((), (), ())
     healthy = {agent.endpoint for agent in probes.agents if agent.loopback_ok and not agent.error}
     pods, hosts = (_group_probes(plan, probes, on_host=on_host) for on_host in (False, True))
@@ -54,6 +54,8 @@ def build_matrices(
         "latency": replace(_matrix(*pods, _latency), regions=_region_latency(plan, performance or PathPerformance(()))),
         "mtu": _mtu_matrix(plan, mtu or Mtu()),
     }
+    if probes.ipv6 and (ipv6 := build_matrices(plan, probes.ipv6, None, None).get("pods")):
+        matrices["ipv6"] = ipv6
     return {name: matrix for name, matrix in matrices.items() if matrix.regions or matrix.nodes}
 
 

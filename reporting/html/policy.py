@@ -42,6 +42,7 @@ def access_rows(intent: PolicyPlan, enforcement: Enforcement) -> list[AccessRow]
         for flow in flows_by_intent(enforcement, intent)[allowed]:
             if (mode := flow.trial.mode) not in PROPAGATION_MODES:
                 suffix = "" if mode in (ProbeMode.DIRECT, ProbeMode.NODE) else f" ({mode.value})"
+                suffix += " (IPv6)" if flow.source.family == 6 else ""
                 groups[_peer(flow.source) + suffix, _peer(flow.target)][allowed].append(flow)
     rows = [_row(peers, flows[True], flows[False], working_paths(enforcement)) for peers, flows in groups.items()]
     return sorted(rows, key=lambda row: ("failed", "unknown", "ok").index(row.result.status))

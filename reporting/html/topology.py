@@ -46,6 +46,7 @@ def build_links(
         "BGP": _sessions((each.region, by_asn.get(each.peer_as or 0), each.established) for each in external),
         "Datastore": _sessions((each.region, by_name.get(each.remote), each.ready) for each in remotes),
         "Pods": measured.get("pods"),
+        "IPv6": measured.get("ipv6"),
         "MTU": measured.get("mtu"),
     }
     links = [

@@ -38,6 +38,11 @@ def test_filtered_tcp_port_is_not_an_underlay_failure():
     assert not build_matrices(PLAN, hosts, None, None)
 
 
+def test_ipv6_loss_breaks_a_link():
+    matrices = build_matrices(PLAN, replace(probe_matrix(2), ipv6=probe_matrix(2, 1)), None, None)
+    assert build_links(PLAN, matrices, None, None)[0].broken == ["IPv6"]
+
+
 def test_sessions_can_break_a_link_but_not_prove_it():
     sessions = [
         replace(each, state="Active") if (each.region, each.peer_as) == (C, PLAN.region(B).as_number) else each
