@@ -11,7 +11,7 @@ from analysis.core.verdict import Finding
 from analysis.facts import POSTGRESQL, Database, DatabaseNode
 
 WORKLOADS_DATABASE = "meshproof"
-"""The SQL database that the outage checks create for their workloads, and drop afterwards."""
+"""Stands for the temporary database of the outage checks in `database.must_survive`."""
 
 STAND_IN = "PostgreSQL with Patroni and etcd"
 

@@ -12,8 +12,6 @@ from typing import Any, TypeAlias
 
 from analysis.history.operation import BANK_ACCOUNTS, BANK_BALANCE, OperationType
 
-DATABASE = "meshproof"
-
 ADMIN_DATABASE = "postgres"
 """Exists by default in both engines."""
 

@@ -83,8 +83,6 @@ def _writes_repeated() -> Fault:
 def _insert_trigger_fault(name: str, summary: str, requirement: str, table: str, timing: str, body: str) -> Fault:
     """Attach a PL/pgSQL row trigger to a table of the test database, through an event trigger in `template1`."""
     template = "template1"
-    # The template is copied only on creation, so make the suite recreate its database.
-    drop_database = "DROP DATABASE IF EXISTS meshproof WITH (FORCE)"
     return database_fault(
         name,
         summary,
@@ -92,7 +90,6 @@ def _insert_trigger_fault(name: str, summary: str, requirement: str, table: str,
         RunSql(
             "",
             (
-                drop_database,
                 f"CREATE FUNCTION planted_row() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN {body} END'",
                 "CREATE FUNCTION planted_on_create() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN "
                 f"IF to_regclass('{table}') IS NOT NULL THEN "
@@ -101,7 +98,7 @@ def _insert_trigger_fault(name: str, summary: str, requirement: str, table: str,
                 "CREATE EVENT TRIGGER planted ON ddl_command_end WHEN TAG IN ('CREATE TABLE') "
                 "EXECUTE FUNCTION planted_on_create()",
             ),
-            ("DROP EVENT TRIGGER planted", "DROP FUNCTION planted_on_create, planted_row", drop_database),
+            ("DROP EVENT TRIGGER planted", "DROP FUNCTION planted_on_create, planted_row"),
             replicated=True,
             database=template,
         ),

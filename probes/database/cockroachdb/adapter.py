@@ -23,7 +23,7 @@ from analysis.facts import (
     ReplicationCount,
 )
 from analysis.facts import Database as DatabaseFacts
-from probes.database import large_rows, small_rows
+from probes.database import large_rows, small_rows, temporary
 from probes.database.cockroachdb import console, statements
 from probes.database.cockroachdb.console import ConsoleClient
 from probes.database.cockroachdb.rebalancing import METRICS_TIMEOUT, await_stable_placement, is_rebalancing, poll_until
@@ -32,7 +32,7 @@ from probes.database.cockroachdb.statements import QueryFunction
 from probes.database.dialer import Dialer
 from probes.database.interface import DatabaseAdapter, DatabaseError, EngineTimings, SessionError
 from probes.database.session import SqlSession, login_parameters, open_connection
-from probes.database.workload import DATABASE, TABLES, seed_statements
+from probes.database.workload import TABLES, seed_statements
 
 T = TypeVar("T")
 
@@ -86,6 +86,7 @@ class CockroachDB:
         self._service_hosts = {
             region: f"{self._plan.public_service}.{zone_of(fleet.plan, region)}" for region in self._regions
         }
+        self.database = temporary.unique_name()
         self._dialer = dialer
         self._console = ConsoleClient(fleet.database.ca_file, dialer, self._plan)
 
@@ -100,7 +101,7 @@ class CockroachDB:
             if errors and remaining <= timedelta(0):
                 break
             try:
-                return self._session(region, host, DATABASE, min(remaining, HOST_TIMEOUT))
+                return self._session(region, host, self.database, min(remaining, HOST_TIMEOUT))
             except SessionError as error:
                 errors.append(error)
         raise errors[0]
@@ -108,7 +109,7 @@ class CockroachDB:
     def prepare(self, keys: Sequence[str]) -> str:
         """Recreate the workload database and wait for its up-replication."""
         goal_error = self._recreate_database()
-        with closing(self._any_session(DATABASE)) as session:
+        with closing(self._any_session(self.database)) as session:
             for table in TABLES:
                 session.query(table, within=QUERY_TIMEOUT)
             for statement in seed_statements(keys):
@@ -130,7 +131,7 @@ class CockroachDB:
         release, voters = _release(query), VOTERS if len(self._regions) * self._plan.replicas >= VOTERS else 3
 
         def settled(placements: Iterable[Placement]) -> bool:
-            ranges = [unit for unit in placements if DATABASE in unit.databases]
+            ranges = [unit for unit in placements if self.database in unit.databases]
             return bool(ranges) and all(
                 not is_rebalancing(unit) and sum(replica.voter for replica in unit.replicas) >= voters
                 for unit in ranges
@@ -143,7 +144,7 @@ class CockroachDB:
     def clear(self) -> None:
         """Drop the workload database."""
         with closing(self._any_session(SYSTEM_DATABASE)) as session:
-            session.query(f"DROP DATABASE IF EXISTS {DATABASE} CASCADE", within=DDL_TIMEOUT)
+            session.query(f"DROP DATABASE IF EXISTS {self.database} CASCADE", within=DDL_TIMEOUT)
 
     def close(self) -> None:
         """Close the dialer."""
@@ -175,11 +176,15 @@ class CockroachDB:
                 query = self._status_query(session)
                 with suppress(DatabaseError):
                     leaders = [
-                        region for region in statements.read_lease_regions(query, _release(query), DATABASE) if region
+                        region
+                        for region in statements.read_lease_regions(query, _release(query), self.database)
+                        if region
                     ]
                     if leaders:
                         return max(leaders, key=leaders.count)
-                return next((goal.primary for goal in statements.read_goals(query) if goal.database == DATABASE), "")
+                return next(
+                    (goal.primary for goal in statements.read_goals(query) if goal.database == self.database), ""
+                )
         except DatabaseError:
             return ""
 
@@ -220,7 +225,7 @@ class CockroachDB:
             status = collect("links", lambda: statements.read_status(query), statements.ClusterStatus((), None))
             placement, waited = collect(
                 "placement",
-                lambda: await_stable_placement(lambda: statements.read_placement(query, release)),
+                lambda: await_stable_placement(lambda: _permanent_ranges(query, release)),
                 (empty, False),
             )
             if waited:  # the earlier counts predate the rebalancing
@@ -240,7 +245,7 @@ class CockroachDB:
                 goals=tuple(
                     goal
                     for goal in collect("goals", lambda: statements.read_goals(query), empty)
-                    if goal.database != DATABASE
+                    if not temporary.is_temporary(goal.database)
                 ),
                 zones=collect("zones", lambda: statements.read_zones(query), empty),
                 maximum_offset=status.maximum_offset,
@@ -271,12 +276,14 @@ class CockroachDB:
         errors: dict[str, str] = {}
         try:
             goal_error = self._recreate_database()
-            with closing(self._any_session(DATABASE)) as session:
+            with closing(self._any_session(self.database)) as session:
                 for rows in (small_rows, large_rows):
                     session.query(f"CREATE TABLE {rows.TABLE} ({rows.COLUMNS})", within=QUERY_TIMEOUT)
             for region in self._regions:
                 try:
-                    sessions[region] = self._session(region, self._service_hosts[region], DATABASE, CONNECT_TIMEOUT)
+                    sessions[region] = self._session(
+                        region, self._service_hosts[region], self.database, CONNECT_TIMEOUT
+                    )
                 except SessionError as error:
                     errors[region] = str(error)
             small = tuple(small_rows.probe_small_rows(self._regions, sessions, errors))
@@ -310,19 +317,20 @@ class CockroachDB:
         """Recreate the workload database. Return the error that rejected SURVIVE REGION FAILURE, or ""."""
         first, *others = self._regions
         goal = (
-            f'CREATE DATABASE {DATABASE} PRIMARY REGION "{first}"',
-            *(f'ALTER DATABASE {DATABASE} ADD REGION "{region}"' for region in others),
-            f"ALTER DATABASE {DATABASE} SURVIVE REGION FAILURE",
+            f'CREATE DATABASE {self.database} PRIMARY REGION "{first}"',
+            *(f'ALTER DATABASE {self.database} ADD REGION "{region}"' for region in others),
+            f"ALTER DATABASE {self.database} SURVIVE REGION FAILURE",
         )
-        drop = f"DROP DATABASE IF EXISTS {DATABASE} CASCADE"
+        drop = f"DROP DATABASE IF EXISTS {self.database} CASCADE"
         with closing(self._any_session(SYSTEM_DATABASE)) as session:
+            _drop_abandoned(session)
             try:
                 for statement in (drop, *goal):
                     session.query(statement, within=DDL_TIMEOUT)
             except DatabaseError as error:
                 if error.code not in REGION_GOAL_ERRORS:
                     raise
-                for statement in (drop, f"CREATE DATABASE {DATABASE}"):
+                for statement in (drop, f"CREATE DATABASE {self.database}"):
                     session.query(statement, within=DDL_TIMEOUT)
                 return str(error)
         return ""
@@ -426,6 +434,18 @@ class CockroachDB:
 def connect(fleet: Fleet, dialer: Dialer) -> DatabaseAdapter:
     """Create the adapter without opening a connection."""
     return CockroachDB(fleet, dialer)
+
+
+def _drop_abandoned(session: SqlSession) -> None:
+    with suppress(DatabaseError):  # another SQL user may own them
+        for goal in statements.read_goals(_query_function(session)):
+            if temporary.is_abandoned(goal.database):
+                session.query(f"DROP DATABASE IF EXISTS {goal.database} CASCADE", within=DDL_TIMEOUT)
+
+
+def _permanent_ranges(query: QueryFunction, release: Release) -> list[Placement]:
+    ranges = statements.read_placement(query, release)
+    return [unit for unit in ranges if not all(map(temporary.is_temporary, unit.databases))]
 
 
 def _count_unhealthy_ranges(counts: Iterable[ReplicationCount]) -> int:

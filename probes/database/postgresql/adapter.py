@@ -16,7 +16,7 @@ from probes.database.interface import DatabaseError, EngineTimings
 from probes.database.postgresql import patroni
 from probes.database.postgresql.client import DDL_TIMEOUT, PatroniClient
 from probes.database.postgresql.observation import observe
-from probes.database.workload import DATABASE, TABLES, seed_statements
+from probes.database.workload import TABLES, seed_statements
 
 if TYPE_CHECKING:
     from analysis.core.fleet import Fleet
@@ -53,7 +53,7 @@ class PostgreSQL(PatroniClient):
     def prepare(self, keys: Sequence[str]) -> str:
         """Recreate the workload tables."""
         self._ensure_database()
-        with self.primary_session(DATABASE) as session:
+        with self.primary_session(self.database) as session:
             session.query(f"DROP TABLE IF EXISTS {', '.join(WORKLOAD_TABLES)}", within=DDL_TIMEOUT)
             for table in TABLES:
                 session.query(table, within=DDL_TIMEOUT)

@@ -5,18 +5,19 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Iterable, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from analysis.formation.members import PlannedMember, database_of, planned_members
+from probes.database import temporary
 from probes.database.concurrency import map_concurrently
 from probes.database.https import HttpsResponse, https_get
 from probes.database.interface import DatabaseError, SessionError
 from probes.database.postgresql import patroni
 from probes.database.session import SqlSession, login_parameters, open_connection
-from probes.database.workload import ADMIN_DATABASE, DATABASE
+from probes.database.workload import ADMIN_DATABASE
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -58,6 +59,7 @@ class PatroniClient:
         self.plan = database_of(fleet.plan)
         self.members = planned_members(fleet.plan)
         self.regions = tuple(region.name for region in fleet.plan.regions)
+        self.database = temporary.unique_name()
         self._dialer = dialer
         self._ca_file = fleet.database.ca_file
         self._login = login_parameters(fleet.database)
@@ -72,7 +74,7 @@ class PatroniClient:
 
     def connect(self, region: str, *, within: timedelta) -> SqlSession:
         """Connect to the primary, initially trying the region's own members first."""
-        return self.session(region, self._host_orders[region].members(), DATABASE, within=within, write=True)
+        return self.session(region, self._host_orders[region].members(), self.database, within=within, write=True)
 
     def session(
         self, region: str, members: Iterable[PlannedMember], database: str, *, within: timedelta, write: bool = False
@@ -142,7 +144,7 @@ class PatroniClient:
         """Create a table in the workload database for the duration of the context. Raises DatabaseError."""
         created = self._ensure_database()
         try:
-            with self.primary_session(DATABASE) as session:
+            with self.primary_session(self.database) as session:
                 session.query(f"DROP TABLE IF EXISTS {table}", within=DDL_TIMEOUT)
                 session.query(f"CREATE TABLE {table} ({columns})", within=DDL_TIMEOUT)
                 yield
@@ -154,14 +156,18 @@ class PatroniClient:
     def clear(self) -> None:
         """Drop the workload database."""
         with self.primary_session(ADMIN_DATABASE) as session:
-            session.query(f"DROP DATABASE IF EXISTS {DATABASE} WITH (FORCE)", within=DDL_TIMEOUT)
+            session.query(f"DROP DATABASE IF EXISTS {self.database} WITH (FORCE)", within=DDL_TIMEOUT)
 
     def _ensure_database(self) -> bool:
         """Create the workload database if it is missing; return whether it was created."""
         with self.primary_session(ADMIN_DATABASE) as session:
-            exists = session.query("SELECT 1 FROM pg_database WHERE datname = %s", (DATABASE,), within=DDL_TIMEOUT)
+            names = [name for (name,) in session.query("SELECT datname FROM pg_database", within=DDL_TIMEOUT)]
+            for name in filter(temporary.is_abandoned, names):
+                with suppress(DatabaseError):  # another SQL user may own it
+                    session.query(f"DROP DATABASE IF EXISTS {name}", within=DDL_TIMEOUT)
+            exists = self.database in names
             if not exists:
-                session.query(f"CREATE DATABASE {DATABASE}", within=DDL_TIMEOUT)
+                session.query(f"CREATE DATABASE {self.database}", within=DDL_TIMEOUT)
             return not exists
 
     # --- Patroni ------------------------------------------------------------------------------------------------

@@ -25,13 +25,13 @@ from analysis.facts import (
     SurvivalGoal,
 )
 from analysis.facts import Database as DatabaseFacts
-from analysis.formation.members import PlannedMember
+from analysis.formation.members import WORKLOADS_DATABASE, PlannedMember
 from probes.database import large_rows, small_rows
 from probes.database.concurrency import map_concurrently
 from probes.database.interface import DatabaseError
 from probes.database.postgresql import patroni
 from probes.database.session import SqlSession
-from probes.database.workload import ADMIN_DATABASE, DATABASE
+from probes.database.workload import ADMIN_DATABASE
 from probes.runtime.clocks import estimate_clock_offset
 
 if TYPE_CHECKING:
@@ -178,7 +178,7 @@ def _goals(
     remote_standby = any(node.role is NodeRole.SYNCHRONOUS and node.region != primary for node in nodes)
     goal = REGION if synchronous and remote_standby else ZONE
     regions = tuple(dict.fromkeys(node.region for node in nodes))
-    names = dict.fromkeys((*database.plan.must_survive, DATABASE))
+    names = dict.fromkeys((*database.plan.must_survive, WORKLOADS_DATABASE))
     return tuple(SurvivalGoal(name, goal, regions, primary) for name in names)
 
 

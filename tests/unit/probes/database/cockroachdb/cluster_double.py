@@ -271,7 +271,7 @@ class ClusterDouble:
         if not self.leaseholders_available:
             raise SqlError("XXUUU", "replica unavailable: (n1,s1):1 unable to serve request to r71: lost quorum")
         localities = {node.number: node.locality for node in self.nodes}
-        rows = [(each.number, localities[each.leaseholder]) for each in self.ranges if each.database == "meshproof"]
+        rows = [(each.number, localities[each.leaseholder]) for each in self.ranges if each.database in text.split()]
         return Table([("range_id", INT8), ("lease_holder_locality", TEXT)], rows)
 
     def _create_database(self, region, client, text):
@@ -279,6 +279,7 @@ class ClusterDouble:
         primary = re.search(r'PRIMARY REGION "([^"]+)"', text, re.I)
         if primary and not self.licensed:
             raise SqlError("XXC02", "use of multi-region features requires an enterprise license")
+        self.ranges[-2].database = name
         if name not in self.databases:
             self.databases[name] = (
                 primary[1] if primary else None,

@@ -10,6 +10,7 @@ from analysis.core.verdict import Outcome
 from analysis.facts import COCKROACHDB
 from analysis.formation import client_access, membership, placement
 from analysis.history.operation import OperationResult, OperationType
+from probes.database import temporary
 from probes.database.cockroachdb import adapter as cockroachdb
 from probes.database.cockroachdb import rebalancing
 from probes.database.interface import DatabaseError, SessionError
@@ -256,7 +257,7 @@ def test_unlicensed_cluster_works_without_region_goal(cluster, database, plan):
     assert facts.accepts_region_goal is False
     assert set(outcomes(plan, facts).values()) == {Outcome.MET}
     assert "license" in database.prepare(("ledger",))
-    assert cluster.databases["meshproof"] == (None, (), None)
+    assert cluster.databases[database.database] == (None, (), None)
 
 
 @newest_release
@@ -370,3 +371,13 @@ def test_classifies_write_errors(cluster, database, code, message, result):
     response = session.run(OperationType.APPEND, "ledger", (7,), within=TIMEOUT)
     assert (response.result, response.code) == (result, code)
     session.close()
+
+
+@newest_release
+def test_drops_only_its_own_and_abandoned_databases(cluster, database):
+    kept = {*cluster.databases, "meshproof", "meshproof_tmp_1", temporary.unique_name()}
+    cluster.databases = dict.fromkeys((*kept, "meshproof_tmp_1500000000_0123456789abcdef"), (None, (), None))
+    database.observe()
+    database.prepare(())
+    database.clear()
+    assert set(cluster.databases) == kept
