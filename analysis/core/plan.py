@@ -200,10 +200,11 @@ class DatabasePlan:
     Attributes:
         engine: "cockroachdb", or "postgresql" for the lab's stand-in (PostgreSQL with Patroni and etcd).
         namespaces: (region, namespace) pairs.
-        ports: the SQL port and the HTTP port. Network policy may allow no others.
-        service: the name of the headless Service and the StatefulSet.
+        ports: the SQL port, the HTTP port and, if separate, the RPC port. Network policy may allow no others.
+        service: the name of the headless Service that selects the pods.
         public_service: the name of the Service for clients.
-        replicas: pods per region.
+        replicas: pods per region, unless `replicas_by_region` has an entry; see `replicas_in`.
+        operator: [NAMESPACE/]NAME of the Deployment that reconciles the pods or their StatefulSet, if any.
         cpu: the CPU request per pod in millicores, if declared.
         memory: the memory request per pod in bytes, if declared.
         storage: the volume size per pod in bytes, if declared.
@@ -221,6 +222,8 @@ class DatabasePlan:
     service: str = "cockroachdb"
     public_service: str = "cockroachdb-public"
     replicas: int = 3
+    replicas_by_region: tuple[tuple[str, int], ...] = ()
+    operator: str | None = None
     cpu: int | None = None
     memory: int | None = None
     storage: int | None = None
@@ -234,13 +237,27 @@ class DatabasePlan:
 
     @property
     def sql_port(self) -> int:
-        """The port for SQL and inter-node RPC."""
+        """The port for SQL clients."""
         return self.ports[0]
+
+    @property
+    def rpc_port(self) -> int:
+        """The port for connections between nodes."""
+        return self.ports[2] if len(self.ports) > 2 else self.sql_port
 
     @property
     def console_port(self) -> int:
         """The HTTP port for the DB Console, health checks and metrics."""
         return self.ports[1]
+
+    def replicas_in(self, region: str) -> int:
+        """Return the planned number of pods in a region."""
+        return dict(self.replicas_by_region).get(region, self.replicas)
+
+    def operator_in(self, region: str) -> tuple[str, str] | None:
+        """Return (namespace, name) of the operator's Deployment; the namespace defaults to the database's."""
+        namespace, _, name = (self.operator or "").rpartition("/")
+        return (namespace or self.namespace(region), name) if name else None
 
     def namespace(self, region: str) -> str:
         """Return the database namespace in a region; the default is the region name."""

@@ -204,5 +204,9 @@ def _unsupported(environment: Environment) -> Iterator[tuple[Addon, str, str]]:
         yield "cockroachdb", "database.public_service", f"{database.service}-public"
     if database.certificate_folder != DatabasePlan.certificate_folder:
         yield "cockroachdb", "database.certificate_folder", DatabasePlan.certificate_folder
+    if database.replicas_by_region:
+        yield "cockroachdb", "database.replicas_by_region", "the same number of pods in every region"
+    if database.operator:
+        yield "cockroachdb", "database.operator", "no operator"
     if database.ports != (database.sql_port, database.console_port):
         yield "cockroachdb", "database.ports", "one port for SQL and RPC, and one for HTTP"

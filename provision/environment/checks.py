@@ -432,7 +432,8 @@ def _check_region_references(environment: Environment) -> Iterator[Problem]:
     known = [region.name for region in environment.regions]
     references: list[tuple[Location, str]] = []
     if environment.database:
-        references += [(("database", "namespaces", name), name) for name in environment.database.namespaces]
+        for key in ("namespaces", "replicas_by_region"):
+            references += [(("database", key, name), name) for name in getattr(environment.database, key)]
         addresses = environment.database.access.addresses if environment.database.access else {}
         references += [(("database", "access", "addresses", name), name) for name in addresses]
     if environment.policy:

@@ -17,11 +17,11 @@ def check_database(environment: Environment) -> Iterator[Problem]:
     database, at = environment.database, ("database",)
     if database is None:
         return
-    if len(set(database.ports)) != 2 or len(database.ports) != 2:
+    if len(set(database.ports)) != len(database.ports) or len(database.ports) not in (2, 3):
         yield Problem(
             (*at, "ports"),
-            "does not list two distinct ports",
-            "the SQL port, then the HTTP port, like [26257, 8080]",
+            "does not list two or three distinct ports",
+            "the SQL port, then the HTTP port, then any separate RPC port; or {sql: 26257, rpc: 26258, http: 8080}",
             ", ".join(map(str, database.ports)),
         )
     if database.node_secret == database.client_secret:

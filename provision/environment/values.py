@@ -397,6 +397,14 @@ DnsDomain = Annotated[
     str, _matching(_DNS_DOMAIN, "a DNS domain", "lowercase labels without a final dot, like east.mesh")
 ]
 LabelKey = Annotated[str, _matching(_LABEL_KEY, "a label key", "the key alone, like geography; empty for none")]
+ObjectName = Annotated[
+    str,
+    _matching(
+        re.compile(r"^([a-z0-9][-a-z0-9]*/)?[a-z0-9][-a-z0-9.]*$"),
+        "an object name",
+        "NAME or NAMESPACE/NAME, like operators/cockroach-operator",
+    ),
+]
 HostName = Annotated[str, _matching(re.compile(f"^{_HOST}$"), "a host", "a DNS name or an IPv4 address")]
 AwsAccount = Annotated[str, _matching(re.compile(r"^\d{12}$"), "an AWS account ID", "12 digits")]
 AzureSubscription = Annotated[

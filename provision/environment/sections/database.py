@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Annotated, Literal, Self
+from typing import Annotated, Any, Literal, Self
 
-from pydantic import AliasChoices, Field
+from pydantic import AliasChoices, BeforeValidator, Field
 
 from analysis.core.plan import DatabasePlan
 from provision.environment.sections.section import Section
@@ -18,10 +18,27 @@ from provision.environment.values import (
     HostPort,
     IntRange,
     Memory,
+    ObjectName,
+    Port,
     Ports,
     UserName,
     Word,
+    invalid_value,
 )
+
+
+def _parse_named_ports(value: Any) -> Any:
+    if not isinstance(value, dict):
+        return value
+    if not value.keys() <= {"sql", "http", "rpc"}:
+        raise invalid_value("has an unknown port name", "sql, rpc and http, like {sql: 26257, rpc: 26258, http: 8080}")
+    sql, http = value.get("sql", DatabasePlan().sql_port), value.get("http", DatabasePlan().console_port)
+    return (sql, http) if value.get("rpc", sql) == sql else (sql, http, value["rpc"])
+
+
+DatabasePorts = Annotated[
+    Ports, BeforeValidator(_parse_named_ports, json_schema_input_type=Ports | dict[Literal["sql", "rpc", "http"], Port])
+]
 
 
 class AccessSettings(Section):
@@ -57,15 +74,26 @@ class Database(Section):
         description="the database's namespace in each region; by default the region's name",
         examples=[{"us-east-1": "us-east-1"}],
     )
-    ports: Ports = Field(default=(26257, 8080), description="the TCP ports of the database: SQL and RPC, then HTTP")
+    ports: DatabasePorts = Field(
+        default=(26257, 8080),
+        description="the TCP ports by name (sql, http, rpc) or in that order; rpc defaults to sql",
+    )
     service: DnsLabel = Field(
-        default=DatabasePlan().service, description="the name of its headless Service, and of its StatefulSet"
+        default=DatabasePlan().service, description="the name of the headless Service that selects its pods"
     )
     public_service: DnsLabel = Field(
         default=DatabasePlan().public_service, description="the name of the Service that clients use"
     )
     replicas: Annotated[int, IntRange(1, 1000)] = Field(
         default=DatabasePlan().replicas, description="database pods per region"
+    )
+    replicas_by_region: dict[str, Annotated[int, IntRange(1, 1000)]] = Field(
+        default_factory=dict, description="overrides replicas in these regions", examples=[{"us-east-1": 5}]
+    )
+    operator: ObjectName | None = Field(
+        default=None,
+        description="[NAMESPACE/]NAME of the operator's Deployment, which is scaled to zero during a region's outage",
+        examples=["operators/cockroach-operator"],
     )
     cpu: Cpu | None = Field(default=None, description="CPU request per pod", examples=[4])
     memory: Memory | None = Field(default=None, description="memory request per pod", examples=["8Gi"])
@@ -99,6 +127,8 @@ class Database(Section):
             service=self.service,
             public_service=self.public_service,
             replicas=self.replicas,
+            replicas_by_region=tuple(self.replicas_by_region.items()),
+            operator=self.operator,
             cpu=self.cpu,
             memory=self.memory,
             storage=self.storage,
@@ -120,6 +150,8 @@ class Database(Section):
                 "service": plan.service,
                 "public_service": plan.public_service,
                 "replicas": plan.replicas,
+                "replicas_by_region": dict(plan.replicas_by_region),
+                "operator": plan.operator,
                 # A bare number is cores in the file and millicores in the plan.
                 "cpu": None if plan.cpu is None else f"{plan.cpu}m",
                 "memory": plan.memory,

@@ -303,7 +303,8 @@ ERROR_CASES = [
     # Shapes
     ErrorCase("region is a word", "  - name: us-east-2", "  - us-west-1" + HERE + "\n  - name: us-east-2", "regions[1]", "us-west-1", "a mapping, like"),
     ErrorCase("list for a mapping", "egress:\n  address: 198.51.100.10\n  port: 80", "egress: [198.51.100.10, 80]" + HERE, "egress", "['198.51.100.10', 80]", "a mapping, like"),
-    ErrorCase("mapping for a list", "ports: [26257, 8080]", "ports: {sql: 26257}" + HERE, "database.ports", "{'sql': 26257}", "a list"),
+    ErrorCase("mapping for a list", "ports: [26257]}", "ports: {sql: 26257}}" + HERE, "policy.allow[0].ports", "{'sql': 26257}", "a list"),
+    ErrorCase("unknown port name", "ports: [26257, 8080]", "ports: {grpc: 26258}" + HERE, "database.ports", "{'grpc': 26258}", "sql, rpc and http"),
     ErrorCase("nothing after a key", "name: prod", "name:" + HERE, "name", "(empty)", "lowercase letters"),
     ErrorCase("database as a list", "  namespaces:\n    us-east-1: crdb", "  namespaces: [crdb]" + HERE, "database.namespaces", "['crdb']", "key: value"),
     # Secrets
