@@ -114,7 +114,9 @@ class DnsOutage:
         The address is None if a planned pod is missing, because deleting a second one could cost the quorum.
         """
         pods = self._members(region)
-        return self._last_record(region, pods if len(pods) >= database_of(self._mesh.fleet.plan).replicas else ())
+        return self._last_record(
+            region, pods if len(pods) >= database_of(self._mesh.fleet.plan).replicas_in(region) else ()
+        )
 
     def _last_record(self, region: str, pods: Sequence[KubeObject]) -> tuple[str, IPv4Address | None]:
         from probes.runtime.deploy import ipv4_of
@@ -123,7 +125,7 @@ class DnsOutage:
         return database_of(self._mesh.fleet.plan).pod_fqdn(region, name), address
 
     def _members(self, region: str) -> list[KubeObject]:
-        from probes.observers.formation.members import is_member
+        from kube.database import is_member
 
         database = database_of(self._mesh.fleet.plan)
         pods = self._mesh.cluster(region).items(

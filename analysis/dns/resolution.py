@@ -82,12 +82,12 @@ def judge_service_records(plan: Plan, dns: Dns) -> Verdict:
         if member.address:
             pod_ips[member.region].add(member.address)
             hosts[member.region].add(_local_fqdn(plan, member))
-    replicas = database_of(plan).replicas
     services = {(service.region, service.name): service for service in dns.services}
     deviations: list[Deviation] = []
     examined = 0
     for response in _record_responses(dns, QueryPurpose.DATABASE_MEMBERS):
         examined += 1
+        replicas = database_of(plan).replicas_in(response.region)
         listed = set(response.addresses)
         for other in plan.others(response.region) if plan.uses_clusterset else ():
             listed -= pod_ips[other.name] if headless_name(plan, other.name) == response.name else set()

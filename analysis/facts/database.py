@@ -198,12 +198,18 @@ class HealthResponse:
 
 @dataclass(frozen=True)
 class InitAttempt:
-    """The result of repeating `cockroach init`. `refused` is None if it failed for an unrelated reason."""
+    """The result of repeating `cockroach init`.
+
+    Attributes:
+        refused: None if it failed for an unrelated reason.
+        lacks_client: that reason is that no pod has the root client certificate.
+    """
 
     region: str
     pod: str
     refused: bool | None
     detail: str = ""
+    lacks_client: bool = False
 
 
 @dataclass(frozen=True)
@@ -227,6 +233,7 @@ class Database:
         maximum_offset: `--max-offset` in seconds; None if unknown or unsupported.
         synchronous: whether commits always wait for a standby (PostgreSQL); None if unknown or unsupported.
         accepts_region_goal: whether a temporary database accepted `SURVIVE REGION FAILURE`; None if unknown.
+        pods: (region, name) of the database pods, if they were listed.
         gaps: `Gap.parts` names the incomplete fields.
     """
 
@@ -247,4 +254,5 @@ class Database:
     maximum_offset: float | None = None
     synchronous: bool | None = None
     accepts_region_goal: bool | None = None
+    pods: tuple[tuple[str, str], ...] = ()
     gaps: tuple[Gap, ...] = ()

@@ -38,6 +38,7 @@ class PolicyEndpoint:
     Attributes:
         ports: (name, protocol, number) of each container port.
         template_labels: labels of its StatefulSet's pod template; None if no template was read.
+        database_controller: for a database pod, the kind of its controller.
     """
 
     region: str
@@ -51,6 +52,7 @@ class PolicyEndpoint:
     ports: tuple[tuple[str, str, int], ...] = ()
     template_labels: LabelPairs | None = None
     ipv6_address: IPv6Address | None = None
+    database_controller: str = ""
 
 
 @dataclass(frozen=True)

@@ -53,6 +53,8 @@ class SecretEntry:
         entry: its name, such as "node.crt".
         certificates: in PEM order.
         private_key: the `Certificate.key` that matches the entry's private key; "" if it has none.
+        mounted: a database pod has the Secret as a volume.
+        renewed: cert-manager or the Helm chart's self-signer manages the Secret.
     """
 
     region: str
@@ -61,6 +63,8 @@ class SecretEntry:
     entry: str
     certificates: tuple[Certificate, ...] = ()
     private_key: str = ""
+    mounted: bool = False
+    renewed: bool = False
 
 
 @dataclass(frozen=True)
@@ -73,6 +77,7 @@ class MountedFile:
         private_key: whether the file contains a private key.
         is_ca_key: whether that key belongs to a CA certificate.
         key: the `Certificate.key` that matches the private key, or "".
+        ca_bundle: the certificates, if this is `ca.crt` in the certificate directory.
     """
 
     region: str
@@ -83,12 +88,14 @@ class MountedFile:
     private_key: bool
     is_ca_key: bool = False
     key: str = ""
+    ca_bundle: tuple[Certificate, ...] = ()
 
 
 class DatabasePort(str, Enum):
     """A listening port of the database."""
 
     SQL = "sql"
+    RPC = "rpc"
     CONSOLE = "console"
 
 

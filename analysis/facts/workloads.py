@@ -20,7 +20,8 @@ class StatefulSet:
         grace: `terminationGracePeriodSeconds`.
         storage: (name, requested bytes) of each volume claim template.
         mounts: (volume name, mount path) in the database container.
-        variables: literal environment variables that the join list refers to. Others are omitted: they may be secret.
+        variables: literal environment variables in the join list and cluster name. Others may be secret.
+        explicit_class: every volume claim template sets `storageClassName`.
     """
 
     region: str
@@ -35,6 +36,7 @@ class StatefulSet:
     storage: tuple[tuple[str, int], ...] = ()
     mounts: tuple[tuple[str, str], ...] = ()
     variables: tuple[tuple[str, str], ...] = ()
+    explicit_class: bool = False
 
 
 @dataclass(frozen=True)
@@ -47,6 +49,8 @@ class DatabasePod:
         started: that container's start time (RFC 3339); "" if it is not running.
         cpu: the pod's request in millicores, if any.
         memory: the pod's request in bytes, if any.
+        command: as in `StatefulSet`, and so are `mounts` and `variables`.
+        claims: (volume name, PersistentVolumeClaim name).
     """
 
     region: str
@@ -61,6 +65,10 @@ class DatabasePod:
     started: str = ""
     cpu: int | None = None
     memory: int | None = None
+    command: tuple[str, ...] = ()
+    mounts: tuple[tuple[str, str], ...] = ()
+    variables: tuple[tuple[str, str], ...] = ()
+    claims: tuple[tuple[str, str], ...] = ()
 
 
 @dataclass(frozen=True)
@@ -142,6 +150,7 @@ class Workloads:
     Attributes:
         namespaces: (region, name) of every existing namespace that is named like any region's database namespace.
         service_accounts: (region, name) of the ServiceAccount of the database pods.
+        services: (region, name) of every Service that selects a database pod.
     """
 
     stateful_sets: tuple[StatefulSet, ...] = ()
@@ -153,4 +162,5 @@ class Workloads:
     capacities: tuple[NodeCapacity, ...] = ()
     namespaces: tuple[tuple[str, str], ...] = ()
     service_accounts: tuple[tuple[str, str], ...] = ()
+    services: tuple[tuple[str, str], ...] = ()
     gaps: tuple[Gap, ...] = ()

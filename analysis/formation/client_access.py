@@ -139,7 +139,7 @@ def judge_health(plan: Plan, database: Database) -> Verdict:
     if not gaps:
         gaps = [
             Finding(str(member), "a health check result", "not probed")
-            for member in planned_members(plan)
+            for member in planned_members(plan, database.pods)
             if (member.region, member.pod) not in probed
         ]
     return conclude(

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
+from analysis.core.formatting import format_list
 from analysis.core.plan import DatabasePlan, Plan
 from analysis.core.verdict import Finding
-from analysis.facts import POSTGRESQL, Database, DatabaseNode
+from analysis.facts import POSTGRESQL, Database, DatabaseNode, Workloads
 
 WORKLOADS_DATABASE = "meshproof"
 """Stands for the temporary database of the outage checks in `database.must_survive`."""
@@ -34,19 +35,50 @@ def database_of(plan: Plan) -> DatabasePlan:
     return plan.database or DatabasePlan().in_regions(plan.regions)
 
 
-def planned_members(plan: Plan) -> tuple[PlannedMember, ...]:
-    """Return all planned pods, ordered by region and ordinal."""
-    database = database_of(plan)
-    pods = [f"{database.service}-{ordinal}" for ordinal in range(database.replicas)]
+def has_ordinal(database: DatabasePlan, pod: str) -> bool:
+    """Return whether a pod is named SERVICE-ORDINAL."""
+    stem, _, ordinal = pod.rpartition("-")
+    return stem == database.service and ordinal.isdigit()
+
+
+def region_members(database: DatabasePlan, region: str, listed: Collection[str] = ()) -> tuple[PlannedMember, ...]:
+    """Return the pods to expect in a region: SERVICE-0 and so on, unless the `listed` pods are named otherwise."""
+    pods = [f"{database.service}-{ordinal}" for ordinal in range(database.replicas_in(region))]
+    if not (set(listed) <= set(pods) or set(pods) <= set(listed)):
+        pods = list(listed)
+    return tuple(PlannedMember(region, pod, database.pod_fqdn(region, pod)) for pod in pods)
+
+
+def planned_members(plan: Plan, listed: Collection[tuple[str, str]] = ()) -> tuple[PlannedMember, ...]:
+    """Return the `region_members` of all regions, given (region, name) of the existing pods."""
     return tuple(
-        PlannedMember(region.name, pod, database.pod_fqdn(region.name, pod)) for region in plan.regions for pod in pods
+        member
+        for region in plan.regions
+        for member in region_members(database_of(plan), region.name, [pod for at, pod in listed if at == region.name])
     )
 
 
+def expected_members(plan: Plan, workloads: Workloads) -> tuple[PlannedMember, ...]:
+    """Return the `planned_members` for the pods in the facts."""
+    return planned_members(plan, [(pod.region, pod.name) for pod in workloads.pods])
+
+
+def describe_replicas(plan: Plan) -> str:
+    """Return "3 per region", or each region's number if they differ."""
+    counts = {region.name: database_of(plan).replicas_in(region.name) for region in plan.regions}
+    if len(set(counts.values())) == 1:
+        return f"{max(counts.values())} per region"
+    return format_list(f"{count} in {region}" for region, count in counts.items())
+
+
 def member_of(plan: Plan, node: DatabaseNode) -> PlannedMember | None:
-    """Return the planned pod whose FQDN the node advertises, if any."""
-    host = host_of(node.advertised)
-    return next((member for member in planned_members(plan) if member.name == host), None)
+    """Return the pod whose name the node advertises, if that name is valid in all regions. The pod may not exist."""
+    database, host = database_of(plan), host_of(node.advertised).removesuffix(".")
+    pod = host.partition(".")[0]
+    for region in sorted(plan.regions, key=lambda region: region.name != node.region):
+        if all(host in database.pod_aliases(region.name, pod, client.name) for client in plan.regions):
+            return PlannedMember(region.name, pod, database.pod_fqdn(region.name, pod))
+    return None
 
 
 def region_of_node(plan: Plan, node: DatabaseNode) -> str:
@@ -67,7 +99,7 @@ def current_nodes(plan: Plan, database: Database) -> tuple[DatabaseNode, ...]:
     A dead node counts as replaced if its region (every region, if unknown) has the planned number of live nodes.
     """
     live = Counter(region_of_node(plan, node) for node in database.nodes if node.live)
-    complete = {region.name: live[region.name] >= database_of(plan).replicas for region in plan.regions}
+    complete = {region.name: live[region.name] >= database_of(plan).replicas_in(region.name) for region in plan.regions}
     return tuple(
         node
         for node in database.nodes

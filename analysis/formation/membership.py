@@ -17,6 +17,7 @@ from analysis.formation.members import (
     database_of,
     database_region_gaps,
     describe_database_node,
+    describe_replicas,
     has_primary,
     host_of,
     is_stand_in,
@@ -37,8 +38,7 @@ SHUTDOWN_OFFSET_FRACTION = 0.8
 
 def judge_live_nodes(plan: Plan, database: Database) -> Verdict:
     """DB-FORM-001: verify that every region has the planned number of live nodes."""
-    replicas = database_of(plan).replicas
-    expected = f"{pluralize(replicas, 'live node')} in each of {len(plan.regions)} regions"
+    expected = f"live nodes in {len(plan.regions)} regions, {describe_replicas(plan)}"
     current = current_nodes(plan, database)
     node_regions = {node.name: region_of_node(plan, node) for node in database.nodes}
     live = Counter(node_regions[node.name] for node in database.nodes if node.live)
@@ -51,6 +51,7 @@ def judge_live_nodes(plan: Plan, database: Database) -> Verdict:
     gaps += _gossip_gaps(plan, database)
     violations = []
     for region in plan.regions if database.nodes else ():
+        replicas = database_of(plan).replicas_in(region.name)
         dead = [node for node in database.nodes if node.live is False and node_regions[node.name] == region.name]
         too_few = live[region.name] + unlocated < replicas and region.name not in {
             node_regions[node.name] for node in unknown
@@ -76,7 +77,7 @@ def judge_live_nodes(plan: Plan, database: Database) -> Verdict:
         expected=expected,
         examined=len(current),
         what="database nodes",
-        measured=f"{live.total()} live, {replicas} per region",
+        measured=f"{live.total()} live, {describe_replicas(plan)}",
         violations=violations,
         gaps=gaps,
         warnings=[
@@ -127,7 +128,7 @@ def judge_localities(plan: Plan, database: Database) -> Verdict:
                     describe_database_node(plan, node),
                     f"region {member.region}" if member else f"one of {format_list(names)}",
                     f"{observed} (locality {node.locality!r})",
-                    "the StatefulSet has a wrong --locality" if node.region else "the region tier is missing",
+                    "the pod has a wrong --locality" if node.region else "the region tier is missing",
                 )
             )
     known = set(database.regions)
@@ -157,6 +158,8 @@ def judge_initialised_once(database: Database) -> Verdict:
         return not_applicable(
             expected, stand_in_lacks("init command: the first member bootstraps under a lock in etcd")
         )
+    if reason := next((attempt.detail for attempt in database.init if attempt.lacks_client), ""):
+        return not_tested(expected, reason, opt_in=True)
     return conclude(
         expected=expected,
         examined=sum(attempt.refused is not None for attempt in database.init),
@@ -214,16 +217,17 @@ def judge_before_init(database: Database, workloads: Workloads) -> Verdict:
 
 def judge_advertised_names(plan: Plan, database: Database) -> Verdict:
     """DB-FORM-008: verify that every node advertises its pod's FQDN."""
-    names = [member.name for member in planned_members(plan)]
-    port = database_of(plan).sql_port
+    names = [member.name for member in planned_members(plan, database.pods)]
+    port = database_of(plan).rpc_port
     violations = []
     advertised: defaultdict[str, list[DatabaseNode]] = defaultdict(list)
     nodes = [node for node in current_nodes(plan, database) if node.has_descriptor]
     for node in nodes:
         host, advertised_port = host_of(node.advertised), node.advertised.rpartition(":")[2]
-        if node.live is not False:
+        if node.live:
             advertised[node.advertised].append(node)
-        if host not in names:
+        member = member_of(plan, node)
+        if member is None or (node.live and database.pods and (member.region, member.pod) not in database.pods):
             subject = f"{node.region}: node {node.name}" if node.region else f"node {node.name}"
             observed = f"advertises {node.advertised or 'nothing'}{did_you_mean(host, names)}"
             cause = "--advertise-host is not $(hostname -f), or the pod has no FQDN"
@@ -238,7 +242,7 @@ def judge_advertised_names(plan: Plan, database: Database) -> Verdict:
         if name and len(nodes) > 1
     ]
     return conclude(
-        expected="every node advertises its pod's FQDN and the SQL port",
+        expected="every node advertises a name of its pod that is valid in all regions, and the RPC port",
         examined=len(nodes),
         what="advertised addresses",
         violations=violations,
@@ -327,7 +331,7 @@ def judge_clock_offsets(plan: Plan, database: Database) -> Verdict:
                 "its host's clock is not synchronised",
             )
             for node, offset in measured
-            if offset >= limit
+            if offset >= limit and (database.maximum_offset is not None or is_stand_in(database))
         ],
         gaps=gaps,
     )

@@ -57,7 +57,7 @@ def judge_bindings(plan: Plan, workloads: Workloads) -> Verdict:
             if subject.kind != SERVICE_ACCOUNT or subject.name not in names:
                 continue
             examined += 1
-            if subject.namespace != namespace:
+            if (subject.namespace or binding.namespace) != namespace:
                 observed = f"{subject.namespace or 'no namespace'}{did_you_mean(subject.namespace, [namespace])}"
                 cause = "the manifest was written for another namespace and grants the database pods nothing"
                 location = (

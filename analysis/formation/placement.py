@@ -113,7 +113,7 @@ def judge_replica_placement(plan: Plan, database: Database) -> Verdict:
     zonal = {goal.database for goal in database.goals if goal.goal == ZONE}
     stable = [placement for placement in database.placement if not placement.moving]
     violations: list[Finding] = []
-    gaps = [*gap_findings(database.gaps, "placement"), *_rebalancing_gaps(database.placement)]
+    gaps = [*gap_findings(database.gaps, "placement", "synchronous"), *_rebalancing_gaps(database.placement)]
     goals_unknown = gap_findings(database.gaps, "goals")
     for layout, units in _group_by_layout(stable):
         must_survive = [unit for unit in units if unit.system or not (goals_unknown or unit.databases <= zonal)]

@@ -6,53 +6,57 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import replace
 from math import ceil
+from pathlib import PurePosixPath
 from typing import Protocol, TypeVar
 
 from analysis.core.formatting import format_list, pluralize
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.facts import DisruptionBudget, NodeCapacity, VolumeClaim, Workloads
+from analysis.facts import DatabasePod, DisruptionBudget, NodeCapacity, StatefulSet, VolumeClaim, Workloads
 from analysis.facts.findings import gap_findings
-from analysis.formation.join_list import store_volumes
-from analysis.formation.members import database_of, database_region_gaps, planned_members
+from analysis.formation.members import (
+    PlannedMember,
+    database_of,
+    database_region_gaps,
+    describe_replicas,
+    expected_members,
+)
+from analysis.parsers.cockroach import STORE, try_parse_start
 
 BOUND = "Bound"
 GIB = 1 << 30
+WORKING_DIRECTORY, DEFAULT_STORE = PurePosixPath("/cockroach"), "cockroach-data"
 
 
 def judge_pods_ready(plan: Plan, workloads: Workloads) -> Verdict:
-    """DB-FORM-004: verify that every StatefulSet has the planned number of Ready pods."""
-    replicas = database_of(plan).replicas
-    stateful_sets = {stateful_set.region: stateful_set for stateful_set in workloads.stateful_sets}
-    gaps = gap_findings(workloads.gaps, "stateful_sets")
-    unobserved = {gap.region for gap in workloads.gaps if gap.concerns("stateful_sets")}
-    pods = _by_region(workloads.pods)
-    violations = []
-    for region in plan.regions:
-        stateful_set = stateful_sets.get(region.name)
-        if stateful_set is None:
-            if region.name not in unobserved:
-                name = f"{database_of(plan).namespace(region.name)}/{database_of(plan).service}"
-                violations.append(Finding(f"{region.name}: StatefulSet {name}", f"{replicas} pods", "not found"))
-        elif (stateful_set.ready, stateful_set.replicas) != (replicas, replicas):
-            waiting = [f"{pod.name} is {pod.phase}" for pod in pods[region.name] if not pod.ready]
-            observed = f"{stateful_set.ready} of {stateful_set.replicas} Ready"
-            violations.append(
-                Finding(
-                    f"{region.name}: StatefulSet {stateful_set.name}",
-                    f"{replicas} of {replicas} pods Ready",
-                    f"{observed}; {format_list(waiting)}" if waiting else observed,
-                    "the StatefulSet was scaled" if stateful_set.replicas != replicas else None,
-                )
-            )
+    """DB-FORM-004: verify that every region has the planned number of Ready pods."""
+    unobserved = {gap.region for gap in workloads.gaps if gap.concerns("stateful_sets", "pods")}
+    regions = [region.name for region in plan.regions if region.name not in unobserved]
     return conclude(
-        expected=f"every region's StatefulSet has {replicas} of {replicas} pods Ready",
-        examined=len(stateful_sets),
-        what="StatefulSets",
-        measured=f"{replicas}/{replicas} pods Ready per region",
-        violations=violations,
-        gaps=gaps,
+        expected=f"all database pods are Ready, {describe_replicas(plan)}",
+        examined=len(regions),
+        what="regions",
+        measured=f"Ready pods: {describe_replicas(plan)}",
+        violations=filter(None, (_readiness_finding(plan, workloads, region) for region in regions)),
+        gaps=gap_findings(workloads.gaps, "stateful_sets", "pods"),
     )
+
+
+def _readiness_finding(plan: Plan, workloads: Workloads, region: str) -> Finding | None:
+    database, planned = database_of(plan), database_of(plan).replicas_in(region)
+    pods, stateful_sets = _by_region(workloads.pods)[region], _by_region(workloads.stateful_sets)[region]
+    if stateful_sets:
+        subject = f"{region}: StatefulSet {format_list(each.name for each in stateful_sets)}"
+        ready, total = sum(each.ready for each in stateful_sets), sum(each.replicas for each in stateful_sets)
+    else:
+        subject = f"{region}: pods of Service {database.namespace(region)}/{database.service}"
+        ready, total = sum(pod.ready for pod in pods), len(pods)
+    if ready == total == planned:
+        return None
+    waiting = format_list(f"{pod.name} is {pod.phase}" for pod in pods if not pod.ready)
+    observed = f"{ready} of {total} Ready" if pods or stateful_sets else "not found"
+    cause = "the StatefulSet was scaled" if stateful_sets and total != planned else None
+    return Finding(subject, f"{planned} of {planned} pods Ready", "; ".join(filter(None, (observed, waiting))), cause)
 
 
 def judge_anti_affinity(plan: Plan, workloads: Workloads) -> Verdict:
@@ -71,7 +75,9 @@ def judge_anti_affinity(plan: Plan, workloads: Workloads) -> Verdict:
                 f"{region}: node {node}",
                 "one database pod at most",
                 format_list(names),
-                "there are fewer nodes than pods" if 0 < nodes[region] < database_of(plan).replicas else None,
+                "there are fewer nodes than pods"
+                if 0 < nodes[region] < database_of(plan).replicas_in(region)
+                else None,
             )
             for (region, node), names in pods_by_node.items()
             if len(names) > 1
@@ -84,13 +90,17 @@ def judge_anti_affinity(plan: Plan, workloads: Workloads) -> Verdict:
 def judge_volumes(plan: Plan, workloads: Workloads) -> Verdict:
     """DB-FORM-016: verify the default StorageClass and every database pod's volume claims."""
     planned = database_of(plan).storage
-    gaps = gap_findings(workloads.gaps, "claims", "storage_classes")
+    gaps = gap_findings(workloads.gaps, "claims", "storage_classes", "stateful_sets")
     unobserved = {(gap.region, part) for gap in workloads.gaps for part in gap.parts or ("claims", "storage_classes")}
     violations: list[Finding] = []
     warnings: list[str] = []
     for region in plan.regions:
         defaults = [sc.name for sc in workloads.storage_classes if sc.region == region.name and sc.default]
-        if not defaults and (region.name, "storage_classes") not in unobserved:
+        if (
+            not defaults
+            and (region.name, "storage_classes") not in unobserved
+            and _needs_default_class(region.name, workloads)
+        ):
             names = [sc.name for sc in workloads.storage_classes if sc.region == region.name]
             observed = f"no default among StorageClasses {format_list(names)}" if names else "there is no StorageClass"
             violations.append(Finding(f"cluster {region.name}", "a default StorageClass", observed))
@@ -98,17 +108,8 @@ def judge_volumes(plan: Plan, workloads: Workloads) -> Verdict:
             warnings.append(
                 f"cluster {region.name} has {len(defaults)} default StorageClasses: {format_list(defaults)}"
             )
-    claims: defaultdict[tuple[str, str], list[VolumeClaim]] = defaultdict(list)
-    for claim in workloads.claims:
-        for member in planned_members(plan):
-            if claim.region == member.region and claim.name.endswith(f"-{member.pod}"):
-                claims[member.region, member.pod].append(claim)
-    volumes = {stateful_set.region: store_volumes(stateful_set) for stateful_set in workloads.stateful_sets}
-    for member in planned_members(plan):
-        pod_claims, store_names = claims[member.region, member.pod], volumes.get(member.region)
-        stores = [
-            claim for claim in pod_claims if not store_names or claim.name.removesuffix(f"-{member.pod}") in store_names
-        ]
+    for member in expected_members(plan, workloads):
+        pod_claims, stores = _claims_of(member, workloads)
         if not stores and (member.region, "claims") not in unobserved:
             violations.append(
                 Finding(str(member), "a volume for its store", "no PersistentVolumeClaim", "the store is ephemeral")
@@ -116,15 +117,49 @@ def judge_volumes(plan: Plan, workloads: Workloads) -> Verdict:
         violations += _claim_findings(stores, planned)
         violations += _claim_findings((claim for claim in pod_claims if claim not in stores), None)
     return conclude(
-        expected="a default StorageClass, and a bound volume"
-        + (f" of {_gib(planned)}" if planned else "")
-        + " for every database pod",
-        examined=len(workloads.storage_classes) and len(workloads.claims),
+        expected="a bound volume" + (f" of {_gib(planned)}" if planned else "") + " for every database pod",
+        examined=len(workloads.claims),
+        reference_gaps=gap_findings(workloads.gaps, "pods"),
         what="PersistentVolumeClaims",
         violations=violations,
         gaps=gaps,
         warnings=warnings,
     )
+
+
+def _needs_default_class(region: str, workloads: Workloads) -> bool:
+    stateful_sets, claims = _by_region(workloads.stateful_sets)[region], _by_region(workloads.claims)[region]
+    return any(each.storage and not each.explicit_class for each in stateful_sets) or any(
+        claim.phase != BOUND and not claim.storage_class for claim in claims
+    )
+
+
+def _claims_of(member: PlannedMember, workloads: Workloads) -> tuple[list[VolumeClaim], list[VolumeClaim]]:
+    """Return a pod's claims, and those that hold a store. A StatefulSet's claims, VOLUME-POD, outlive their pod."""
+    claims, suffix = _by_region(workloads.claims)[member.region], f"-{member.pod}"
+    pod = next((pod for pod in workloads.pods if (pod.region, pod.name) == (member.region, member.pod)), None)
+    stateful_sets = _by_region(workloads.stateful_sets)[member.region]
+    if pod and (pod.claims or not stateful_sets):
+        volumes, stores = {claim: volume for volume, claim in pod.claims}, store_volumes(pod)
+    else:
+        volumes = {claim.name: claim.name.removesuffix(suffix) for claim in claims if claim.name.endswith(suffix)}
+        stores = {volume for each in stateful_sets for volume in store_volumes(each)}
+    own = [claim for claim in claims if claim.name in volumes]
+    return own, [claim for claim in own if not stores or volumes[claim.name] in stores]
+
+
+def store_volumes(source: StatefulSet | DatabasePod) -> set[str]:
+    """Return the names of the volumes that hold the node's stores (--store); empty unless all are known."""
+    start = try_parse_start(source.command)
+    volumes = set()
+    for store in start.values(STORE) or [DEFAULT_STORE] if start else ():
+        fields = (field.removeprefix("path=") for field in store.split(","))
+        path = WORKING_DIRECTORY / next((field for field in fields if "=" not in field), "/")
+        mounts = [(len(mount), name) for name, mount in source.mounts if path.is_relative_to(mount)]
+        if not mounts:
+            return set()
+        volumes.add(max(mounts)[1])
+    return volumes
 
 
 def _claim_findings(claims: Iterable[VolumeClaim], planned: int | None) -> list[Finding]:
@@ -142,12 +177,12 @@ def _claim_findings(claims: Iterable[VolumeClaim], planned: int | None) -> list[
 
 def judge_node_capacity(plan: Plan, workloads: Workloads) -> Verdict:
     """DB-FORM-017: verify that every region has allocatable capacity for its database pods."""
-    database, replicas = database_of(plan), database_of(plan).replicas
+    database = database_of(plan)
     pods, capacities = _by_region(workloads.pods), _by_region(workloads.capacities)
     violations: list[Finding] = []
     warnings: list[str] = []
     for region in plan.regions:
-        region_pods = pods[region.name]
+        region_pods, replicas = pods[region.name], database.replicas_in(region.name)
         cpu = max((pod.cpu for pod in region_pods if pod.cpu is not None), default=database.cpu)
         memory = max((pod.memory for pod in region_pods if pod.memory is not None), default=database.memory)
         if region_pods and not cpu and not memory:

@@ -10,6 +10,7 @@ from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Database, DatabaseNode, Workloads
 from analysis.facts.findings import gap_findings
+from analysis.formation.join_list import pod_templates
 from analysis.formation.members import current_nodes, describe_database_node
 from analysis.parsers.images import image_digest, image_tag
 
@@ -39,8 +40,8 @@ def judge_versions(plan: Plan, database: Database, workloads: Workloads) -> Verd
     gaps += [Finding(describe_database_node(plan, node), "a version", "version not reported") for node in unreported]
     return conclude(
         expected="all nodes run the same version, from the same pinned image",
-        examined=sum(map(len, versions.values())) and len(workloads.stateful_sets),
-        what="StatefulSets",
+        examined=sum(map(len, versions.values())) and len(pod_templates(workloads)),
+        what="StatefulSets" if workloads.stateful_sets else "database pods",
         measured=f"version {majority}",
         violations=violations,
         gaps=gaps,

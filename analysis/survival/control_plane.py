@@ -163,7 +163,7 @@ def _check_paths(outage: Outage, limit: float) -> list[Finding]:
     for (source, target), failures in missed.items():
         times = [at for at in successes[source, target] if at < healing]
         if any(at < injected for at in times):
-            gap = max(later - earlier for earlier, later in pairwise([*times, healing]))
+            gap = max(later - earlier for earlier, later in pairwise([*times, healing]) if later >= injected)
             if gap > limit:
                 interruptions.append((f"{source} -> {target}", gap, failures))
     return [

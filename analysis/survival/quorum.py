@@ -213,6 +213,8 @@ def _check_readiness(outage: Outage, region: str) -> tuple[list[Finding], list[F
             gaps.append(Finding(subject, "ready before the fault (control)", "not observed ready before the fault"))
         elif pod not in last:
             gaps.append(Finding(subject, "a readiness response", "no readiness response while isolated"))
+        elif last[pod].ready and sum(each.pod == pod and last[pod].at < each.at < healing for each in samples) > 1:
+            gaps.append(Finding(subject, "a readiness response", "ready at first, then no response while isolated"))
         elif last[pod].ready:
             observed = f"still ready {last[pod].at - effective:.1f} s after the fault took effect"
             cause = "the readiness endpoint checks only the process, not its quorum"
@@ -253,9 +255,9 @@ def _check_writes_resume(outage: Outage, region: str, limit: float) -> tuple[lis
 
 def _without_quorum(outage: Outage, database: Database) -> list[str]:
     """Return the replication groups that lost their quorum with the killed pods."""
-    uids = {(pod.region, pod.name): pod.uid for pod in outage.before}
+    remaining = {(pod.region, pod.name, pod.uid) for pod in outage.after}
     killed = {(end.region, end.pod) for end in outage.ends}
-    killed |= {(pod.region, pod.name) for pod in outage.after if uids.get((pod.region, pod.name), pod.uid) != pod.uid}
+    killed |= {(pod.region, pod.name) for pod in outage.before if (pod.region, pod.name, pod.uid) not in remaining}
     nodes = {
         node.name for node in database.nodes if (node.region, node.advertised.partition(":")[0].split(".")[0]) in killed
     }

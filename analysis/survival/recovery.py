@@ -111,7 +111,7 @@ def judge_shutdown(plan: Plan, outages: Sequence[Outage]) -> Verdict:
         subject = f"{outage.name}: pod {qualify_name((end.region, end.pod))}"
         expected = f"exit code 0 within its grace period of {end.grace:g} s"
         if not end.grace:
-            reason = "the StatefulSet's terminationGracePeriodSeconds is 0"
+            reason = "the pod's terminationGracePeriodSeconds is 0"
             violations.append(Finding(subject, "a grace period", "killed without a grace period", reason))
         elif end.exit_code is None or end.seconds is None:
             observed = "termination not observed" if end.seconds is None else "exit code not observed"

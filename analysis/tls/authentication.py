@@ -6,7 +6,7 @@ same region.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 from analysis.core.formatting import format_list
 from analysis.core.plan import Plan
@@ -155,7 +155,7 @@ def matches_hostname(certificate: Certificate, name: str) -> bool:
 
 
 def _judge_rejections(plan: Plan, tls: Tls, attempts: tuple[LoginKind, ...], *, expected: str, cause: str) -> Verdict:
-    logins = [login for login in tls.logins if login.attempt in attempts and login.port is DatabasePort.SQL]
+    logins = [login for login in tls.logins if login.attempt in attempts and login.port is not DatabasePort.CONSOLE]
     violations: dict[tuple[str, str, LoginKind, str], Finding] = {}
     gaps: list[Finding] = []
     for login in logins:
@@ -175,10 +175,11 @@ def _judge_rejections(plan: Plan, tls: Tls, attempts: tuple[LoginKind, ...], *, 
     )
 
 
-def _control_gaps(tls: Tls, logins: Iterable[Login]) -> Iterator[Finding]:
+def _control_gaps(tls: Tls, logins: list[Login]) -> Iterator[Finding]:
+    ports = {DatabasePort.SQL, *(login.port for login in logins)}
     authorized: dict[tuple[str, str, str], list[Login]] = {}
     for login in tls.logins:
-        if login.attempt is LoginKind.AUTHORIZED:
+        if login.attempt is LoginKind.AUTHORIZED and login.port in ports:
             authorized.setdefault((login.source, login.region, login.pod), []).append(login)
     for key in dict.fromkeys((login.source, login.region, login.pod) for login in logins):
         source, region, pod = key

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from datetime import timedelta
 
 from analysis.core.formatting import format_list, missing_region_gaps
 from analysis.core.plan import DatabasePlan, Plan
@@ -12,40 +13,56 @@ from analysis.facts import Certificate, DatabasePort, SecretEntry, Tls
 from analysis.facts.findings import gap_findings
 from analysis.formation.members import database_of, planned_members
 from analysis.tls.authentication import matches_hostname
+from analysis.tls.secrets import NODE, ROOT, secret_names
 
 CA_ENTRY = "ca.crt"
 CONSOLE_ENTRY = "ui.crt"
 """CockroachDB's optional DB Console certificate, which may have any subject."""
-NODE, ROOT = "node", "root"
-"""The common names that CockroachDB requires."""
 
 TLS_PAIR = ("tls.crt", "tls.key")
 """Entries of a Secret of type kubernetes.io/tls, as the Helm chart, the operators and cert-manager write it."""
 
 GROUP_AND_OTHERS = 0o077
-FS_GROUP_MODE = 0o440
-"""The kubelet changes mode 0400 to this if the pod has an fsGroup."""
+GROUP_READ = 0o040
+"""An fsGroup adds this to a Secret's files, which belong to root. CockroachDB accepts such keys."""
+
+RENEWED_MARGIN, SHORT_LIVED_MARGIN = 0.01, 0.05
+"""Fractions of a lifetime. The Helm chart renews 365-day certificates with 2 % left, and 28-day ones with 7 %."""
 
 
 def judge_ca_bundles(plan: Plan, tls: Tls) -> Verdict:
     """SEC-TLS-003: verify that the Secrets of all regions hold exactly the planned CA certificates."""
-    planned = {ca.fingerprint for ca in tls.trusted_cas}
-    violations = []
-    entries = [entry for entry in _planned_entries(plan, tls) if entry.entry == CA_ENTRY]
-    for entry in entries:
-        fingerprints = {certificate.fingerprint for certificate in entry.certificates}
-        if fingerprints != planned:
-            observed = [f"{c.subject} ({c.fingerprint[:16]})" for c in entry.certificates]
-            expected = [f"{c.subject} ({c.fingerprint[:16]})" for c in tls.trusted_cas]
-            finding = Finding(_describe_entry(entry), format_list(expected), format_list(observed) or "no certificate")
-            violations.append(finding)
+    entries = (entry for entry in _planned_entries(plan, tls) if entry.entry == CA_ENTRY)
+    bundles = [(entry.region, _describe_entry(entry), entry.certificates) for entry in entries]
+    bundles += [
+        (file.region, f"{file.region}/{file.pod}: {file.path}", file.ca_bundle) for file in tls.files if file.ca_bundle
+    ]
+    violations = [
+        Finding(location, _describe_bundle(tls.trusted_cas), _describe_bundle(bundle))
+        for _, location, bundle in bundles
+        if _trust_anchors(bundle) != _trust_anchors(tls.trusted_cas)
+    ]
     return conclude(
         expected="all regions trust exactly the planned CA certificates",
-        examined=len(entries),
-        what="CA bundles in Secrets",
+        examined=len(bundles),
+        what="CA bundles in Secrets and pods",
         violations=violations,
-        gaps=[*_secret_gaps(tls), *missing_region_gaps(plan, {entry.region for entry in entries}, CA_ENTRY)],
+        gaps=[
+            *_secret_gaps(tls),
+            *gap_findings(tls.gaps, "files"),
+            *missing_region_gaps(plan, {region for region, *_ in bundles}, CA_ENTRY),
+        ],
     )
+
+
+def _trust_anchors(bundle: Sequence[Certificate]) -> set[str]:
+    """Return the fingerprints, without intermediate CAs that another certificate of the bundle has signed."""
+    keys = {ca.key for ca in bundle}
+    return {ca.fingerprint for ca in bundle if ca.subject == ca.issuer or ca.issuer_key not in keys}
+
+
+def _describe_bundle(bundle: Sequence[Certificate]) -> str:
+    return format_list(f"{ca.subject} ({ca.fingerprint[:16]})" for ca in bundle) or "no certificate"
 
 
 def judge_node_sans(plan: Plan, tls: Tls) -> Verdict:
@@ -54,12 +71,14 @@ def judge_node_sans(plan: Plan, tls: Tls) -> Verdict:
     for location, region, certificate in _node_certificates(plan, tls):
         examined += 1
         missing = [name for name in planned_sans(plan, region) if name not in certificate.names]
-        missing += [] if any(address.is_loopback for address in certificate.addresses) else ["127.0.0.1"]
+        # With cert-manager, the Helm chart requests the address as a DNS name.
+        loopback = "127.0.0.1" in certificate.names or any(address.is_loopback for address in certificate.addresses)
+        missing += [] if loopback else ["127.0.0.1"]
         if missing:
             observed = f"{format_list(missing, limit=8)} missing"
             violations.append(Finding(location, f"all SANs planned for {region}", observed))
     return conclude(
-        expected="every node certificate has the eight SANs planned for its region",
+        expected="every node certificate has the SANs planned for its region",
         examined=examined,
         what="node certificates",
         violations=violations,
@@ -77,7 +96,12 @@ def judge_regional_certificates(plan: Plan, tls: Tls) -> Verdict:
         regions_by_key[certificate.key].add(region)
         for other in plan.others(region):
             if name := next(
-                (host for host in _exclusive_names(plan, other.name) if matches_hostname(certificate, host)), ""
+                (
+                    host
+                    for host in _exclusive_names(plan, tls, other.name, region)
+                    if matches_hostname(certificate, host)
+                ),
+                "",
             ):
                 violations.append(Finding(location, f"SANs of {region} only", f"also valid for {name}"))
     for regions in regions_by_key.values():
@@ -87,7 +111,9 @@ def judge_regional_certificates(plan: Plan, tls: Tls) -> Verdict:
             )
             violations.append(finding)
     impersonations = [
-        handshake for handshake in tls.presented if not handshake.name.endswith(_zone(database, handshake.region))
+        handshake
+        for handshake in tls.presented
+        if not handshake.name.endswith(f".{database.pod_domain(handshake.region)}")
     ]
     for handshake in impersonations:
         if handshake.verified:
@@ -123,12 +149,12 @@ def judge_subjects(plan: Plan, tls: Tls) -> Verdict:
     database = database_of(plan)
     violations, examined = [], 0
     for entry in _planned_entries(plan, tls):
-        if entry.entry in (CA_ENTRY, CONSOLE_ENTRY) or not entry.certificates:
+        if entry.entry in (CA_ENTRY, CONSOLE_ENTRY) or entry.entry.startswith("ca-") or not entry.certificates:
             continue
         examined += 1
-        certificate, is_node = entry.certificates[0], _is_node_certificate(database, entry)
+        certificate, is_node = entry.certificates[0], _is_node_certificate(database, tls, entry)
         expected = NODE if is_node else entry.entry.removeprefix("client.").removesuffix(".crt")
-        if entry.secret == database.client_secret:
+        if entry.secret == secret_names(database, tls.secrets, entry.region)[1]:
             expected = ROOT
         if certificate.subject != expected:
             violations.append(Finding(_describe_entry(entry), f"the common name {expected}", certificate.subject))
@@ -178,8 +204,7 @@ def judge_ca_key(plan: Plan, tls: Tls) -> Verdict:
         what="private keys in Secrets and pods",
         violations=violations,
         gaps=[
-            *_secret_gaps(tls),
-            *gap_findings(tls.gaps, "files"),
+            *gap_findings(tls.gaps, "secrets", "other_secrets", "files"),
             *missing_region_gaps(
                 plan, {entry.region for entry in keys}, "a private key in its Secrets, as the control,"
             ),
@@ -191,20 +216,21 @@ def judge_ca_key(plan: Plan, tls: Tls) -> Verdict:
 def judge_secrets(plan: Plan, tls: Tls) -> Verdict:
     """SEC-TLS-009: verify that every region has complete node and root client Secrets."""
     database = database_of(plan)
-    expected = {
-        database.node_secret: (CA_ENTRY, f"{NODE}.crt", f"{NODE}.key"),
-        database.client_secret: (CA_ENTRY, f"client.{ROOT}.crt", f"client.{ROOT}.key"),
-    }
+    expected = [(CA_ENTRY, f"{stem}.crt", f"{stem}.key") for stem in (NODE, f"client.{ROOT}")]
     unobserved = {gap.region for gap in tls.gaps if gap.concerns("secrets")}
     regions = [region.name for region in plan.regions if region.name not in unobserved]
-    violations = []
+    violations, gaps = [], _secret_gaps(tls)
     for region in regions:
-        for secret, default_names in expected.items():
+        # The operator takes the CA from a ConfigMap.
+        mounts_ca = any(file.ca_bundle for file in tls.files if file.region == region)
+        unread = gap_findings((gap for gap in tls.gaps if gap.region == region), "files")
+        for secret, default_names in zip(secret_names(database, tls.secrets, region), expected, strict=True):
             entries = {e.entry: e for e in tls.secrets if (e.region, e.secret) == (region, secret)}
             location = f"Secret {database.namespace(region)}/{secret} of {region}"
             of_type_tls = default_names[1] not in entries and entries.keys() & TLS_PAIR
             names = (CA_ENTRY, *TLS_PAIR) if of_type_tls else default_names
-            missing = [name for name in names if name not in entries]
+            missing = [name for name in (names[1:] if mounts_ca or unread else names) if name not in entries]
+            gaps += [] if mounts_ca or CA_ENTRY in entries else unread
             if not entries:
                 violations.append(Finding(location, "to exist", "not found"))
             elif missing:
@@ -212,11 +238,11 @@ def judge_secrets(plan: Plan, tls: Tls) -> Verdict:
             elif not _is_key_pair(entries[names[1]], entries[names[2]]):
                 violations.append(Finding(location, "a matching key pair", f"{names[2]} does not match {names[1]}"))
     return conclude(
-        expected=f"each region's namespace has the Secrets {database.node_secret} and {database.client_secret}",
+        expected="each region has a CA certificate, and Secrets with the node's and the root client's key pairs",
         examined=2 * len(regions),
         what="Secrets",
         violations=violations,
-        gaps=_secret_gaps(tls),
+        gaps=gaps,
     )
 
 
@@ -224,7 +250,7 @@ def judge_key_modes(plan: Plan, tls: Tls) -> Verdict:
     """SEC-TLS-010: verify that only their owner can access mounted private keys."""
     keys = [file for file in tls.files if file.private_key]
     return conclude(
-        expected="mounted keys grant no permission to group or others",
+        expected="mounted keys grant no permission to group or others, except group read if root owns them",
         examined=len(keys),
         what="mounted keys",
         violations=[
@@ -232,10 +258,9 @@ def judge_key_modes(plan: Plan, tls: Tls) -> Verdict:
                 f"{file.region}/{file.pod}: {file.path}",
                 "mode 0400 or 0600",
                 f"{file.mode:04o}, owner {file.owner}",
-                "fsGroup adds group read permission regardless of defaultMode" if file.mode == FS_GROUP_MODE else None,
             )
             for file in keys
-            if file.mode & GROUP_AND_OTHERS
+            if file.mode & GROUP_AND_OTHERS & ~(GROUP_READ if file.owner == 0 else 0)
         ],
         gaps=[
             *gap_findings(tls.gaps, "files"),
@@ -281,10 +306,12 @@ def judge_root_key(plan: Plan, tls: Tls) -> Verdict:
 
 def judge_validity(plan: Plan, tls: Tls) -> Verdict:
     """SEC-TLS-012: verify that every certificate is valid and not about to expire."""
-    min_validity = plan.budgets.certificate
+    budget = plan.budgets.certificate
+    renewed = {leaf.fingerprint for entry in tls.secrets if entry.renewed for leaf in entry.certificates[:1]}
     violations: dict[str, Finding] = {}
     certificates = list(_all_certificates(tls))
     for location, certificate in certificates:
+        min_validity = _min_validity(certificate, budget, renewed=certificate.fingerprint in renewed)
         if certificate.not_before > tls.at:
             observed = f"not valid before {certificate.not_before:%Y-%m-%d %H:%M} UTC"
         elif certificate.not_after < tls.at:
@@ -300,31 +327,47 @@ def judge_validity(plan: Plan, tls: Tls) -> Verdict:
     regions = {entry.region for entry in tls.secrets if entry.certificates}
     earliest_expiry = min((certificate.not_after for _, certificate in certificates), default=tls.at)
     return conclude(
-        expected=f"every certificate is valid now and for {min_validity.days} days",
+        expected=f"every certificate is valid now and for {budget.days} days, or is not overdue for renewal",
         examined=len({certificate.fingerprint for _, certificate in certificates}),
         measured=f"earliest expiry {earliest_expiry:%Y-%m-%d}",
         what="certificates",
         violations=violations.values(),
-        gaps=[*gap_findings(tls.gaps, "secrets", "presented"), *missing_region_gaps(plan, regions, "its certificates")],
+        gaps=[
+            *gap_findings(tls.gaps, "secrets", "other_secrets", "presented", "files"),
+            *missing_region_gaps(plan, regions, "its certificates"),
+        ],
     )
+
+
+def _min_validity(certificate: Certificate, budget: timedelta, *, renewed: bool) -> timedelta:
+    lifetime = certificate.not_after - certificate.not_before
+    if certificate.is_ca:
+        return budget
+    if lifetime < budget:
+        return lifetime * SHORT_LIVED_MARGIN
+    return min(budget, lifetime * RENEWED_MARGIN) if renewed else budget
 
 
 def planned_sans(plan: Plan, region: str) -> tuple[str, ...]:
     """Return the DNS SANs that a region's node certificate needs besides the IP SAN 127.0.0.1."""
     database = database_of(plan)
-    namespace = database.namespace(region)
-    suffixes = ("", f".{namespace}", f".{namespace}.svc.cluster.local")
-    public = (f"{database.public_service}{suffix}" for suffix in suffixes)
-    return ("localhost", *public, *(f"*.{database.service}{suffix}" for suffix in suffixes))
+    suffixes = ("", f".{database.namespace(region)}", f".{database.zone(region)}")
+    names = (f"{name}{suffix}" for name in (database.public_service, f"*.{database.service}") for suffix in suffixes)
+    return tuple(dict.fromkeys(("localhost", *names, database.pod_fqdn(region, "*"))))
 
 
-def _exclusive_names(plan: Plan, region: str) -> Iterator[str]:
-    """Yield the full and short names of a region's pods and public Service."""
-    database = database_of(plan)
-    names = [member.name for member in planned_members(plan) if member.region == region]
-    names.append(f"{database.public_service}.{database.namespace(region)}.svc.cluster.local")
-    for name in names:
-        yield from (name, name.removesuffix(".cluster.local"), name.removesuffix(".svc.cluster.local"))
+def _exclusive_names(plan: Plan, tls: Tls, region: str, other: str) -> list[str]:
+    """Return the names of a region's pods and public Service, except those that the `other` region has too."""
+    database, listed = database_of(plan), sorted({(handshake.region, handshake.pod) for handshake in tls.presented})
+    pods = [member.pod for member in planned_members(plan, listed) if member.region == region]
+
+    def names(at: str) -> Iterator[str]:
+        yield from (name for pod in pods for name in database.pod_aliases(at, pod, at))
+        zones = (database.zone(at), f"{database.namespace(at)}.svc", database.namespace(at))
+        yield from (f"{database.public_service}.{zone}" for zone in zones)
+
+    shared = set(names(other))
+    return [name for name in names(region) if name not in shared]
 
 
 def _node_certificates(plan: Plan, tls: Tls) -> Iterator[tuple[str, str, Certificate]]:
@@ -332,7 +375,7 @@ def _node_certificates(plan: Plan, tls: Tls) -> Iterator[tuple[str, str, Certifi
     database = database_of(plan)
     known = set()
     for entry in tls.secrets:
-        if _is_node_certificate(database, entry) and entry.certificates:
+        if _is_node_certificate(database, tls, entry) and entry.certificates:
             known.add((entry.region, entry.certificates[0].fingerprint))
             yield _describe_entry(entry), entry.region, entry.certificates[0]
     for handshake in tls.presented:
@@ -343,8 +386,9 @@ def _node_certificates(plan: Plan, tls: Tls) -> Iterator[tuple[str, str, Certifi
                 yield f"certificate served by {handshake.region}/{handshake.pod}", handshake.region, handshake.chain[0]
 
 
-def _is_node_certificate(database: DatabasePlan, entry: SecretEntry) -> bool:
-    return entry.secret == database.node_secret and entry.entry in (f"{NODE}.crt", TLS_PAIR[0])
+def _is_node_certificate(database: DatabasePlan, tls: Tls, entry: SecretEntry) -> bool:
+    node_secret, _ = secret_names(database, tls.secrets, entry.region)
+    return entry.secret == node_secret and entry.entry in (f"{NODE}.crt", TLS_PAIR[0])
 
 
 def _without_node_certificate(plan: Plan, tls: Tls) -> list[Finding]:
@@ -359,13 +403,13 @@ def _all_certificates(tls: Tls) -> Iterator[tuple[str, Certificate]]:
             (f"certificate served by {handshake.region}/{handshake.pod}", certificate)
             for certificate in handshake.chain
         )
+    yield from ((f"{file.region}/{file.pod}: {file.path}", ca) for file in tls.files for ca in file.ca_bundle)
     yield from (("the planned CA", certificate) for certificate in tls.trusted_cas)
 
 
 def _planned_entries(plan: Plan, tls: Tls) -> Iterator[SecretEntry]:
     database = database_of(plan)
-    secrets = (database.node_secret, database.client_secret)
-    return (entry for entry in tls.secrets if entry.secret in secrets)
+    return (entry for entry in tls.secrets if entry.secret in secret_names(database, tls.secrets, entry.region))
 
 
 def _is_key_pair(certificate: SecretEntry, key: SecretEntry) -> bool:
@@ -374,10 +418,6 @@ def _is_key_pair(certificate: SecretEntry, key: SecretEntry) -> bool:
 
 def _secret_gaps(tls: Tls) -> list[Finding]:
     return gap_findings(tls.gaps, "secrets")
-
-
-def _zone(database: DatabasePlan, region: str) -> str:
-    return f".{database.service}.{database.namespace(region)}.svc.cluster.local"
 
 
 def _describe_entry(entry: SecretEntry) -> str:

@@ -107,6 +107,7 @@ def start_tls(sock: Any, target: dict[str, Any], certificates: list[bytes]) -> A
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     if target.get("ca"):
         context.load_verify_locations(cadata=target["ca"])
+        context.verify_flags |= 0x80000  # VERIFY_X509_PARTIAL_CHAIN of Python 3.10: trust an intermediate CA
     else:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

@@ -6,8 +6,13 @@ from importlib import import_module
 from typing import cast
 
 from analysis.facts import COCKROACHDB, POSTGRESQL
+from analysis.formation.members import database_of
+from kube.database import (
+    list_database_pods,
+)
 from probes.database.dialer import Dialer
 from probes.database.interface import DatabaseAdapter
+from probes.database.members import MemberCache
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
 
@@ -15,7 +20,7 @@ ADAPTERS = {
     COCKROACHDB: "probes.database.cockroachdb",
     POSTGRESQL: "probes.database.postgresql",
 }
-"""Modules with a `connect(fleet, dialer)` function, by engine. Imported lazily because psycopg is slow to load."""
+"""Modules with a `connect(fleet, dialer, members)` function, by engine. Imported lazily: psycopg is slow to load."""
 
 
 def open_database(mesh: Mesh, probe_set: ProbeSet, dialer: Dialer | None = None) -> DatabaseAdapter:
@@ -25,4 +30,14 @@ def open_database(mesh: Mesh, probe_set: ProbeSet, dialer: Dialer | None = None)
     plan = mesh.fleet.plan.database
     assert plan is not None, "the environment must declare a database"
     adapter = import_module(ADAPTERS[plan.engine])
-    return cast(DatabaseAdapter, adapter.connect(mesh.fleet, dialer or Tunnels(mesh, probe_set)))
+    return cast(DatabaseAdapter, adapter.connect(mesh.fleet, dialer or Tunnels(mesh, probe_set), member_cache(mesh)))
+
+
+def member_cache(mesh: Mesh) -> MemberCache:
+    """Return a cache that lists the database's pods through the Kubernetes API."""
+
+    def list_pods(region: str) -> list[str]:
+        pods = list_database_pods(mesh.cluster(region), database_of(mesh.fleet.plan))
+        return [pod["metadata"]["name"] for pod in pods]
+
+    return MemberCache(mesh.fleet.plan, list_pods)

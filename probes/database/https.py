@@ -77,6 +77,7 @@ class _ForwardedConnection(http.client.HTTPSConnection):
 def _client_context(ca_file: str) -> ssl.SSLContext:
     context = ssl.create_default_context(cafile=ca_file)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # like CockroachDB, trust an intermediate CA
     return context
 
 

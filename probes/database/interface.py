@@ -69,7 +69,7 @@ class DatabaseAdapter(Protocol):
     limits: EngineTimings
 
     def observe(self) -> DatabaseFacts:
-        """Collect the fact family "database". Failed queries become gaps."""
+        """Collect the fact family "database". Failed queries become gaps; unlisted pods raise ProbeError."""
 
     def connect(self, region: str, *, within: timedelta) -> DatabaseSession:
         """Open a session for consistent reads and writes from a region.

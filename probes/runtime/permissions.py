@@ -175,7 +175,7 @@ def roles(
         needed.append(FeatureRole("workload-reader", workload_rules(database) + workload_cluster_rules()))
         needed.append(FeatureRole("database-certificates", certificate_rules(database)))
     if Capability.DISRUPTION in enabled:
-        needed += _disruption_roles(fleet, cni_namespace, database)
+        needed += _disruption_roles(fleet, cni_namespace, region)
     return tuple(needed)
 
 
@@ -194,10 +194,13 @@ def _policy_roles(fleet: Fleet, *, dry_run: bool) -> Iterator[FeatureRole]:
         yield FeatureRole("policy-dry-run", policy_admission_rules(fleet.plan.cni), required=False)
 
 
-def _disruption_roles(fleet: Fleet, cni_namespace: str, database: str) -> Iterator[FeatureRole]:
+def _disruption_roles(fleet: Fleet, cni_namespace: str, region: str) -> Iterator[FeatureRole]:
     rules = disruption_rules(fleet.plan.cni, cni_namespace) + dns_disruption_rules(fleet.plan.dns)
     if Capability.DATABASE_PODS in fleet.capabilities:
-        rules += database_disruption_rules(database)
+        database = database_of(fleet.plan)
+        rules += database_disruption_rules(database.namespace(region))
+        if operator := database.operator_in(region):
+            rules += operator_rules(*operator)
     yield FeatureRole("disruptor", rules)
     yield FeatureRole("drain-disruptor", drain_rules(fleet.probe_namespace), required=False)
     if fleet.partition_image:
@@ -299,7 +302,14 @@ def database_disruption_rules(namespace: str) -> tuple[RbacRule, ...]:
         RbacRule("watch", "", "pods", namespace, "to observe database pod termination (--allow-disruption)"),
         RbacRule("get", "", "pods/log", namespace, "to save the logs of pods that do not recover (--allow-disruption)"),
         *(RbacRule(verb, "apps", "statefulsets/scale", namespace, scale) for verb in ("get", "update")),
+        RbacRule("list", "apps", "statefulsets", namespace, "to detect an operator (--allow-disruption)"),
     )
+
+
+def operator_rules(namespace: str, name: str) -> tuple[RbacRule, ...]:
+    """Return the permissions to scale the Deployment `database.operator`."""
+    purpose = "to pause the database's operator during an outage (--allow-disruption)"
+    return tuple(RbacRule(verb, "apps", "deployments/scale", namespace, purpose, name) for verb in ("get", "update"))
 
 
 def policy_rules(cni: Cni, namespace: str) -> tuple[RbacRule, ...]:

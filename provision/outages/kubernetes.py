@@ -2,29 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from dataclasses import replace
+from datetime import timedelta
 from functools import partial
 
 from analysis.core.fleet import Fleet, OutageMode
 from analysis.facts.outage import PodTermination
 from analysis.formation.members import database_of
-from kube.cluster import KubeObject
+from kube.database import (
+    STATEFUL_SET,
+    controller_of,
+)
 from provision.connection import connected
 from provision.outages import PARTITION_MODES, OutageError, OutageRequest
 from provision.outages.journaled import OutagePlanner, OutageSteps
 from provision.outages.partition import plan_partition
-from provision.outages.pods import TargetPods, delete_targets, find_targets, wait_for_termination
+from provision.outages.pods import TargetPods, delete_targets, find_database_pods, wait_for_termination
 from provision.outages.replicas import (
+    DEPLOYMENTS,
     STATEFUL_SETS,
+    RestoreReplicas,
     scale,
-    selector_of,
+    scale_to_zero,
     snapshot_replicas,
     start_timer,
     with_timer,
-    workload_path,
 )
 from provision.outages.routing import routing_pods
 from provision.outages.sigkill import kill_all
+
+OPERATOR_DELAY = timedelta(seconds=30)
+"""An operator's timer fires this much later, so that it finds its StatefulSet as it left it."""
 
 
 class KubernetesOutages:
@@ -47,34 +55,57 @@ class KubernetesOutages:
         }
 
     def _all_pods(self, request: OutageRequest) -> OutageSteps:
-        """Kill all database pods and scale their StatefulSet to zero."""
+        """Pause any operator, kill all database pods, and scale their StatefulSets to zero or delete them."""
         remedies = tuple(
-            with_timer(
-                self._fleet,
-                snapshot_replicas(
-                    self._fleet.cluster(region), self._plan.namespace(region), STATEFUL_SETS, self._plan.service
-                ),
-            )
-            for region in request.regions
+            with_timer(self._fleet, each) for region in request.regions for each in self._controllers(region)
         )
+        operators = [each for each in remedies if each.resource == DEPLOYMENTS]
+        stateful_sets = [each for each in remedies if each.resource == STATEFUL_SETS]
 
         def inject() -> tuple[PodTermination, ...]:
             for workload in remedies:
-                start_timer(self._fleet, workload, request.ttl)
+                start_timer(
+                    self._fleet, workload, request.ttl + OPERATOR_DELAY if workload in operators else request.ttl
+                )
+            for operator in operators:
+                scale_to_zero(self._fleet.cluster(operator.region), operator)
             targets = [self._pods(region) for region in request.regions]
             kill_all(targets)
-            for workload in remedies:
+            for workload in stateful_sets:
                 with connected(self._fleet.cluster(workload.region), OutageError) as api:
                     scale(api, workload.path, 0)
+            for each in targets:
+                delete_targets(
+                    replace(each, pods=tuple(pod for pod in each.pods if controller_of(pod)[0] != STATEFUL_SET))
+                )
             wait_for_termination(targets)
             return ()
 
         return OutageSteps(remedies, inject)
 
+    def _controllers(self, region: str) -> list[RestoreReplicas]:
+        """Return the workloads that would recreate a region's pods, in the order in which to restore them."""
+        handle, namespace = self._fleet.cluster(region), self._plan.namespace(region)
+        owners = {controller_of(pod) for pod in self._pods(region).pods}
+        names = sorted(name for kind, name in owners if kind == STATEFUL_SET)
+        workloads = [snapshot_replicas(handle, namespace, STATEFUL_SETS, name) for name in names]
+        if operator := self._plan.operator_in(region):
+            return [*workloads, snapshot_replicas(handle, operator[0], DEPLOYMENTS, operator[1])]
+        with connected(handle, OutageError) as api:
+            stateful_sets = api.items(f"/apis/apps/v1/namespaces/{namespace}/{STATEFUL_SETS}")
+        owners |= {controller_of(each) for each in stateful_sets if each["metadata"]["name"] in names}
+        if kinds := {kind for kind, _ in owners} - {"", STATEFUL_SET}:
+            raise OutageError(
+                "an operator would undo the outage; nothing was changed",
+                where=f"{region}: {namespace}",
+                observed=f"the database is controlled by a {min(kinds)}",
+                remedy="set database.operator to its Deployment, and apply `meshproof rbac FILE --disruption`",
+            )
+        return workloads
+
     def _first_pods(self, request: OutageRequest, *, killed: bool) -> tuple[PodTermination, ...]:
-        """Delete each region's database pod 0, after a SIGKILL if `killed`."""
-        name = f"{self._plan.service}-0"
-        targets = [self._pods(region, lambda pod: bool(pod["metadata"]["name"] == name)) for region in request.regions]
+        """Delete each region's first database pod, after a SIGKILL if `killed`."""
+        targets = [self._pods(region, limit=1) for region in request.regions]
         if killed:
             kill_all(targets)
         for pods in targets:
@@ -90,8 +121,5 @@ class KubernetesOutages:
         wait_for_termination(targets)
         return ()
 
-    def _pods(self, region: str, predicate: Callable[[KubeObject], bool] = lambda pod: True) -> TargetPods:
-        handle, namespace = self._fleet.cluster(region), self._plan.namespace(region)
-        with connected(handle, OutageError) as api:
-            selector = selector_of(api, workload_path(namespace, STATEFUL_SETS, self._plan.service))
-        return find_targets(handle, namespace, selector, predicate)
+    def _pods(self, region: str, limit: int | None = None) -> TargetPods:
+        return find_database_pods(self._fleet.cluster(region), self._plan, limit)

@@ -5,13 +5,19 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import timedelta
 from http import HTTPStatus
 
 from analysis.core.fleet import ClusterHandle
+from analysis.core.plan import DatabasePlan
 from analysis.facts.outage import PodTermination
 from kube.cluster import KubeObject
+from kube.database import (
+    controller_of,
+    database_container,
+    select_database_pods,
+)
 from kube.errors import suppress_status
 from provision.connection import connected
 from provision.outages import OutageError
@@ -32,6 +38,7 @@ class TargetPods:
         selector: a label selector that matches at least these pods.
         resource_version: of the list, to start a watch from.
         listed_at: seconds on the monotonic clock.
+        database: identifies the database container.
     """
 
     handle: ClusterHandle
@@ -40,6 +47,11 @@ class TargetPods:
     pods: tuple[KubeObject, ...]
     resource_version: str
     listed_at: float
+    database: DatabasePlan = field(default_factory=DatabasePlan)
+
+    def container(self, pod: KubeObject) -> str:
+        """Return the name of a pod's database container."""
+        return str(database_container(pod["spec"], self.database)["name"])
 
 
 def find_targets(
@@ -56,6 +68,25 @@ def find_targets(
     if not targets:
         raise OutageError("no matching pod", where=f"{handle.region}: {namespace}", expected=selector)
     return TargetPods(handle, namespace, selector, targets, version, time.monotonic())
+
+
+def find_database_pods(handle: ClusterHandle, database: DatabasePlan, limit: int | None = None) -> TargetPods:
+    """Return a region's database pods, or the first `limit`.
+
+    Raises:
+        OutageError: there is none, one has no controller to recreate it, or an API request failed.
+    """
+    namespace = database.namespace(handle.region)
+    with connected(handle, OutageError) as api:
+        pods, version = list_pods(api, namespace, "")
+        targets = tuple(select_database_pods(api, database, pods)[:limit])
+    where = f"{handle.region}: {namespace}"
+    if not targets:
+        raise OutageError("no matching pod", where=where, expected=f"pods of Service {database.service}")
+    if orphans := [pod["metadata"]["name"] for pod in targets if not controller_of(pod)[0]]:
+        what = "database pods without a controller would not be recreated; none was deleted"
+        raise OutageError(what, where=where, expected="a controller in ownerReferences", observed=", ".join(orphans))
+    return TargetPods(handle, namespace, "", targets, version, time.monotonic(), database)
 
 
 def delete_targets(targets: TargetPods, *, grace: int | None = None) -> None:
@@ -102,24 +133,30 @@ def _watch_termination(targets: TargetPods) -> list[PodTermination]:
                 ):
                     if (uid := pod["metadata"]["uid"]) in pending:
                         pending[uid] = pod
-                        if kind == "DELETED":
+                        if kind == "DELETED" or _awaits_finalizer(pod):
                             terminations.append(
-                                _termination(api.region, pending.pop(uid), time.monotonic() - targets.listed_at)
+                                _termination(targets, pending.pop(uid), time.monotonic() - targets.listed_at)
                             )
                     if not pending:
                         return terminations
             existing, version = list_pods(api, namespace, selector)  # the watch expired and may have missed deletions
             for uid in pending.keys() - {pod["metadata"]["uid"] for pod in existing}:
-                terminations.append(_termination(api.region, pending.pop(uid), None))
+                terminations.append(_termination(targets, pending.pop(uid), None))
     return terminations
 
 
-def _termination(region: str, pod: KubeObject, seconds: float | None) -> PodTermination:
-    """Read the last status of the database container, which is the pod's first."""
-    name = pod["spec"]["containers"][0]["name"]
+def _termination(targets: TargetPods, pod: KubeObject, seconds: float | None) -> PodTermination:
+    """Read the last status of the database container."""
+    region, name = targets.handle.region, targets.container(pod)
     states = {each["name"]: each for each in pod.get("status", {}).get("containerStatuses") or ()}
     terminated = states.get(name, {}).get("state", {}).get("terminated") or {}
     return PodTermination(region, pod["metadata"]["name"], seconds, terminated.get("exitCode"), _grace_period(pod))
+
+
+def _awaits_finalizer(pod: KubeObject) -> bool:
+    """Return whether a deleted pod has stopped and has a finalizer, which a paused operator does not remove."""
+    metadata, stopped = pod["metadata"], pod.get("status", {}).get("phase") in ("Succeeded", "Failed")
+    return bool(stopped and metadata.get("deletionTimestamp") and metadata.get("finalizers"))
 
 
 def _grace_period(pod: KubeObject) -> float:

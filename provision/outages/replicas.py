@@ -139,15 +139,20 @@ def deployment_scaled_to_zero(fleet: Fleet, region: str, namespace: str, name: s
         record(f"{name} of {region} scaled to zero", [workload])
         start_timer(fleet, workload, timedelta(minutes=3) + 4 * fleet.plan.budgets.convergence)
         try:
-            with connected(handle, OutageError) as api:
-                scale(api, workload.path, 0)
-            _wait(handle, workload, "deleted", lambda pods: not pods, SCALE_DOWN_TIMEOUT)
+            scale_to_zero(handle, workload)
             yield
         finally:
             workload.apply()  # before the journal heals, in order to wait for Ready pods
             _wait(
                 handle, workload, "Ready", lambda pods: sum(map(_is_ready, pods)) >= workload.replicas, SCALE_UP_TIMEOUT
             )
+
+
+def scale_to_zero(handle: ClusterHandle, workload: RestoreReplicas) -> None:
+    """Scale a journaled workload to zero and wait until its pods are gone. Raises OutageError."""
+    with connected(handle, OutageError) as api:
+        scale(api, workload.path, 0)
+    _wait(handle, workload, "deleted", lambda pods: not pods, SCALE_DOWN_TIMEOUT)
 
 
 def _wait(

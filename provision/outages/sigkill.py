@@ -32,13 +32,15 @@ exiting immediately.
 
 
 def kill_all(targets: Iterable[TargetPods]) -> None:
-    """Kill the first container of every pod at once. The kubelets restart them.
+    """Kill the database container of every pod at once. The kubelets restart them.
 
     Raises:
         OutageError: a pod has no shell or uses hostPID; nothing is killed.
     """
     with ExitStack() as stack:
-        shells = [stack.enter_context(_shell(each.handle, pod)) for each in targets for pod in each.pods]
+        shells = [
+            stack.enter_context(_shell(each.handle, pod, each.container(pod))) for each in targets for pod in each.pods
+        ]
         for shell in shells:
             shell.write(b"go\n", deadline_in(EXEC_TIMEOUT))
         for shell in shells:
@@ -47,7 +49,7 @@ def kill_all(targets: Iterable[TargetPods]) -> None:
 
 
 @contextmanager
-def _shell(handle: ClusterHandle, pod: KubeObject) -> Iterator[ExecStream]:
+def _shell(handle: ClusterHandle, pod: KubeObject, container: str) -> Iterator[ExecStream]:
     """Start `SCRIPT`, which blocks until it reads a line. Raises OutageError."""
     name, namespace = pod["metadata"]["name"], pod["metadata"]["namespace"]
     where = f"{handle.region}: pod {name} in namespace {namespace}"
@@ -58,7 +60,6 @@ def _shell(handle: ClusterHandle, pod: KubeObject) -> Iterator[ExecStream]:
             expected="a separate PID namespace",
             observed="hostPID: true",
         )
-    container = pod["spec"]["containers"][0]["name"]
     with (
         connected(handle, OutageError) as api,
         closing(api.start(namespace, name, ["sh", "-c", SCRIPT], within=EXEC_TIMEOUT, container=container)) as shell,

@@ -101,7 +101,7 @@ class HistoryRecorder:
     def seconds_since_write(self, regions: Collection[str], since: float) -> float:
         """Return the seconds since the last acknowledged write in `regions`, or since `since` if that is later."""
         ack_times = [op.completed for op in self._succeeded(regions) if op.op_type not in READS]
-        return time.monotonic() - max(since, *ack_times)
+        return time.monotonic() - max([since, *ack_times])
 
     def wait(self, until: Callable[[], bool], within: timedelta) -> bool:
         """Wait for a condition, evaluating it after every completion; return False on timeout."""

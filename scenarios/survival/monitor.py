@@ -133,9 +133,8 @@ class ProbeMonitor:
 
     def logs(self) -> Mapping[str, str | ProbeError]:
         """See `OutageMonitor.logs`."""
+        from kube.database import database_container, is_member
         from kube.errors import ProbeError
-        from probes.observers.formation.members import is_member
-        from probes.observers.formation.workloads import database_container
 
         plan = self._mesh.fleet.plan
         database, policy = database_of(plan), plan.policy or PolicyPlan((), ())
@@ -151,11 +150,9 @@ class ProbeMonitor:
             ]
 
         def log(cluster: Cluster, target: tuple[str, KubeObject]) -> str:
-            metadata, containers = target[1]["metadata"], target[1]["spec"]["containers"]
+            metadata, spec = target[1]["metadata"], target[1]["spec"]
             path = f"/api/v1/namespaces/{metadata['namespace']}/pods/{metadata['name']}/log"
-            return cluster.text(
-                path, container=database_container(containers, database.service)["name"], tailLines=str(LOG_LINES)
-            )
+            return cluster.text(path, container=database_container(spec, database)["name"], tailLines=str(LOG_LINES))
 
         tails: dict[str, str | ProbeError] = {}
         targets: list[tuple[str, KubeObject]] = []

@@ -284,6 +284,8 @@ class _ExperimentRun:
             self._terminations = self._context.outages.begin(order)
             since = self._mark(Milestone.EFFECTIVE)
             history.wait(lambda: self._has_enough_samples(history, samples, targets, since), timeout)
+            if order.mode is OutageMode.PODS:
+                self._gaps += reverted_outage_gaps(samples, targets, since)
             if self._loses_quorum(targets):
                 self._restore_quorum(history, targets)
         finally:
@@ -431,16 +433,23 @@ def _require_healthy(database: DatabaseAdapter, within: timedelta) -> None:
         )
 
 
+def reverted_outage_gaps(samples: MonitorSamples, regions: Sequence[str], since: float) -> list[Gap]:
+    """Return a gap for each pod that was ready although the outage should have kept it down."""
+    ready = {(sample.region, sample.pod) for sample in list(samples.readiness) if sample.ready and sample.at > since}
+    error = "a controller restored it during the outage; set database.operator, and suspend GitOps reconciliation"
+    return [Gap(region, f"pod {pod}", error) for region, pod in sorted(ready) if region in regions]
+
+
 def any_ready(samples: MonitorSamples, region: str) -> bool:
     """Return whether any sample shows a ready pod in the region."""
     return any(sample.ready for sample in list(samples.readiness) if sample.region == region)
 
 
 def all_unready(samples: MonitorSamples, regions: Sequence[str], since: float) -> bool:
-    """Return whether every region has samples since `since`, and no pod's latest sample is ready."""
-    last = {
-        (sample.region, sample.pod): sample.ready
-        for sample in list(samples.readiness)
-        if sample.at >= since and sample.region in regions
-    }
+    """Return whether every region has samples since `since`, and no pod's latest response is "ready"."""
+    last: dict[tuple[str, str], bool | None] = {}
+    for sample in list(samples.readiness):
+        if sample.at >= since and sample.region in regions:
+            pod = (sample.region, sample.pod)
+            last[pod] = last.get(pod) if sample.ready is None else sample.ready
     return {region for region, _ in last} == set(regions) and not any(last.values())

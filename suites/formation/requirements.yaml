@@ -15,8 +15,8 @@ requirements:
         belongs to the region of the pod name that it advertises, or else to that of its locality. Decommissioned nodes
         are ignored.
       met: >-
-        Every region has `database.replicas` live nodes. A dead node that was replaced but not decommissioned produces a
-        remark.
+        Every region has as many live nodes as `database.replicas` or `replicas_by_region` plans. A dead node that was
+        replaced but not decommissioned produces a remark.
       violated: A region has too few or too many live nodes, or a live node is in no planned region.
       inconclusive: The list could not be read, or a node's liveness or gossip entry is missing.
     remedy: >-
@@ -71,16 +71,15 @@ requirements:
     depends_on: [DB-FORM-001]
 
   DB-FORM-004:
-    title: Every region's StatefulSet has the planned number of pods, all Ready.
+    title: Every region has the planned number of database pods, all Ready.
     severity: critical
     confirm: database-pods
     needs: [database-workload]
     method:
-      observation: Reads the StatefulSet `database.service` in every region's database namespace.
-      met: >-
-        `spec.replicas` and `status.readyReplicas` both equal `database.replicas`.
-      violated: A StatefulSet is missing, is scaled differently, or has a pod that is not Ready.
-      inconclusive: A cluster's StatefulSets could not be listed.
+      observation: Reads the StatefulSets of the headless Service `database.service` or, without any, its pods.
+      met: The desired and the Ready pods both equal the region's planned replicas.
+      violated: A region has another number of pods, or a pod that is not Ready.
+      inconclusive: A cluster's StatefulSets or pods could not be listed.
     remedy: >-
       Check `database.service`, `database.namespaces` and `database.replicas` in the environment file. If the file is
       correct, run `kubectl describe pod` and read the log of the database container.
@@ -96,13 +95,12 @@ requirements:
     needs: [database]
     method:
       observation: >-
-        Runs `cockroach init` against one live node, from a pod that mounts `database.client_secret` or else from the
-        node's own pod. A pod that has not joined is never targeted. Not applicable to the PostgreSQL stand-in.
+        Runs `cockroach init`, with any `--cluster-name`, against the RPC port of one live node, from a pod that mounts
+        `database.client_secret` or else from the node's own pod. A pod that has not joined is never targeted. Not
+        tested if neither has the root client certificate. Not applicable to the PostgreSQL stand-in.
       met: The command reports that the cluster has already been initialised.
       violated: The command succeeds.
-      inconclusive: >-
-        No planned pod is a live node, or the command fails for another reason, such as a missing root client
-        certificate.
+      inconclusive: No planned pod is a live node, or the command fails for another reason.
     remedy: >-
       The pod may now be a separate cluster. Compare its cluster ID with that of the other nodes, and check its volume
       and join list before clients write to it.
@@ -113,7 +111,7 @@ requirements:
     title: Before initialisation, database pods are Running but not Ready, and their readiness endpoint returns 503.
     severity: minor
     level: should
-    needs: [database]
+    needs: [database-workload]
     method:
       observation: >-
         Requests `/health?ready=1` from every pod and reads the pod's status. This state exists only before `cockroach
@@ -128,45 +126,47 @@ requirements:
     depends_on: [DB-FORM-001]
 
   DB-FORM-007:
-    title: Every join list names planned nodes only, and at least two of each region, or its only one.
+    title: Every join list leads to database nodes only, and to at least two of each region, or its only one.
     severity: critical
     confirm: database-spec
     needs: [database-workload]
     method:
       observation: >-
-        Parses the `cockroach start` command of every StatefulSet, including shell scripts and literal environment
-        variables. Short names that a pod's DNS search list completes are accepted. Not applicable to the PostgreSQL
-        stand-in.
+        Parses the `cockroach start` command of every StatefulSet, or else of every pod, including shell scripts and
+        literal environment variables. Short names that a pod's DNS search list completes are accepted. Not applicable
+        to the PostgreSQL stand-in.
       met: >-
-        Every `--join` entry is a planned pod, with the SQL port or no port. Each list has at least two pods of every
-        region, or one if `database.replicas` is 1.
+        Every `--join` entry is a database pod or a Service of such pods, with the RPC port (26257 if omitted). Each
+        list covers two pods of every region, or its only one. Nodes that verify `--cluster-name` agree on it.
       violated: >-
-        A list is absent, has an unplanned name or port, or has too few pods of a region; or the command is
-        `start-single-node`.
+        A list is absent, has an unplanned name or port, or has too few pods of a region; cluster names differ; or the
+        command is `start-single-node`.
       inconclusive: >-
-        A StatefulSet is missing or unreadable, its command could not be parsed, or the list is computed when the pod
-        starts.
+        StatefulSets, pods or Services could not be listed, a command is missing or could not be parsed, or the list is
+        computed when the pod starts.
     remedy: >-
-      Check `database.replicas`, `database.namespaces` and `database.service` in the environment file. If the file is
-      correct, list at least two pods of every region in each StatefulSet's `--join`.
+      Check `database.replicas`, `database.ports`, `database.namespaces` and `database.service` in the environment file.
+      If the file is correct, list at least two pods, or a Service, of every region in `--join`.
     layer: sql
     causes: [database-outage]
     explains: [database-node-down, DB-FORM-002]
     depends_on: [DB-FORM-001]
 
   DB-FORM-008:
-    title: Every live database node advertises its pod's FQDN and the SQL port.
+    title: Every live database node advertises a pod name that is valid in all regions, and the RPC port.
     severity: critical
     confirm: database-spec
     needs: [database]
     method:
       observation: Reads the advertised addresses from the membership list. Replaced nodes are ignored.
-      met: Every node advertises a distinct planned name, `POD.SERVICE.NAMESPACE.svc.cluster.local`, with the SQL port.
-      violated: A node advertises another host or port, or two nodes that are not dead advertise the same address.
+      met: >-
+        Every live node advertises a distinct database pod with the RPC port, by its FQDN or by a short name that every
+        region's DNS search list completes.
+      violated: A node advertises another host or port, or two live nodes advertise the same address.
       inconclusive: The list could not be read, or a node is not in gossip.
     remedy: >-
-      Check `database.namespaces` and `database.service` in the environment file. If the file is correct, start the
-      nodes with `--advertise-host $(hostname -f)` and set the StatefulSet's `serviceName` to the headless Service.
+      Check `database.ports`, `database.namespaces`, `database.service` and `regions[].cluster_domain` in the
+      environment file. If the file is correct, set `--advertise-host` to the pod's FQDN under the headless Service.
     layer: sql
     causes: [database-outage]
     explains: [database-node-down]
@@ -252,7 +252,7 @@ requirements:
   DB-FORM-013:
     title: In steady state no range is under-replicated or unavailable.
     severity: critical
-    needs: [database]
+    needs: [database-workload]
     method:
       observation: >-
         Reads `ranges_underreplicated` and `ranges_unavailable` from every pod's `/_status/vars`, or else from
@@ -306,7 +306,7 @@ requirements:
     layer: hygiene  # matters only when a node fails
 
   DB-FORM-016:
-    title: A default StorageClass exists, all database volumes are bound, and stores have the planned size, if any.
+    title: Every database pod has a store volume of the planned size, if any, and all its claims are bound.
     severity: critical
     confirm: volumes
     needs: [database-workload]
@@ -315,10 +315,11 @@ requirements:
         Reads every cluster's StorageClasses and the PersistentVolumeClaims of the planned pods. The store volumes
         follow from `--store` and the mounts; if they cannot be determined, every claim counts as a store.
       met: >-
-        Every cluster has a default StorageClass, every pod has a store claim, and all claims are Bound. If
-        `database.storage` is set, store claims request exactly that size and have at least that capacity.
-      violated: A default StorageClass or store claim is missing, a claim is not Bound, or a store has the wrong size.
-      inconclusive: StorageClasses or claims could not be listed.
+        Every pod has a store claim, and all claims are Bound. A default StorageClass exists if a claim template names
+        no class. If `database.storage` is set, store claims request exactly that size and have at least that capacity.
+      violated: >-
+        A needed default StorageClass or a store claim is missing, a claim is not Bound, or a store has the wrong size.
+      inconclusive: StorageClasses, StatefulSets, pods or claims could not be listed.
     remedy: >-
       Check `database.storage` in the environment file. If the file is correct, mark one StorageClass as the default and
       read the provisioner's events with `kubectl describe pvc`.
@@ -372,7 +373,7 @@ requirements:
     title: The liveness and readiness endpoints of every database pod return 200 over HTTPS.
     severity: normal
     confirm: database-pods
-    needs: [database]
+    needs: [database-workload]
     method:
       observation: >-
         Requests `/health` and `/health?ready=1` (Patroni's `/liveness` and `/readiness`) on the console port of every
@@ -425,7 +426,7 @@ requirements:
     explains: [database-node-down, pod-records-missing]
 
   DB-FORM-022:
-    title: Clock offsets stay below 80 % of the database's maximum, or below the clock offset budget if it has none.
+    title: Mean clock offsets stay below 80 % of the database's maximum, or below the budget if it has none.
     severity: critical
     confirm: clock
     needs: [database]
@@ -456,9 +457,11 @@ requirements:
       observation: >-
         Reads the RoleBindings of the database's namespaces and the ClusterRoleBindings that name
         `database.service_account`. Only subjects named like the planned or the actual ServiceAccount are examined.
-      met: Every such subject has the region's database namespace.
-      violated: Such a subject has another namespace or none.
-      inconclusive: Bindings or StatefulSets could not be listed, or no binding names the ServiceAccount.
+      met: >-
+        Every such subject has the region's database namespace, explicitly or by a RoleBinding's default. Subjects of
+        ClusterRoleBindings that pods of another namespace use are ignored.
+      violated: Such a subject has another namespace.
+      inconclusive: Bindings or pods could not be listed, or no binding names the ServiceAccount.
     remedy: >-
       Check `database.namespaces` and `database.service_account` in the environment file. If the file is correct,
       correct `subjects[].namespace` in the binding.

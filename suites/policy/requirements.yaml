@@ -23,7 +23,7 @@ requirements:
     explains: [declared-flows-denied, NET-POL-017]
 
   NET-POL-002:
-    title: Database pods and their pod templates have the role and region labels.
+    title: Database pods and any StatefulSet's pod template have the role and region labels.
     severity: critical
     confirm: database-pods
     needs: [database-pods]

@@ -45,16 +45,17 @@ requirements:
     depends_on: [DB-FORM-001]
 
   SEC-TLS-003:
-    title: The node and client Secrets of all regions hold exactly the planned CA certificates.
+    title: The database's Secrets and pods in all regions trust exactly the planned CAs.
     severity: blocker
     needs: [database-workload]
     method:
       observation: >-
-        Compares `ca.crt` in `database.node_secret` and `database.client_secret` with `database.access.ca_file` by
-        SHA-256 fingerprint. Without `database.access`, the first region's node Secret is the reference.
-      met: Every `ca.crt` has exactly the certificates of the reference.
+        Compares `ca.crt` in the node and client Secrets and in every pod's certificate directory with
+        `database.access.ca_file` by SHA-256 fingerprint. Without `database.access`, the first region's is the
+        reference.
+      met: Every `ca.crt` has exactly the certificates of the reference, apart from intermediate CAs under them.
       violated: A `ca.crt` lacks a planned certificate or has an additional one.
-      inconclusive: Secrets could not be read, or a region has no `ca.crt`.
+      inconclusive: Secrets or files could not be read, or a region has no `ca.crt`.
     remedy: >-
       Check `database.access.ca_file` and `database.node_secret` in the environment file. If the file is correct, issue
       the certificates of all regions from one CA. During a CA rotation, put both CA certificates in every bundle.
@@ -71,9 +72,10 @@ requirements:
       observation: >-
         Reads the certificate in `database.node_secret` and any different one that a pod serves on the SQL port.
       met: >-
-        Every certificate has `localhost`, an IPv4 loopback address, and both `PUBLIC_SERVICE` and `*.SERVICE` in three
-        forms (bare, with `.NAMESPACE` and with `.NAMESPACE.svc.cluster.local`).
-      violated: One of these eight SANs is missing.
+        Every certificate has `localhost`, 127.0.0.1 (as an address or a DNS name), and both `PUBLIC_SERVICE` and
+        `*.SERVICE` in three forms (bare, with `.NAMESPACE` and with `.NAMESPACE.svc.DOMAIN`). With
+        `regions[].clusterset_id`, it also has the wildcard for the pods' `clusterset.local` names.
+      violated: One of these SANs is missing.
       inconclusive: Secrets could not be read, or a region has no node certificate.
     remedy: >-
       Check `database.namespaces`, `database.service` and `database.public_service` in the environment file. If the file
@@ -104,14 +106,15 @@ requirements:
   SEC-TLS-006:
     title: No two regions share a node key, and no node certificate is valid for another region's names.
     severity: critical
+    level: should
     needs: [database-workload]
     method:
       observation: >-
         Compares the public keys and SANs of the node certificates in Secrets and on SQL ports. Also performs a
         handshake with every pod from each other region, verifying a pod name of the client's region.
       met: >-
-        Keys differ between regions, no SAN matches a namespace-qualified pod or public Service name of another region,
-        and all those handshakes fail verification.
+        Keys differ between regions, no SAN matches a pod or public Service name that only another region has, and all
+        those handshakes fail verification.
       violated: Regions share a key, a SAN matches another region's name, or such a handshake is verified.
       inconclusive: >-
         Secrets could not be read, a region has no node certificate, or a handshake was not attempted or yielded no
@@ -142,17 +145,20 @@ requirements:
 
   SEC-TLS-008:
     title: No CA private key is in a Secret of the database's namespaces or among the keys mounted in its pods.
-    severity: blocker
+    severity: critical
+    level: should
     needs: [database-workload]
     method:
       observation: >-
-        Fingerprints the PEM private keys in all Secrets of the database's namespaces and in its pods' mounts. Mounts
-        are searched two levels deep, except persistent volumes, hidden files and files over 64 KiB.
+        Fingerprints the PEM private keys in all Secrets of the database's namespaces and in the database containers'
+        mounts. Mounts are searched two levels deep, except persistent volumes and hidden directories.
       met: No key belongs to a planned CA or to a CA certificate in those Secrets.
       violated: A key belongs to such a CA.
       inconclusive: >-
         A Secret, file or key could not be read, or a region has no mounted file or no private key in any Secret.
-    remedy: Remove the key immediately and rotate the CA. Anyone who has read the key can impersonate any node or user.
+    remedy: >-
+      Keep the key outside the database's namespaces, for example behind a cert-manager ClusterIssuer, and rotate the
+      CA. Anyone who has read the key can impersonate any node or user.
     layer: hygiene
 
   SEC-TLS-009:
@@ -160,10 +166,12 @@ requirements:
     severity: critical
     needs: [database-workload]
     method:
-      observation: Reads `database.node_secret` and `database.client_secret` in every region.
+      observation: >-
+        Reads `database.node_secret` and `database.client_secret` in every region. If a default name does not exist,
+        reads the mounted Secret with CN `node`, or the Secret with CN `root`.
       met: >-
-        Each Secret has `ca.crt` and a matching certificate and key, named `node.*` and `client.root.*` respectively, or
-        `tls.*`.
+        Each Secret has a matching certificate and key, named `node.*` and `client.root.*` respectively, or `tls.*`. It
+        has `ca.crt` too, unless the pods have one.
       violated: A Secret or entry is missing, or the key does not match the leaf certificate.
       inconclusive: A region's Secrets could not be listed or parsed.
     remedy: >-
@@ -175,18 +183,19 @@ requirements:
     explains: [database-node-down, pod-records-missing]
 
   SEC-TLS-010:
-    title: Mounted private keys grant no permissions to group or others.
+    title: Only their owner can access mounted private keys, except that the group may read keys owned by root.
     severity: normal
     needs: [database-workload]
     method:
       observation: >-
         Runs `stat` in every database pod on the mounted files that contain a PEM private key, as found for SEC-TLS-008.
-      met: No key file has a group or other permission bit.
-      violated: A key file has such a bit. This includes mode 0440, which an `fsGroup` causes.
+      met: >-
+        No key file has a group or other permission bit, except group read on a file of root. An `fsGroup` causes that,
+        and CockroachDB accepts it.
+      violated: A key file has any other such bit.
       inconclusive: A pod's files could not be read, or no key was found in a region.
     remedy: >-
-      Set `defaultMode: 0400` (decimal 256) on the Secret volume. If the pod has an `fsGroup`, remove it or copy the
-      keys with an init container.
+      Set `defaultMode: 0400` (decimal 256) on the Secret volume, or copy the keys with an init container.
     layer: hygiene
 
   SEC-TLS-011:
@@ -209,7 +218,7 @@ requirements:
     layer: hygiene
 
   SEC-TLS-012:
-    title: Every certificate in the database's Secrets and on its ports is valid and has the planned remaining lifetime.
+    title: Every certificate in the database's Secrets and on its ports is valid and not overdue for renewal.
     severity: critical
     needs: [database-workload]
     method:
@@ -218,7 +227,8 @@ requirements:
         and of the chains that its pods present.
       met: >-
         Every certificate is valid at the time of observation and for `budgets.certificate` (default 30 days)
-        afterwards.
+        afterwards. A leaf with a shorter lifetime needs 5 % of it; another leaf that cert-manager or the Helm chart
+        renews needs 1 %.
       violated: A certificate is not yet valid, has expired, or expires within that period.
       inconclusive: Secrets could not be read, handshakes were not attempted, or a region's Secrets have no certificate.
     remedy: Renew the certificate, update its Secret, and send SIGHUP to the database processes to reload it.
@@ -271,9 +281,9 @@ requirements:
     needs: [database]
     method:
       observation: >-
-        Presents a certificate with CN `node` from an untrusted CA to every pod from every region, over HTTP/2 as for
-        CockroachDB's RPC or in a PostgreSQL replication login. A control login with `database.access` runs before and
-        after.
+        Presents a certificate with CN `node` from an untrusted CA to every pod from every region, over HTTP/2 on
+        CockroachDB's RPC port or in a PostgreSQL replication login. A control login with `database.access` runs before
+        and after; its certificate, if any, is also the control on the RPC port.
       met: Every such connection is rejected, and every control login succeeds.
       violated: A pod responds with HTTP/2 SETTINGS or status 200, or accepts the replication login.
       inconclusive: >-

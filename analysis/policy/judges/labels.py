@@ -37,6 +37,8 @@ def judge_labels(plan: Plan, policies: Policies) -> Verdict:
                     cause if _template_matches(pod, expected) else None,
                 )
             )
+        if pod.database_controller not in ("", "StatefulSet"):
+            continue  # an operator's custom resource has no template of a known form
         if pod.template_labels is None:
             gaps.append(
                 Finding(f"{pod.region}/{pod.name}", "a readable pod template", "its template could not be read")
@@ -60,7 +62,7 @@ def judge_labels(plan: Plan, policies: Policies) -> Verdict:
             if region.name not in regions
         ]
     return conclude(
-        expected="database pods and their templates have the labels "
+        expected="database pods and any StatefulSet templates have the labels "
         f"{format_list(intent.labels(DATABASE, ''))} as planned",
         examined=len(pods),
         what="database pods",
@@ -70,10 +72,12 @@ def judge_labels(plan: Plan, policies: Policies) -> Verdict:
 
 
 def database_pods(plan: Plan, policies: Policies) -> list[PolicyEndpoint]:
-    """Return the pods that have the planned names and namespaces of the database."""
+    """Return the database's pods, regardless of their labels."""
     database = database_of(plan)
     planned = {(member.region, database.namespace(member.region), member.pod) for member in planned_members(plan)}
-    return [pod for pod in policies.endpoints if (pod.region, pod.namespace, pod.name) in planned]
+    return [
+        pod for pod in policies.endpoints if pod.database_controller or (pod.region, pod.namespace, pod.name) in planned
+    ]
 
 
 def _template_matches(pod: PolicyEndpoint, expected: Mapping[str, str]) -> bool:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from itertools import zip_longest
 from typing import Any, TypeVar
 
 from analysis.core.fleet import DatabaseAccess, Fleet
@@ -17,7 +18,6 @@ from analysis.facts import (
     DatabaseNode,
     Gap,
     Gateway,
-    HealthResponse,
     Placement,
     ReadinessSample,
     ReplicationCount,
@@ -31,6 +31,7 @@ from probes.database.cockroachdb.release import Release, locality_tier, parse_re
 from probes.database.cockroachdb.statements import QueryFunction
 from probes.database.dialer import Dialer
 from probes.database.interface import DatabaseAdapter, DatabaseError, EngineTimings, SessionError
+from probes.database.members import MemberCache
 from probes.database.session import SqlSession, login_parameters, open_connection
 from probes.database.workload import TABLES, seed_statements
 
@@ -77,7 +78,7 @@ class CockroachDB:
     engine = COCKROACHDB
     limits = LIMITS
 
-    def __init__(self, fleet: Fleet, dialer: Dialer) -> None:
+    def __init__(self, fleet: Fleet, dialer: Dialer, members: MemberCache) -> None:
         assert fleet.plan.database is not None
         assert fleet.database is not None
         self._plan: DatabasePlan = fleet.plan.database
@@ -87,6 +88,8 @@ class CockroachDB:
             region: f"{self._plan.public_service}.{zone_of(fleet.plan, region)}" for region in self._regions
         }
         self.database = temporary.unique_name()
+        self._members = members
+        self._planned_nodes = sum(map(self._plan.replicas_in, self._regions))
         self._dialer = dialer
         self._console = ConsoleClient(fleet.database.ca_file, dialer, self._plan)
 
@@ -128,7 +131,7 @@ class CockroachDB:
 
         Until then a range has fewer voters, briefly an even number, of which one region may hold half.
         """
-        release, voters = _release(query), VOTERS if len(self._regions) * self._plan.replicas >= VOTERS else 3
+        release, voters = _release(query), VOTERS if self._planned_nodes >= VOTERS else 3
 
         def settled(placements: Iterable[Placement]) -> bool:
             ranges = [unit for unit in placements if self.database in unit.databases]
@@ -154,11 +157,13 @@ class CockroachDB:
 
     def unhealthy_reason(self) -> str:
         """Return "" if all planned nodes are live and all ranges fully replicated, or else the reason."""
-        planned = len(self._regions) * self._plan.replicas
+        if reason := self._members.incomplete_reason():
+            return reason
+        planned = self._planned_nodes
         try:
             with closing(self._any_session(SYSTEM_DATABASE)) as session:
                 query = self._status_query(session)
-                live = sum(bool(node.live) for node in statements.read_nodes(query, _now()))
+                live = self._count_live_nodes(query)
                 if live < planned:
                     return f"{live} of {planned} nodes are live"
                 counts, gaps = self._counts(query)
@@ -168,6 +173,13 @@ class CockroachDB:
             return gaps[0].error
         unhealthy = _count_unhealthy_ranges(counts)
         return f"{unhealthy} ranges are under-replicated or unavailable" if unhealthy else ""
+
+    def _count_live_nodes(self, query: QueryFunction) -> int:
+        """Count by the liveness records or, without access to crdb_internal, by the readiness endpoints."""
+        with suppress(DatabaseError):
+            if known := [node.live for node in statements.read_nodes(query, _now()) if node.live is not None]:
+                return sum(known)
+        return sum(reply.status == console.OK for reply in self._console.health(self._members, console.READY))
 
     def primary_region(self) -> str:
         """Return the region with most of the workload's leases, or else its configured primary region."""
@@ -191,18 +203,21 @@ class CockroachDB:
     def sample_readiness(self, region: str) -> Sequence[ReadinessSample]:
         """Query the readiness endpoint of every pod in a region."""
         now = time.monotonic()
-        samples = []
-        for pod in self._pods():
-            status, _ = self._console.status(region, pod, console.READY)
-            samples.append(ReadinessSample(now, region, pod, None if status is None else status == console.OK))
-        return samples
+        replies = self._console.health(self._members.of(region), console.READY)
+        if sum(reply.status is not None for reply in replies) < self._plan.replicas_in(region):
+            self._members.refresh_in_background(region)
+        return [
+            ReadinessSample(now, region, reply.pod, None if reply.status is None else reply.status == console.OK)
+            for reply in replies
+        ]
 
     def observe(self) -> DatabaseFacts:
         """Collect the database facts."""
-        health = self._health()
-        counts, offsets, gaps = self._metrics()
+        self._members.refresh()
+        health = self._console.health(self._members, console.HEALTH, console.READY)
+        counts, offsets, gaps = self._console.metrics(self._members)
         gateways = tuple(map(self._gateway, self._regions))
-        facts = DatabaseFacts(COCKROACHDB, gateways=gateways, counts=counts, health=health)
+        facts = DatabaseFacts(COCKROACHDB, gateways=gateways, counts=counts, health=health, pods=self._members.pods)
         try:
             session = self._any_session(SYSTEM_DATABASE)
         except SessionError as error:
@@ -368,8 +383,8 @@ class CockroachDB:
         A remote ClusterIP may be unroutable, or may belong to a Service of the client's own cluster.
         """
         yield self._service_hosts[region]
-        others = [other for other in self._regions if other != region]
-        yield from (self._plan.pod_fqdn(other, pod) for pod in self._pods() for other in others)
+        others = [self._members.of(other) for other in self._regions if other != region]
+        yield from (member.name for members in zip_longest(*others) for member in members if member)
 
     def _status_query(self, session: SqlSession) -> QueryFunction:
         """Return a query function with access to crdb_internal, if release and privileges permit.
@@ -383,57 +398,21 @@ class CockroachDB:
                 query(statements.ALLOW_INTERNALS)
         return query
 
-    def _pods(self) -> list[str]:
-        return [f"{self._plan.service}-{number}" for number in range(self._plan.replicas)]
-
-    def _health(self) -> tuple[HealthResponse, ...]:
-        responses = []
-        for region in self._regions:
-            for pod in self._pods():
-                for path in (console.HEALTH, console.READY):
-                    status, detail = self._console.status(region, pod, path)
-                    responses.append(HealthResponse(region, pod, path, status, detail))
-        return tuple(responses)
-
     def _counts(self, query: QueryFunction) -> tuple[tuple[ReplicationCount, ...], list[Gap]]:
         """Read range counts from the metrics endpoints, falling back to SQL.
 
         The console port may present a certificate for browsers that the database's CA did not sign.
         """
-        counts, _, gaps = self._metrics()
+        counts, _, gaps = self._console.metrics(self._members)
         if gaps:
             with suppress(DatabaseError):
                 return statements.read_range_counts(query), []
         return counts, gaps
 
-    def _metrics(self) -> tuple[tuple[ReplicationCount, ...], dict[str, float], list[Gap]]:
-        """Scrape all pods. Return range counts, clock offsets in seconds by node ID, and gaps."""
-        counts, offsets, gaps = [], {}, []
-        for region in self._regions:
-            for pod in self._pods():
-                try:
-                    text = self._console.text(region, pod, console.METRICS)
-                except DatabaseError as error:
-                    gaps.append(Gap(region, f"metrics of {pod}", str(error), ("counts",)))
-                    continue
-                values = dict(console.parse_metrics(text))
-                node = console.parse_node_id(text) or f"{pod} of {region}"
-                if console.CLOCK_OFFSET in values:
-                    offsets[node] = values[console.CLOCK_OFFSET] / 1e9
-                underreplicated, unavailable = values.get(console.UNDERREPLICATED), values.get(console.UNAVAILABLE)
-                counts.append(
-                    ReplicationCount(
-                        node,
-                        None if underreplicated is None else int(underreplicated),
-                        None if unavailable is None else int(unavailable),
-                    )
-                )
-        return tuple(counts), offsets, gaps
 
-
-def connect(fleet: Fleet, dialer: Dialer) -> DatabaseAdapter:
+def connect(fleet: Fleet, dialer: Dialer, members: MemberCache) -> DatabaseAdapter:
     """Create the adapter without opening a connection."""
-    return CockroachDB(fleet, dialer)
+    return CockroachDB(fleet, dialer, members)
 
 
 def _drop_abandoned(session: SqlSession) -> None:

@@ -5,15 +5,15 @@ They need no login, so they still respond when the cluster has lost quorum.
 
 from __future__ import annotations
 
-import http.client
 import re
-import socket
-import ssl
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from datetime import timedelta
 
 from analysis.core.plan import DatabasePlan
+from analysis.facts import Gap, HealthResponse, ReplicationCount
+from analysis.formation.members import PlannedMember
 from probes.database.dialer import Dialer
-from probes.database.interface import DatabaseError
+from probes.database.https import HttpsResponse, https_get
 
 _SAMPLE = re.compile(r"^(?P<name>[A-Za-z_:][\w:]*)(?:\{(?P<labels>[^}]*)\})? (?P<value>\S+)")
 
@@ -24,7 +24,7 @@ CLOCK_OFFSET = "clock_offset_meannanos"
 NODE_ID = "node_id"
 
 OK = 200
-TIMEOUT_S = 5.0
+TIMEOUT = timedelta(seconds=5)
 
 
 def parse_metrics(text: str) -> Mapping[str, float]:
@@ -50,42 +50,42 @@ class ConsoleClient:
     """An HTTPS client for the console port of database pods that verifies them against a CA file."""
 
     def __init__(self, ca_file: str, dialer: Dialer, plan: DatabasePlan) -> None:
-        self._context = ssl.create_default_context(cafile=ca_file)
+        self._ca_file = ca_file
         self._dialer = dialer
         self._plan = plan
 
-    def status(self, region: str, pod: str, path: str) -> tuple[int | None, str]:
-        """GET a path from the pod's own region. Return the HTTP status (None without a response) and any error."""
-        try:
-            status, body = self._get(region, pod, path)
-        except DatabaseError as error:
-            return None, str(error)
-        return status, "" if status == OK else body.strip()[:200]
+    def health(self, members: Iterable[PlannedMember], *paths: str) -> tuple[HealthResponse, ...]:
+        """GET each path of each pod from its own region."""
+        replies = ((member, path, self._get(member, path)) for member in members for path in paths)
+        return tuple(
+            HealthResponse(member.region, member.pod, path, reply.status, _error(reply))
+            for member, path, reply in replies
+        )
 
-    def text(self, region: str, pod: str, path: str) -> str:
-        """GET a path and return the body.
+    def metrics(
+        self, members: Iterable[PlannedMember]
+    ) -> tuple[tuple[ReplicationCount, ...], dict[str, float], list[Gap]]:
+        """Scrape the pods. Return range counts, clock offsets in seconds by node ID, and gaps."""
+        counts, offsets, gaps = [], {}, []
+        for member in members:
+            reply = self._get(member, METRICS)
+            if reply.status != OK:
+                gaps.append(Gap(member.region, f"metrics of {member.pod}", f"{member}: {_error(reply)}", ("counts",)))
+                continue
+            text = reply.body.decode("utf-8", "replace")
+            values, node = parse_metrics(text), parse_node_id(text) or f"{member.pod} of {member.region}"
+            if CLOCK_OFFSET in values:
+                offsets[node] = values[CLOCK_OFFSET] / 1e9
+            ranges = (int(values[name]) if name in values else None for name in (UNDERREPLICATED, UNAVAILABLE))
+            counts.append(ReplicationCount(node, *ranges))
+        return tuple(counts), offsets, gaps
 
-        Raises:
-            DatabaseError: the request failed, or the status is not 200.
-        """
-        status, body = self._get(region, pod, path)
-        if status != OK:
-            raise DatabaseError(f"{pod} of {region}: {path} returned HTTP {status}")
-        return body
+    def _get(self, member: PlannedMember, path: str) -> HttpsResponse:
+        port = self._plan.console_port
+        return https_get(self._dialer, member.region, member.name, port, path, self._ca_file, within=TIMEOUT)
 
-    def _get(self, region: str, pod: str, path: str) -> tuple[int, str]:
-        host = self._plan.pod_fqdn(region, pod)
-        address, port = self._dialer.forward(region, host, self._plan.console_port)
-        try:
-            with socket.create_connection((address, port), timeout=TIMEOUT_S) as sock:
-                connection = http.client.HTTPConnection(host, self._plan.console_port, timeout=TIMEOUT_S)
-                with self._context.wrap_socket(sock, server_hostname=host) as tls_sock:
-                    connection.sock = tls_sock
-                    connection.request("GET", path, headers={"Connection": "close"})
-                    response = connection.getresponse()
-                    return response.status, response.read().decode("utf-8", "replace")
-        except (OSError, http.client.HTTPException) as error:
-            reason = (
-                self._dialer.last_error(region, host, self._plan.console_port) or str(error) or type(error).__name__
-            )
-            raise DatabaseError(f"{pod} of {region}: {reason}") from error
+
+def _error(reply: HttpsResponse) -> str:
+    if reply.status == OK:
+        return ""
+    return reply.detail or reply.body.decode("utf-8", "replace").strip()[:200] or f"HTTP {reply.status}"

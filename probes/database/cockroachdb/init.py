@@ -14,6 +14,9 @@ from analysis.core.plan import DatabasePlan
 from analysis.facts import InitAttempt
 from analysis.formation.members import PlannedMember
 from kube.cluster import KubeObject
+from kube.database import (
+    volume_secrets,
+)
 from kube.errors import ProbeError
 from probes.runtime.agent_client import CommandExecutor
 
@@ -41,7 +44,7 @@ def find_client_containers(pods: Iterable[KubeObject], plan: DatabasePlan) -> It
         volumes = {
             volume["name"]
             for volume in pod["spec"].get("volumes") or []
-            if (volume.get("secret") or {}).get("secretName") == plan.client_secret
+            if plan.client_secret in volume_secrets(volume)
         }
         for container in pod["spec"]["containers"]:
             for mount in container.get("volumeMounts") or []:
@@ -50,14 +53,19 @@ def find_client_containers(pods: Iterable[KubeObject], plan: DatabasePlan) -> It
 
 
 def try_init(
-    cluster: CommandExecutor, member: PlannedMember, plan: DatabasePlan, container: ClientContainer
+    cluster: CommandExecutor,
+    member: PlannedMember,
+    plan: DatabasePlan,
+    container: ClientContainer,
+    cluster_name: str = "",
 ) -> InitAttempt:
     """Run `cockroach init` in `container` against `member`.
 
     The member must be a live node: an uninitialised pod would accept the command and form a second cluster.
     """
     region, pod = member.region, member.pod
-    command = [PROGRAM, "init", f"--certs-dir={container.certs_dir}", f"--host={member.name}:{plan.sql_port}"]
+    command = [PROGRAM, "init", f"--certs-dir={container.certs_dir}", f"--host={member.name}:{plan.rpc_port}"]
+    command += [f"--cluster-name={cluster_name}"] if cluster_name else []
     try:
         result = cluster.exec(
             plan.namespace(region), container.pod, command, within=TIMEOUT, container=container.container
@@ -73,4 +81,5 @@ def try_init(
             f"pod {container.pod} has no root client certificate; this check needs a running client pod "
             f"that mounts the Secret {plan.client_secret}"
         )
+        return InitAttempt(region, pod, None, detail, lacks_client=True)
     return InitAttempt(region, pod, False if result.exit_code == 0 else None, detail)

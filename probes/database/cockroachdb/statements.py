@@ -7,6 +7,7 @@ not node IDs; `kv_store_status` maps one to the other.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -63,7 +64,8 @@ OLD_RANGES = (
 _SYSTEM_KEYS = ("/Meta", "/System", "/NamespaceTable", "/Min")
 _TIME_SERIES = "/System/tsd"
 _OFFSET_FLAG = "--max-offset"
-_UNITS_S = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0}
+_UNITS_S = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
+_DURATION_PART = re.compile(rf"([\d.]+)({'|'.join(_UNITS_S)})")
 DEFAULT_MAXIMUM_OFFSET_S = 0.5
 
 
@@ -102,9 +104,12 @@ def read_zones(query: QueryFunction) -> tuple[ZoneConfiguration, ...]:
 def read_nodes(query: QueryFunction, now: datetime) -> tuple[DatabaseNode, ...]:
     """Return all nodes that are not decommissioned.
 
-    Liveness comes from the KV liveness records, because gossip can be stale by minutes.
+    Liveness comes from the KV liveness records, because gossip can be stale by minutes. It is unknown without them.
     """
-    liveness = {row["node_id"]: row for row in query(LIVENESS)}
+    try:
+        liveness = {row["node_id"]: row for row in query(LIVENESS)}
+    except DatabaseError:
+        liveness = {}
     members = []
     for row in query(NODES):
         record = liveness.get(row["node_id"])
@@ -233,8 +238,7 @@ def _parse_max_offsets(args: Iterable[str]) -> Iterable[float]:
     words = [part for word in args for part in str(word).split("=", 1)]
     for flag, text in pairwise(words):
         if flag == _OFFSET_FLAG:
-            number = text.rstrip("abcdefghijklmnopqrstuvwxyzµ")
-            yield float(number) * _UNITS_S[text[len(number) :]]
+            yield sum(float(number) * _UNITS_S[unit] for number, unit in _DURATION_PART.findall(text))
 
 
 def _json(value: Any) -> Any:

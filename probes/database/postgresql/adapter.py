@@ -13,6 +13,7 @@ from analysis.facts import Database as DatabaseFacts
 from analysis.formation.members import PlannedMember
 from probes.database.https import HttpsResponse
 from probes.database.interface import DatabaseError, EngineTimings
+from probes.database.members import MemberCache
 from probes.database.postgresql import patroni
 from probes.database.postgresql.client import DDL_TIMEOUT, PatroniClient
 from probes.database.postgresql.observation import observe
@@ -30,9 +31,9 @@ ELECTION_S, SETTLE_S = 15.0, 60.0
 WORKLOAD_TABLES = ("ledger", "bank", "register", "counter")
 
 
-def connect(fleet: Fleet, dialer: Dialer) -> PostgreSQL:
+def connect(fleet: Fleet, dialer: Dialer, members: MemberCache) -> PostgreSQL:
     """Create the adapter without opening a connection."""
-    return PostgreSQL(fleet, dialer)
+    return PostgreSQL(fleet, dialer, members)
 
 
 class PostgreSQL(PatroniClient):
@@ -48,6 +49,7 @@ class PostgreSQL(PatroniClient):
 
     def observe(self) -> DatabaseFacts:
         """Collect the database facts."""
+        self.members.refresh()
         return observe(self)
 
     def prepare(self, keys: Sequence[str]) -> str:
@@ -63,6 +65,8 @@ class PostgreSQL(PatroniClient):
 
     def unhealthy_reason(self) -> str:
         """Return "" if healthy, or else the reason. The DCS may be stale, so each member is also queried directly."""
+        if reason := self.members.incomplete_reason():
+            return reason
         try:
             members, settings = self.list_members(), self.settings()
         except DatabaseError as error:
@@ -98,8 +102,10 @@ class PostgreSQL(PatroniClient):
 
     def sample_readiness(self, region: str) -> Sequence[ReadinessSample]:
         """Query the readiness and role of every member in a region."""
-        members = [member for member in self.members if member.region == region]
-        return [self._readiness_sample(member, reply) for member, reply in self.request_all(members, patroni.MEMBER)]
+        replies = self.request_all(self.members.of(region), patroni.MEMBER)
+        if sum(reply.status is not None for _, reply in replies) < self.plan.replicas_in(region):
+            self.members.refresh_in_background(region)
+        return [self._readiness_sample(member, reply) for member, reply in replies]
 
     def close(self) -> None:
         """Close the dialer."""

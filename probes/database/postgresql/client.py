@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-import threading
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
-from analysis.formation.members import PlannedMember, database_of, planned_members
+from analysis.formation.members import PlannedMember, database_of
 from probes.database import temporary
 from probes.database.concurrency import map_concurrently
 from probes.database.https import HttpsResponse, https_get
 from probes.database.interface import DatabaseError, SessionError
+from probes.database.members import MemberCache
 from probes.database.postgresql import patroni
 from probes.database.session import SqlSession, login_parameters, open_connection
 from probes.database.workload import ADMIN_DATABASE
@@ -37,36 +37,31 @@ HOST_TIMEOUT_S = 2.0
 class _HostOrder:
     """The order in which a region's clients try members: last success first, last failure last."""
 
-    order: list[PlannedMember]
-    lock: threading.Lock = field(default_factory=threading.Lock)
+    region: str
+    cache: MemberCache
+    ranks: dict[PlannedMember, float] = field(default_factory=dict)
 
-    def members(self) -> tuple[PlannedMember, ...]:
-        with self.lock:
-            return tuple(self.order)
+    def members(self) -> list[PlannedMember]:
+        return sorted(self.cache, key=lambda member: (self.ranks.get(member, 0.0), member.region != self.region))
 
     def record(self, member: PlannedMember, *, success: bool) -> None:
-        with self.lock:
-            self.order.remove(member)
-            self.order.insert(0 if success else len(self.order), member)
+        self.ranks[member] = -time.monotonic() if success else time.monotonic()
 
 
 class PatroniClient:
     """Opens SQL sessions and queries the REST API of each member. Thread-safe."""
 
-    def __init__(self, fleet: Fleet, dialer: Dialer) -> None:
+    def __init__(self, fleet: Fleet, dialer: Dialer, members: MemberCache) -> None:
         assert fleet.database is not None, "database.access is required"
         self.fleet = fleet
         self.plan = database_of(fleet.plan)
-        self.members = planned_members(fleet.plan)
+        self.members = members
         self.regions = tuple(region.name for region in fleet.plan.regions)
         self.database = temporary.unique_name()
         self._dialer = dialer
         self._ca_file = fleet.database.ca_file
         self._login = login_parameters(fleet.database)
-        self._host_orders = {
-            region: _HostOrder(sorted(self.members, key=lambda member: member.region != region))
-            for region in self.regions
-        }
+        self._host_orders = {region: _HostOrder(region, members) for region in self.regions}
         self._names: dict[str, str] = {}
         self._settings: patroni.PatroniConfig | None = None
 
@@ -184,9 +179,9 @@ class PatroniClient:
             within=REQUEST_TIMEOUT,
         )
 
-    def request_all(self, members: Sequence[PlannedMember], path: str) -> list[tuple[PlannedMember, HttpsResponse]]:
+    def request_all(self, members: Iterable[PlannedMember], path: str) -> list[tuple[PlannedMember, HttpsResponse]]:
         """GET a path from several members concurrently."""
-        return map_concurrently(lambda member: self.request(member, path), members)
+        return map_concurrently(lambda member: self.request(member, path), tuple(members))
 
     def list_members(self) -> tuple[patroni.PatroniMember, ...]:
         """Return the member list from the first member that responds. Raises DatabaseError."""

@@ -84,6 +84,7 @@ def observe(database: PatroniClient) -> DatabaseFacts:
         large_rows=large,
         health=_health(database),
         synchronous=synchronous,
+        pods=database.members.pods,
         gaps=tuple(gaps),
     )
 
@@ -220,7 +221,7 @@ def _query_servers(database: PatroniClient, names: dict[str, str]) -> dict[str, 
 
     return {
         names.get(member.name, str(member)): server
-        for member, server in map_concurrently(query, database.members)
+        for member, server in map_concurrently(query, tuple(database.members))
         if server
     }
 

@@ -40,6 +40,7 @@ from analysis.facts import (
 from analysis.formation.members import database_of
 from analysis.parsers.images import image_tag
 from kube.cluster import Cluster, KubeObject
+from kube.database import is_member
 from kube.errors import ProbeError
 from probes.observers.dns.discovery import (
     ClusterDns,
@@ -51,7 +52,6 @@ from probes.observers.dns.discovery import (
     server_container,
 )
 from probes.observers.dns.service import DNS_PORT
-from probes.observers.formation.members import is_member
 from probes.observers.inventory import read_node
 from probes.observers.load_balancers import balancer_addresses
 from probes.observers.underlay.nodes import public_nodes
@@ -486,7 +486,7 @@ def _database_queries(
 def _pod_names(plan: Plan, region: str, members: Iterable[DatabasePodDns]) -> list[str]:
     """Return the names of a region's database pods, including missing ones if they are numbered as in a StatefulSet."""
     database = database_of(plan)
-    numbered = [f"{database.service}-{number}" for number in range(database.replicas)]
+    numbered = [f"{database.service}-{number}" for number in range(database.replicas_in(region))]
     observed = {member.pod for member in members if member.region == region}
     return numbered if observed <= set(numbered) else sorted(observed)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Mapping
 from math import ceil
 from typing import Any
@@ -10,7 +10,9 @@ from typing import Any
 from analysis.core.plan import DatabasePlan
 from analysis.facts import NodeCapacity
 from kube.cluster import Cluster, KubeObject
-from probes.observers.formation.members import is_member
+from kube.database import (
+    select_database_pods,
+)
 from probes.quantity import parse_quantity
 
 CPU, MEMORY = "cpu", "memory"
@@ -21,11 +23,12 @@ BLOCKING_EFFECTS = ("NoSchedule", "NoExecute")
 def read_node_capacities(cluster: Cluster, database: DatabasePlan) -> tuple[NodeCapacity, ...]:
     """Return the capacity of each node that is eligible for database pods. Raises ApiError."""
     reserved: defaultdict[str, dict[str, int]] = defaultdict(dict)
-    members = []
-    for pod in cluster.items("/api/v1/pods"):
-        if is_member(pod, database, cluster.region):
-            members.append(pod["spec"])
-        elif (node := pod["spec"].get("nodeName")) and (pod.get("status") or {}).get("phase") not in TERMINAL_PHASES:
+    pods = cluster.items("/api/v1/pods")
+    members = select_database_pods(cluster, database, pods)
+    for pod in pods:
+        if pod in members:
+            continue
+        if (node := pod["spec"].get("nodeName")) and (pod.get("status") or {}).get("phase") not in TERMINAL_PHASES:
             for resource, amount in pod_requests(pod).items():
                 reserved[node][resource] = reserved[node].get(resource, 0) + amount
     nodes = cluster.items("/api/v1/nodes")
@@ -39,7 +42,8 @@ def read_node_capacities(cluster: Cluster, database: DatabasePlan) -> tuple[Node
             memory_requested=reserved[node["metadata"]["name"]].get(MEMORY, 0),
         )
         for node in nodes
-        if all(may_run_on(node, pod) for pod in members[:1]) and (allocatable := node["status"].get("allocatable"))
+        if all(may_run_on(node, pod["spec"]) for pod in members[:1])
+        and (allocatable := node["status"].get("allocatable"))
     )
 
 
@@ -66,17 +70,17 @@ def _tolerates(toleration: Mapping[str, Any], taint: Mapping[str, Any]) -> bool:
 def pod_requests(pod: KubeObject) -> dict[str, int]:
     """Return a pod's effective "cpu" (millicores) and "memory" (bytes) requests, omitting unset ones.
 
-    The effective request is the larger of the containers' sum and the largest init container's request.
+    That is the overhead plus the peak of the containers that run together. Sidecars run from their start to the end.
     """
     spec = pod["spec"]
-    totals: dict[str, int] = {}
-    for container in spec["containers"]:
-        for resource, amount in _requests(container).items():
-            totals[resource] = totals.get(resource, 0) + amount
+    running, peak = Counter[str](), Counter[str]()
     for container in spec.get("initContainers") or ():
-        for resource, amount in _requests(container).items():
-            totals[resource] = max(totals.get(resource, 0), amount)
-    return totals
+        peak |= running + Counter(_requests(container))
+        if container.get("restartPolicy") == "Always":
+            running.update(_requests(container))
+    for container in spec["containers"]:
+        running.update(_requests(container))
+    return dict((peak | running) + Counter(_requests({"resources": {"requests": spec.get("overhead")}})))
 
 
 def _requests(container: KubeObject) -> dict[str, int]:

@@ -2,24 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
-from analysis.core.plan import DatabasePlan
 from analysis.facts import COCKROACHDB, Database, Gap
-from analysis.formation.members import PlannedMember, database_of, member_of
-from kube.cluster import KubeObject
+from analysis.formation.members import database_of, member_of
+from analysis.parsers.cockroach import CLUSTER_NAME, expanded_start, try_parse_start
+from kube.database import (
+    certificate_folder,
+    database_container,
+    select_database_pods,
+)
 from kube.errors import ProbeError
-from probes.database.factory import open_database
+from probes.database.factory import member_cache, open_database
 from probes.database.tunnel import Tunnels
-from probes.observers.formation.workloads import database_container
+from probes.observers.formation.workloads import read_pod
+from probes.observers.tls.secrets import read_ca_bundle
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
-
-if TYPE_CHECKING:
-    from probes.database.cockroachdb.init import ClientContainer
 
 
 def observe_database(mesh: Mesh, probe_set: ProbeSet) -> Database:
@@ -30,18 +32,39 @@ def observe_database(mesh: Mesh, probe_set: ProbeSet) -> Database:
     Raises:
         ProbeError: a tunnel failed in both attempts.
     """
-    if mesh.fleet.database is None:
-        gap = Gap("", "the state of the database", "needs database.access")
-        return Database(engine=database_of(mesh.fleet.plan).engine, version="", gaps=(gap,))
     for retry in (False, True):
         mesh.cluster(mesh.regions[0]).retries += retry
         tunnels = Tunnels(mesh, probe_set)
-        with closing(open_database(mesh, probe_set, tunnels)) as database:
-            facts = database.observe()
+        with closing(tunnels):
+            facts = (
+                open_database(mesh, probe_set, tunnels).observe()
+                if mesh.fleet.database
+                else observe_without_login(mesh, tunnels)
+            )
             failure = tunnels.failure()
         if not failure:
-            return probe_second_init(mesh, facts) if facts.engine == COCKROACHDB else facts
+            return probe_second_init(mesh, facts) if mesh.fleet.database and facts.engine == COCKROACHDB else facts
     raise ProbeError(failure)
+
+
+def observe_without_login(mesh: Mesh, tunnels: Tunnels) -> Database:
+    """Collect health and range counts from the HTTP port, trusting the cluster's own CA. Raises ProbeError."""
+    from probes.database.cockroachdb import adapter, console
+    from probes.database.postgresql import patroni
+
+    plan, members = database_of(mesh.fleet.plan), member_cache(mesh)
+    members.refresh()
+    parts = (*adapter.STATUS_PARTS, *adapter.WRITE_PARTS, "gateways", "init")
+    facts = Database(plan.engine, pods=members.pods, gaps=(Gap("", "SQL queries", "needs database.access", parts),))
+    with TemporaryDirectory() as folder:
+        ca_file = Path(folder, "ca.crt")
+        ca_file.write_text(read_ca_bundle(mesh), encoding="ascii")
+        client = console.ConsoleClient(str(ca_file), tunnels, plan)
+        if plan.engine != COCKROACHDB:
+            return replace(facts, health=client.health(members, patroni.LIVENESS, patroni.READINESS))
+        counts, _, gaps = client.metrics(members)
+        health = client.health(members, console.HEALTH, console.READY)
+    return replace(facts, health=health, counts=counts, gaps=(*facts.gaps, *gaps))
 
 
 def probe_second_init(mesh: Mesh, facts: Database) -> Database:
@@ -49,7 +72,7 @@ def probe_second_init(mesh: Mesh, facts: Database) -> Database:
 
     No other pod is ever used: one that has not joined would accept the command and form a second cluster.
     """
-    from probes.database.cockroachdb.init import try_init
+    from probes.database.cockroachdb.init import ClientContainer, find_client_containers, try_init
 
     plan, database = mesh.fleet.plan, database_of(mesh.fleet.plan)
     live = (member_of(plan, node) for node in facts.nodes if node.live)
@@ -59,17 +82,14 @@ def probe_second_init(mesh: Mesh, facts: Database) -> Database:
             raise ProbeError("no planned pod is reported as a live node")
         cluster = mesh.cluster(member.region)
         pods = cluster.items(f"/api/v1/namespaces/{database.namespace(member.region)}/pods")
+        members = select_database_pods(cluster, database, pods)
     except ProbeError as error:
         return replace(facts, gaps=(*facts.gaps, Gap("", "a second init", str(error), ("init",))))
-    return replace(facts, init=(try_init(cluster, member, database, _choose_container(pods, member, database)),))
-
-
-def _choose_container(pods: Sequence[KubeObject], member: PlannedMember, database: DatabasePlan) -> ClientContainer:
-    """Prefer a client pod, and fall back to the member's own container."""
-    from probes.database.cockroachdb.init import ClientContainer, find_client_containers
-
-    for container in find_client_containers(pods, database):
-        return container
-    containers = next((pod["spec"]["containers"] for pod in pods if pod["metadata"]["name"] == member.pod), None)
-    name = database_container(containers, database.service)["name"] if containers else database.service
-    return ClientContainer(member.pod, name, database.certificate_folder)
+    own, cluster_name = ClientContainer(member.pod, database.service, database.certificate_folder), ""
+    for pod in (pod for pod in members if pod["metadata"]["name"] == member.pod):
+        container, fact = database_container(pod["spec"], database), read_pod(member.region, pod, database)
+        own = ClientContainer(member.pod, container["name"], certificate_folder(container, database))
+        if try_parse_start(fact.command) and (start := expanded_start(fact.command, dict(fact.variables))):
+            cluster_name = start.value(CLUSTER_NAME)
+    client = next(find_client_containers((pod for pod in pods if pod not in members), database), own)
+    return replace(facts, init=(try_init(cluster, member, database, client, cluster_name),))

@@ -7,6 +7,11 @@ from ipaddress import IPv4Address
 
 from analysis.core.plan import DatabasePlan
 from kube.cluster import Cluster, KubeObject
+from kube.database import (
+    certificate_folder,
+    database_container,
+    list_database_pods,
+)
 from probes.runtime.deploy import ipv4_of
 
 
@@ -17,7 +22,8 @@ class MemberPod:
     Attributes:
         fqdn: the name that it should advertise.
         address: None until the pod has an IP address.
-        mount_paths: the directories to search for private keys.
+        mount_paths: the directories to search for private keys; the first is the certificate directory.
+        container: the database container.
     """
 
     region: str
@@ -26,10 +32,11 @@ class MemberPod:
     fqdn: str
     address: IPv4Address | None
     mount_paths: tuple[str, ...]
+    container: str | None = None
 
 
 def list_members(cluster: Cluster, plan: DatabasePlan) -> list[MemberPod]:
-    """Return the pods of the database's StatefulSet, except terminating ones. Raises ApiError."""
+    """Return the database pods, except terminating ones. Raises ApiError."""
     namespace = plan.namespace(cluster.region)
     return [
         MemberPod(
@@ -39,22 +46,20 @@ def list_members(cluster: Cluster, plan: DatabasePlan) -> list[MemberPod]:
             plan.pod_fqdn(cluster.region, pod["metadata"]["name"]),
             ipv4_of(pod),
             key_search_paths(pod, plan),
+            database_container(pod["spec"], plan)["name"],
         )
-        for pod in cluster.items(f"/api/v1/namespaces/{namespace}/pods")
-        if is_member(pod, plan, cluster.region) and not pod["metadata"].get("deletionTimestamp")
+        for pod in list_database_pods(cluster, plan)
+        if not pod["metadata"].get("deletionTimestamp")
     ]
 
 
-def is_member(pod: KubeObject, database: DatabasePlan, region: str) -> bool:
-    """Return whether a pod belongs to the database's StatefulSet, by namespace and name."""
-    metadata = pod["metadata"]
-    ordinal = metadata["name"].removeprefix(f"{database.service}-")
-    return bool(metadata["namespace"] == database.namespace(region) and ordinal.isdigit())
-
-
 def key_search_paths(pod: KubeObject, plan: DatabasePlan) -> tuple[str, ...]:
-    """Return the planned certificate directory and all mount paths except those of PersistentVolumeClaims."""
+    """Return the database container's certificate directory and mount paths, except those of PersistentVolumeClaims."""
     claimed = {volume["name"] for volume in pod["spec"].get("volumes") or [] if "persistentVolumeClaim" in volume}
-    mounts = (mount for container in pod["spec"]["containers"] for mount in container.get("volumeMounts") or [])
-    paths = [plan.certificate_folder, *(mount["mountPath"] for mount in mounts if mount["name"] not in claimed)]
+    container = database_container(pod["spec"], plan)
+    mounts = container.get("volumeMounts") or []
+    paths = [
+        certificate_folder(container, plan),
+        *(mount["mountPath"] for mount in mounts if mount["name"] not in claimed),
+    ]
     return tuple(dict.fromkeys(path.rstrip("/") for path in paths))

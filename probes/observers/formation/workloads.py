@@ -6,6 +6,7 @@ Each kind is listed separately, so that a missing RBAC permission affects only t
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
 from typing import Any
 
 from analysis.core.plan import DatabasePlan
@@ -20,12 +21,18 @@ from analysis.facts import (
     VolumeClaim,
     Workloads,
 )
-from analysis.formation.join_list import expand_variables, join_variables
 from analysis.formation.members import database_of
+from analysis.parsers.cockroach import expand_variables, join_variables
 from kube.cluster import Cluster, KubeObject
+from kube.database import (
+    command_of,
+    database_container,
+    list_database_pods,
+    select_database_pods,
+    service_selects,
+)
 from kube.errors import ProbeError
 from probes.observers.formation.capacity import CPU, MEMORY, parse_bytes, pod_requests, read_node_capacities
-from probes.observers.formation.members import is_member
 from probes.observers.observer import merge_facts
 from probes.runtime.deploy import is_ready
 from probes.runtime.mesh import Mesh
@@ -46,8 +53,9 @@ def observe_database_workloads(mesh: Mesh, probe_set: ProbeSet) -> Workloads:
     database = database_of(plan)
     names = sorted({database.namespace(region.name) for region in plan.regions})
     readers: dict[tuple[str, ...], Callable[[Cluster], Workloads]] = {
-        ("stateful_sets", "service_accounts"): lambda cluster: read_stateful_sets(cluster, database),
-        ("pods",): lambda cluster: Workloads(pods=read_pods(cluster, database)),
+        ("stateful_sets",): lambda cluster: read_stateful_sets(cluster, database),
+        ("pods", "service_accounts"): lambda cluster: read_pods_and_accounts(cluster, database),
+        ("services",): lambda cluster: read_services(cluster, database),
         ("capacities",): lambda cluster: Workloads(capacities=read_node_capacities(cluster, database)),
         ("claims",): lambda cluster: read_claims(cluster, database),
         ("storage_classes",): read_storage_classes,
@@ -68,24 +76,20 @@ def observe_database_workloads(mesh: Mesh, probe_set: ProbeSet) -> Workloads:
 
 
 def read_stateful_sets(cluster: Cluster, database: DatabasePlan) -> Workloads:
-    """Read the database's StatefulSet and the name of its ServiceAccount. Raises ApiError."""
+    """Read the StatefulSets that refer to the headless Service, by `serviceName` or name. Raises ApiError."""
     namespace, region = database.namespace(cluster.region), cluster.region
     items = cluster.items(f"/apis/apps/v1/namespaces/{namespace}/statefulsets")
-    matching = [obj for obj in items if obj["metadata"]["name"] == database.service]
-    accounts = [obj["spec"]["template"]["spec"].get("serviceAccountName") or "default" for obj in matching]
-    return Workloads(
-        stateful_sets=tuple(read_stateful_set(region, obj) for obj in matching),
-        service_accounts=tuple((region, account) for account in accounts),
-    )
+    matching = [obj for obj in items if database.service in (obj["metadata"]["name"], obj["spec"].get("serviceName"))]
+    return Workloads(stateful_sets=tuple(read_stateful_set(region, obj, database) for obj in matching))
 
 
-def read_stateful_set(region: str, obj: KubeObject) -> StatefulSet:
+def read_stateful_set(region: str, obj: KubeObject, database: DatabasePlan) -> StatefulSet:
     """Convert a StatefulSet object to a fact."""
     metadata, spec = obj["metadata"], obj["spec"]
     template = spec["template"]["spec"]
-    container = database_container(template["containers"], metadata["name"])
+    container = database_container(template, database)
     claims = spec.get("volumeClaimTemplates") or []
-    command = (*(container.get("command") or ()), *(container.get("args") or ()))
+    command = command_of(container)
     return StatefulSet(
         region,
         metadata["namespace"],
@@ -97,7 +101,8 @@ def read_stateful_set(region: str, obj: KubeObject) -> StatefulSet:
         service=spec.get("serviceName") or "",
         grace=float(template.get("terminationGracePeriodSeconds", DEFAULT_GRACE_S)),
         storage=tuple((claim["metadata"]["name"], _requested_storage(claim) or 0) for claim in claims),
-        mounts=tuple((mount["name"], mount["mountPath"]) for mount in container.get("volumeMounts") or ()),
+        mounts=_mounts(container),
+        explicit_class=all("storageClassName" in claim["spec"] for claim in claims),
         variables=join_variables(command, _literal_environment(container, metadata["namespace"])),
     )
 
@@ -116,26 +121,44 @@ def _literal_environment(container: KubeObject, namespace: str) -> dict[str, str
     return values
 
 
-def database_container(containers: Iterable[KubeObject], name: str) -> KubeObject:
-    """Return the container named like the StatefulSet, as in the published manifests, or else the first."""
-    items = list(containers)
-    return next((container for container in items if container["name"] == name), items[0])
-
-
 # --- pods ---------------------------------------------------------------------------------------------------------
 
 
 def read_pods(cluster: Cluster, database: DatabasePlan) -> tuple[DatabasePod, ...]:
-    """Read the database's pods, sorted by ordinal. Raises ApiError."""
-    pods = [pod for pod in _namespace_pods(cluster, database) if is_member(pod, database, cluster.region)]
-    pods.sort(key=lambda pod: int(pod["metadata"]["name"].rpartition("-")[2]))
-    return tuple(read_pod(cluster.region, pod, database) for pod in pods)
+    """Read the database's pods. Raises ApiError."""
+    return read_pods_and_accounts(cluster, database).pods
+
+
+def read_pods_and_accounts(cluster: Cluster, database: DatabasePlan) -> Workloads:
+    """Read the database's pods and the names of their ServiceAccounts. Raises ApiError."""
+    pods = list_database_pods(cluster, database)
+    return Workloads(
+        pods=tuple(read_pod(cluster.region, pod, database) for pod in pods),
+        service_accounts=tuple(sorted({(cluster.region, account_of(pod)) for pod in pods})),
+    )
+
+
+def account_of(pod: KubeObject) -> str:
+    """Return the name of a pod's ServiceAccount."""
+    return pod["spec"].get("serviceAccountName") or "default"
+
+
+def read_services(cluster: Cluster, database: DatabasePlan) -> Workloads:
+    """Read the names of the Services that select a database pod. Raises ApiError."""
+    pods = list_database_pods(cluster, database)
+    services = cluster.items(f"/api/v1/namespaces/{database.namespace(cluster.region)}/services")
+    selecting = (service for service in services if any(service_selects(service, pod) for pod in pods))
+    return Workloads(services=tuple((cluster.region, service["metadata"]["name"]) for service in selecting))
+
+
+def _mounts(container: KubeObject) -> tuple[tuple[str, str], ...]:
+    return tuple((mount["name"], mount["mountPath"]) for mount in container.get("volumeMounts") or ())
 
 
 def read_pod(region: str, pod: KubeObject, database: DatabasePlan) -> DatabasePod:
     """Convert a Pod object to a fact, using the status of its database container."""
     metadata, spec, status = pod["metadata"], pod["spec"], pod.get("status") or {}
-    container = database_container(spec["containers"], database.service)
+    container = database_container(spec, database)
     states = {state["name"]: state for state in status.get("containerStatuses") or []}
     state = states.get(container["name"]) or {}
     running = (state.get("state") or {}).get("running") or {}
@@ -153,6 +176,14 @@ def read_pod(region: str, pod: KubeObject, database: DatabasePlan) -> DatabasePo
         started=running.get("startedAt") or "",
         cpu=requests.get(CPU),
         memory=requests.get(MEMORY),
+        command=command_of(container),
+        mounts=_mounts(container),
+        variables=join_variables(command_of(container), _literal_environment(container, metadata["namespace"])),
+        claims=tuple(
+            (volume["name"], volume["persistentVolumeClaim"]["claimName"])
+            for volume in spec.get("volumes") or ()
+            if "persistentVolumeClaim" in volume
+        ),
     )
 
 
@@ -163,7 +194,9 @@ def read_claims(cluster: Cluster, database: DatabasePlan) -> Workloads:
     """Read the PersistentVolumeClaims of the database's pods. Raises ApiError."""
     namespace = database.namespace(cluster.region)
     items = cluster.items(f"/api/v1/namespaces/{namespace}/persistentvolumeclaims")
-    return Workloads(claims=tuple(read_claim(cluster.region, obj) for obj in items if _is_member_claim(obj, database)))
+    used = {claim for pod in read_pods(cluster, database) for _, claim in pod.claims}
+    own = (obj for obj in items if obj["metadata"]["name"] in used or _is_member_claim(obj, database))
+    return Workloads(claims=tuple(read_claim(cluster.region, obj) for obj in own))
 
 
 def _is_member_claim(claim: KubeObject, database: DatabasePlan) -> bool:
@@ -205,7 +238,7 @@ def _is_default(storage_class: KubeObject) -> bool:
 def read_budgets(cluster: Cluster, database: DatabasePlan) -> Workloads:
     """Read the PodDisruptionBudgets of the database's namespace. Raises ApiError."""
     namespace = database.namespace(cluster.region)
-    pods = [pod for pod in _namespace_pods(cluster, database) if is_member(pod, database, cluster.region)]
+    pods = list_database_pods(cluster, database)
     items = cluster.items(f"/apis/policy/v1/namespaces/{namespace}/poddisruptionbudgets")
     return Workloads(budgets=tuple(read_budget(cluster.region, obj, pods) for obj in items))
 
@@ -240,17 +273,19 @@ def _matches(term: Mapping[str, Any], labels: Mapping[str, str]) -> bool:
 
 def read_bindings(cluster: Cluster, database: DatabasePlan) -> Workloads:
     """Read the namespace's RoleBindings and the ClusterRoleBindings of the ServiceAccount's name. Raises ApiError."""
-    namespace = database.namespace(cluster.region)
-    local = cluster.items(f"{RBAC}/namespaces/{namespace}/rolebindings")
-    cluster_wide = [
-        obj
-        for obj in cluster.items(f"{RBAC}/clusterrolebindings")
-        if any(
-            subject.get("kind") == "ServiceAccount" and subject["name"] == database.service_account
-            for subject in obj.get("subjects") or ()
-        )
+    namespace, pods = database.namespace(cluster.region), cluster.items("/api/v1/pods")
+    names = {database.service_account, *map(account_of, select_database_pods(cluster, database, pods))} - {"default"}
+    # A ServiceAccount of the same name that pods of another namespace use belongs to another installation.
+    foreign = {(pod["metadata"]["namespace"], account_of(pod)) for pod in pods} - {(namespace, name) for name in names}
+    bindings = [
+        read_binding(cluster.region, obj) for obj in cluster.items(f"{RBAC}/namespaces/{namespace}/rolebindings")
     ]
-    return Workloads(bindings=tuple(read_binding(cluster.region, obj) for obj in (*local, *cluster_wide)))
+    for obj in cluster.items(f"{RBAC}/clusterrolebindings"):
+        binding = read_binding(cluster.region, obj)
+        named = (each for each in binding.subjects if each.kind == "ServiceAccount" and each.name in names)
+        if subjects := tuple(each for each in named if (each.namespace, each.name) not in foreign):
+            bindings.append(replace(binding, subjects=subjects))
+    return Workloads(bindings=tuple(bindings))
 
 
 def read_binding(region: str, obj: KubeObject) -> RoleBinding:
@@ -269,10 +304,6 @@ def read_namespaces(cluster: Cluster, names: Iterable[str]) -> Workloads:
     """Return those of the named namespaces that exist in the cluster. Raises ApiError."""
     existing = [name for name in names if cluster.has_namespace(name)]
     return Workloads(namespaces=tuple((cluster.region, name) for name in existing))
-
-
-def _namespace_pods(cluster: Cluster, database: DatabasePlan) -> list[KubeObject]:
-    return cluster.items(f"/api/v1/namespaces/{database.namespace(cluster.region)}/pods")
 
 
 def _requested_storage(claim: KubeObject) -> int | None:

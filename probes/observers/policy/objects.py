@@ -27,6 +27,7 @@ from analysis.formation.members import database_of
 from analysis.policy.judges.labels import database_pods
 from analysis.policy.kubernetes.support import CILIUM_FLAG
 from kube.cluster import Cluster, KubeObject
+from kube.database import is_member
 from kube.errors import ApiError, ProbeError, suppress_status
 from probes.observers.cilium.api import cilium_objects, cilium_pods, config_map
 from probes.observers.observer import merge_facts
@@ -182,6 +183,7 @@ def _read_endpoints(cluster: Cluster, database: DatabasePlan, pods: list[KubeObj
             tuple(_ports(spec)),
             None if template is None else _pairs(template),
             ipv6_address=ipv6_of(pod),
+            database_controller=owner.get("kind", "") if is_member(pod, database, cluster.region) else "",
         )
 
 

@@ -174,9 +174,12 @@ def plan_auth_probes(
             yield LoginProbe(member, DatabasePort.SQL, attempt, credentials.user)
         for user in DEMO_USERS:
             yield LoginProbe(member, DatabasePort.SQL, LoginKind.PUBLISHED_PASSWORD, user)
-        yield LoginProbe(
-            member, DatabasePort.SQL, LoginKind.FOREIGN_NODE, NODE if plan.engine == COCKROACHDB else REPLICATOR
-        )
+        if plan.engine == COCKROACHDB:
+            yield LoginProbe(member, DatabasePort.RPC, LoginKind.FOREIGN_NODE, NODE)
+            if credentials.authorized:  # the control: TLS on the RPC port accepts any certificate of the CA
+                yield LoginProbe(member, DatabasePort.RPC, LoginKind.AUTHORIZED, credentials.user)
+        else:
+            yield LoginProbe(member, DatabasePort.SQL, LoginKind.FOREIGN_NODE, REPLICATOR)
         yield LoginProbe(member, DatabasePort.SQL, LoginKind.AUTHORIZED, credentials.user)
 
 
@@ -198,6 +201,8 @@ def build_target(probe: AuthProbe, plan: DatabasePlan, credentials: LoginCredent
         return target | {"plain": True, "upgrade": False, **payload}
     if probe.attempt is LoginKind.FOREIGN_NODE:
         return target | certificate_fields(credentials.forged_node) | inter_node_fields(plan)
+    if probe.port is DatabasePort.RPC:
+        return target | certificate_fields(credentials.authorized) | inter_node_fields(plan)
     if probe.attempt is LoginKind.FOREIGN_CERTIFICATE:
         return target | certificate_fields(credentials.forged_user) | {"startup": startup}
     if probe.attempt is LoginKind.PUBLISHED_PASSWORD:
@@ -221,7 +226,7 @@ def inter_node_fields(plan: DatabasePlan) -> dict[str, Any]:
     """Return the target fields for inter-node traffic: gRPC (CockroachDB) or streaming replication (PostgreSQL)."""
     if plan.engine == COCKROACHDB:
         request = base64.b64encode(HTTP2_PREFACE).decode("ascii")
-        return {"upgrade": False, "protocols": ["h2"], "request": request}
+        return {"port": plan.rpc_port, "upgrade": False, "protocols": ["h2"], "request": request}
     return {"startup": {"user": REPLICATOR, "replication": "true"}}
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from base64 import b64decode
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -16,7 +15,7 @@ from probes.observers.formation.members import MemberPod, list_members
 from probes.observers.tls.authentication import observe_authentication
 from probes.observers.tls.certificates import describe_certificates
 from probes.observers.tls.handshakes import load_certificates
-from probes.observers.tls.secrets import observe_files, observe_secrets
+from probes.observers.tls.secrets import observe_files, observe_secrets, read_ca_bundle
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
 
@@ -26,9 +25,13 @@ def observe_tls(mesh: Mesh, probe_set: ProbeSet) -> Tls:
     plan, access = database_of(mesh.fleet.plan), mesh.fleet.database
     at = datetime.now(UTC)
     try:
-        trusted = load_certificates(Path(access.ca_file).read_text(encoding="ascii") if access else _ca_bundle(mesh))
+        trusted = load_certificates(
+            Path(access.ca_file).read_text(encoding="ascii") if access else read_ca_bundle(mesh)
+        )
+        if not trusted:
+            raise ValueError("no PEM certificate")
     except (OSError, ValueError, ProbeError) as exc:
-        source = access.ca_file if access else f"Secret {plan.node_secret}"
+        source = access.ca_file if access else "ca.crt"
         return Tls(at, gaps=(Gap("", "the database's CA", f"{source}: {exc}"),))
     members: list[MemberPod] = []
     gaps: list[Gap] = []
@@ -38,7 +41,7 @@ def observe_tls(mesh: Mesh, probe_set: ProbeSet) -> Tls:
             continue
         members += pods
         if not pods:
-            error = f"StatefulSet {plan.service} has no pods"
+            error = f"Service {plan.service} has no pods"
             gaps.append(Gap(region, "database pods", error, ("files", "presented", "logins")))
     with ThreadPoolExecutor(max_workers=2, thread_name_prefix="tls") as pool:
         secrets_future = pool.submit(observe_secrets, mesh, plan, trusted)
@@ -55,15 +58,6 @@ def observe_tls(mesh: Mesh, probe_set: ProbeSet) -> Tls:
         logins,
         (*gaps, *secret_gaps, *file_gaps, *login_gaps),
     )
-
-
-def _ca_bundle(mesh: Mesh) -> str:
-    """Return the first region's CA bundle in PEM. Without `database.access`, all regions are compared with it."""
-    plan, region = database_of(mesh.fleet.plan), mesh.regions[0]
-    for secret in mesh.cluster(region).items(f"/api/v1/namespaces/{plan.namespace(region)}/secrets"):
-        if secret["metadata"]["name"] == plan.node_secret and (bundle := (secret.get("data") or {}).get("ca.crt")):
-            return b64decode(bundle).decode("ascii")
-    raise ValueError(f"no ca.crt in {region}; check database.node_secret in the environment file")
 
 
 def mark_ca_keys(

@@ -14,9 +14,14 @@ from cryptography import x509
 
 from analysis.core.plan import DatabasePlan
 from analysis.facts import Gap, MountedFile, SecretEntry
+from analysis.formation.members import database_of
 from kube.cluster import Cluster
+from kube.database import (
+    list_database_pods,
+    pod_secrets,
+)
 from kube.errors import ProbeError
-from probes.observers.formation.members import MemberPod
+from probes.observers.formation.members import MemberPod, list_members
 from probes.observers.tls.certificates import PRIVATE_KEY, describe_certificates, key_fingerprint
 from probes.observers.tls.handshakes import load_certificates
 from probes.runtime.mesh import Mesh
@@ -26,12 +31,16 @@ FILES_TIMEOUT = timedelta(seconds=15)
 FILES_SCRIPT = r"""
 command -v stat > /dev/null || { echo "stat not found in the image" >&2; exit 3; }
 for folder do
-    for file in "$folder"/* "$folder"/*/*; do
+    for file in "$folder" "$folder"/* "$folder"/.[!.]* "$folder"/*/*; do
         [ -f "$file" ] || continue
         set -- $(stat -L -c '%a %u %s' "$file")
         [ $# -eq 3 ] || continue
         printf '\036%s %s %s\n' "$1" "$2" "$file"
-        [ "$3" -gt 65536 ] || cat "$file" 2> /dev/null || printf '?'
+        if [ "$3" -le 65536 ]; then
+            cat "$file" 2> /dev/null || printf '?'
+        elif [ ! -r "$file" ] || grep -q '^-----BEGIN .*PRIVATE KEY' "$file"; then
+            printf '?'
+        fi
     done
 done
 true
@@ -39,6 +48,24 @@ true
 """Prints an ASCII record separator, a line "MODE UID PATH" and the content of each file, unless it exceeds 64 KiB."""
 
 UNREADABLE = "?"
+"""Replaces the content of a file that cannot be read, or that is too large and has a key."""
+
+RENEWAL_ANNOTATIONS = frozenset({"cert-manager.io/certificate-name", "certificate-valid-upto"})
+"""Set by cert-manager and by the Helm chart's self-signer on the Secrets that they renew."""
+
+
+def read_ca_bundle(mesh: Mesh) -> str:
+    """Return the first region's CA bundle in PEM, from the node Secret or else from a pod. Raises ProbeError."""
+    plan, cluster = database_of(mesh.fleet.plan), mesh.cluster(mesh.regions[0])
+    for secret in cluster.items(f"/api/v1/namespaces/{plan.namespace(cluster.region)}/secrets"):
+        if secret["metadata"]["name"] == plan.node_secret and (bundle := (secret.get("data") or {}).get("ca.crt")):
+            return _decode_entry(bundle)
+    for member in (each for each in list_members(cluster, plan) if each.address):
+        command = ["cat", f"{member.mount_paths[0]}/ca.crt"]
+        result = cluster.exec(member.namespace, member.name, command, within=FILES_TIMEOUT, container=member.container)
+        if not result.exit_code:
+            return result.stdout.decode("ascii", "ignore")
+    raise ProbeError(f"no ca.crt in {cluster.region}; check database.node_secret in the environment file")
 
 
 def observe_secrets(
@@ -63,8 +90,11 @@ def read_secrets(
     namespace = plan.namespace(cluster.region)
     entries: list[SecretEntry] = []
     gaps: list[Gap] = []
+    mounted = {name for pod in list_database_pods(cluster, plan) for name in pod_secrets(pod)}
     for secret in cluster.items(f"/api/v1/namespaces/{namespace}/secrets"):
         name = secret["metadata"]["name"]
+        part = "secrets" if name in (*mounted, plan.node_secret, plan.client_secret) else "other_secrets"
+        renewed = not RENEWAL_ANNOTATIONS.isdisjoint(secret["metadata"].get("annotations") or ())
         texts = {entry: _decode_entry(data) for entry, data in (secret.get("data") or {}).items()}
         issuers = [*trusted, *_candidate_issuers(texts.values())]
         for entry, text in sorted(texts.items()):
@@ -72,9 +102,13 @@ def read_secrets(
                 certificates = describe_certificates(load_certificates(text), issuers)
                 key = key_fingerprint(text)
             except ValueError as error:
-                gaps.append(Gap(cluster.region, f"Secret {namespace}/{name}, {entry}", str(error), ("secrets",)))
+                gaps.append(Gap(cluster.region, f"Secret {namespace}/{name}, {entry}", str(error), (part,)))
             else:
-                entries.append(SecretEntry(cluster.region, namespace, name, entry, tuple(certificates), key))
+                entries.append(
+                    SecretEntry(
+                        cluster.region, namespace, name, entry, tuple(certificates), key, name in mounted, renewed
+                    )
+                )
     return entries, gaps
 
 
@@ -83,7 +117,7 @@ def observe_files(mesh: Mesh, members: Sequence[MemberPod]) -> tuple[tuple[Mount
 
     def dump_files(cluster: Cluster, member: MemberPod) -> str:
         command = ["/bin/sh", "-c", FILES_SCRIPT, "sh", *member.mount_paths]
-        result = cluster.exec(member.namespace, member.name, command, within=FILES_TIMEOUT)
+        result = cluster.exec(member.namespace, member.name, command, within=FILES_TIMEOUT, container=member.container)
         if result.exit_code:
             raise ProbeError(f"{member.region}/{member.name}: {result.stderr.decode('utf-8', 'replace').strip()}")
         return result.stdout.decode("utf-8", "replace")
@@ -112,10 +146,24 @@ def parse_files(member: MemberPod, output: str) -> tuple[list[MountedFile], list
         except ValueError as error:
             key = ""
             gaps.append(Gap(member.region, f"{member.name}: {path}", str(error), ("files",)))
-        if content == UNREADABLE and path.endswith(".key"):
-            gaps.append(Gap(member.region, f"{member.name}: {path}", "not readable in the pod", ("files",)))
+        if content == UNREADABLE:
+            gaps.append(
+                Gap(member.region, f"{member.name}: {path}", "not readable in the pod, or over 64 KiB", ("files",))
+            )
         has_key = PRIVATE_KEY in content
-        files.append(MountedFile(member.region, member.name, path, int(mode, 8), int(owner), has_key, key=key))
+        cas = _candidate_issuers([content]) if path == f"{member.mount_paths[0]}/ca.crt" else []
+        files.append(
+            MountedFile(
+                member.region,
+                member.name,
+                path,
+                int(mode, 8),
+                int(owner),
+                has_key,
+                key=key,
+                ca_bundle=tuple(describe_certificates(cas)),
+            )
+        )
     return files, gaps
 
 

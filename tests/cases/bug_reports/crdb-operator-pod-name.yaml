@@ -2,7 +2,7 @@ about: The vendor's operator gives pods a random suffix, and nodes talk on 26258
   say so.
 source: https://github.com/cockroachdb/cockroach/issues/102415; https://www.cockroachlabs.com/docs/v26.2/deploy-cockroachdb-with-cockroachdb-operator
 version: v22.2.7; docs v26.2
-xfail: Not supported yet, the operator's pod names and RPC port.
+ports: [26257, 8080, 26258]
 kind: database
 right:
   DB-FORM-008: [met, inconclusive, not-applicable]

@@ -1,7 +1,7 @@
 about: Each cluster has a DNS domain of its own. A new key in the environment file may be needed to say so.
 source: https://www.cockroachlabs.com/docs/v26.2/deploy-cockroachdb-with-cockroachdb-operator
 version: docs v26.2
-xfail: Not supported yet, a cluster domain per region.
+regions: {us-east-1: {cluster_domain: cluster.east}}
 kind: database
 right:
   DB-FORM-008: [met, inconclusive, not-applicable]

@@ -143,7 +143,15 @@ def aws(case):
 
 def database(case):
     plan = plan_of((ROOT / "environments/aws-calico.yaml").read_text())
-    plan = replace(plan, database=replace(plan.database, must_survive=tuple(case.get("must_survive", ()))))
+    plan = replace(
+        plan,
+        regions=tuple(replace(each, **case.get("regions", {}).get(each.name, {})) for each in plan.regions),
+        database=replace(
+            plan.database,
+            ports=tuple(case.get("ports", plan.database.ports)),
+            must_survive=tuple(case.get("must_survive", ())),
+        ),
+    )
     observed, workloads, rows = database_world.cockroachdb(plan), database_world.workloads(plan), case.get("rows", {})
 
     def query(statement):

@@ -18,6 +18,7 @@ import pytest
 import yaml
 from cryptography import x509
 
+from analysis.core.plan import DatabasePlan
 from analysis.dns import coredns
 from analysis.facts import Database, DatabaseNode, DatabasePort, Gap, PresentedChain, ProbeEndpoint, Tls
 from analysis.policy import model
@@ -25,6 +26,7 @@ from analysis.policy.decide import Evaluator
 from analysis.policy.read import ApiObject, world_from
 from meshproof.cli import main
 from probes.observers.dns.resolution import build_queries, list_dns, merge_objects, read_dns_response
+from probes.observers.formation.discovery import discover_databases
 from probes.observers.formation.members import list_members
 from probes.observers.formation.workloads import observe_database_workloads
 from probes.observers.tls.certificates import describe_certificates
@@ -189,3 +191,16 @@ def test_field_file(case):
 def test_base_case_is_healthy(kind, area, numbers):
     results = {number: kind(BASE, f"{area}-{number:03}") for number in numbers}
     assert {number: result for number, result in results.items() if result[0] != "met"} == {}
+
+
+def test_discovers_the_operators_database():
+    _, _, (east, *_) = fake_mesh(merged(BASE, read_case(HERE / "database-operator-recipe.yaml")))
+    [found] = discover_databases(east)
+    assert found == DatabasePlan(
+        namespaces=(("east", "db"),),
+        ports=(26257, 8080, 26258),
+        replicas=2,
+        operator="operators/cockroach-operator",
+        node_secret="node-tls",
+        client_secret="root-tls",
+    )

@@ -108,7 +108,7 @@ def cockroachdb(plan: Plan) -> Database:
                 name,
                 member.region,
                 f"cloud=aws,region={member.region}",
-                f"{member.name}:26257",
+                f"{member.name}:{plan.database.rpc_port}",
                 live=True,
                 version="v23.2.5",
                 clock_offset=-0.0004,

@@ -6,7 +6,9 @@ import pytest
 
 from analysis.core.verdict import Outcome
 from analysis.facts import COCKROACHDB
-from analysis.formation.join_list import join_variables, judge_join_lists, parse_start_command, store_volumes
+from analysis.formation.join_list import judge_join_lists
+from analysis.formation.scheduling import store_volumes
+from analysis.parsers.cockroach import join_variables, parse_start_command
 from analysis.parsers.shell import split_commands
 from lab.topology import aws_calico
 from tests.unit.analysis.formation.database_world import at, change, cockroachdb, command, join_list, workloads
@@ -159,3 +161,10 @@ def test_variables_of_the_join_list(plan, words, outcome):
 def test_store_volumes(plan, flags, volumes):
     mounts = (("data", "/cockroach/cockroach-data/"), ("logs", "/cockroach/cockroach-data/logs"), ("extra", "/mnt"))
     assert store_volumes(replace(workloads(plan).stateful_sets[0], command=("start", *flags), mounts=mounts)) == volumes
+
+
+@pytest.mark.parametrize(
+    ("flags", "outcome"), [([], Outcome.VIOLATED), (["--disable-cluster-name-verification"], Outcome.MET)]
+)
+def test_cluster_name_in_one_region(plan, flags, outcome):
+    assert judge(plan, ["start", f"--join={join_list(plan)}", "--cluster-name=a", *flags]).outcome is outcome

@@ -217,11 +217,18 @@ def test_pre_init_state_is_not_tested_after_init(plan, database):
     assert (verdict.outcome, "the database is initialised" in verdict.observed) == (Outcome.NOT_TESTED, True)
 
 
-def test_short_advertised_name_gets_suggestion(plan, database, first):
+def test_advertised_name_may_be_short_but_needs_a_pod(plan, database, first):
+    short = change(database, "nodes", lambda n: replace(n, advertised=n.advertised.replace(".svc.cluster.local", "")))
+    pods = tuple((member.region, member.pod) for member in planned_members(plan))
+    assert membership.judge_advertised_names(plan, replace(short, pods=pods)).outcome is Outcome.MET
+    assert membership.judge_advertised_names(plan, replace(short, pods=pods[1:])).outcome is Outcome.VIOLATED
+
+
+def test_misspelt_advertised_name_gets_suggestion(plan, database, first):
     broken = change(
         database,
         "nodes",
-        lambda node: replace(node, advertised=f"cockroachdb-0.cockroachdb.{first}:26257"),
+        lambda node: replace(node, advertised=f"cockroachdb-0.cockroachdb.{first}.scv.cluster.local:26257"),
         lambda node: node.name == "1",
     )
     (messages,) = findings(membership.judge_advertised_names(plan, broken))

@@ -77,7 +77,8 @@ def test_reports_scaled_stateful_set(plan, objects):
 
 def test_reports_missing_stateful_set(plan, objects):
     broken = change(objects, "stateful_sets", lambda sts: None, at(B))
-    assert findings(judge_pods_ready(plan, broken)) == [f"{B}: StatefulSet {B}/cockroachdb: not found"]
+    broken = change(broken, "pods", lambda pod: None, at(B))
+    assert findings(judge_pods_ready(plan, broken)) == [f"{B}: pods of Service {B}/cockroachdb: not found"]
 
 
 def test_reports_colocated_pods(plan, objects):

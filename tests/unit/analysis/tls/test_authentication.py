@@ -131,7 +131,7 @@ def test_unreachable_console_is_inconclusive():
     assert outcome(judge_console, tls) is Outcome.INCONCLUSIVE
 
 
-@pytest.mark.parametrize("port", DatabasePort)
+@pytest.mark.parametrize("port", [DatabasePort.SQL, DatabasePort.CONSOLE])
 def test_reports_hostname_mismatch(port):
     served = replace(NODES[EAST], names=("localhost", f"cockroachdb-0.{EAST}.svc.cluster.local"))
     where = lambda handshake: handshake.region == EAST and handshake.port is port  # noqa: E731

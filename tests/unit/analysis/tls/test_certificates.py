@@ -200,10 +200,12 @@ def test_reports_mismatched_key():
 
 @pytest.mark.parametrize("mode", [0o440, 0o444, 0o620, 0o640, 0o644])
 def test_reports_permissive_key_mode(mode):
-    tls = change(conforming_tls(), "files", lambda file: file.region == EAST and file.private_key, mode=mode)
+    tls = change(
+        conforming_tls(), "files", lambda file: file.region == EAST and file.private_key, mode=mode, owner=1000
+    )
     assert f"{mode:04o}" in violated(judge_key_modes, tls)
-    causes = {finding.cause for finding in verdict_of(judge_key_modes, tls).findings}
-    assert all("fsGroup" in cause for cause in causes) if mode == 0o440 else causes == {None}
+    of_root = change(tls, "files", lambda file: True, owner=0)
+    assert (verdict_of(judge_key_modes, of_root).outcome is Outcome.MET) is (mode in (0o440, 0o640))
 
 
 def test_certificates_may_be_world_readable():
@@ -254,3 +256,20 @@ def test_the_key_must_be_that_of_the_leaf():
         conforming_tls(), "secrets", lambda entry: entry.entry == "client.root.crt", certificates=(NODES[EAST], ROOT)
     )
     assert judge_secrets(PLAN, tls).outcome is Outcome.VIOLATED
+
+
+@pytest.mark.parametrize(
+    ("lifetime", "left", "renewed", "met"),
+    [(28, 2, False, True), (28, 1, False, False), (365, 7, True, True), (365, 7, False, False), (365, 3, True, False)],
+)
+def test_routinely_renewed_certificates(lifetime, left, renewed, met):
+    leaf = replace(NODES[EAST], not_before=AT + timedelta(left - lifetime), not_after=AT + timedelta(left))
+    tls = change(serve(conforming_tls(), EAST, leaf), "secrets", at(EAST, "node.crt"), renewed=renewed)
+    assert judge_validity(PLAN, tls).outcome is (Outcome.MET if met else Outcome.VIOLATED)
+
+
+@pytest.mark.parametrize(("issuer", "outcome"), [("ca", Outcome.MET), ("other", Outcome.VIOLATED)])
+def test_intermediate_ca_in_bundle(issuer, outcome):
+    bundle = (*conforming_tls().trusted_cas, certificate("regional", owner="regional", issuer=issuer, is_ca=True))
+    tls = change(conforming_tls(), "secrets", at(EAST, "ca.crt"), certificates=bundle)
+    assert judge_ca_bundles(PLAN, tls).outcome is outcome

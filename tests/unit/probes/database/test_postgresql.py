@@ -10,6 +10,7 @@ from analysis.facts import NodeRole
 from lab.topology import aws_calico
 from probes.database.https import HttpsResponse
 from probes.database.interface import DatabaseError
+from probes.database.members import MemberCache
 from probes.database.postgresql import connect, observation, patroni
 
 NOW = datetime(2026, 11, 22, 12, 0, tzinfo=UTC)
@@ -65,11 +66,11 @@ def responses():
     }
 
 
-def database(responses):
+def database(responses, pods=()):
     plan = aws_calico("unit").plan
     handles = tuple(ClusterHandle(region, "unused", region) for region in REGIONS)
     fleet = Fleet(plan, "test", handles, frozenset(Capability), database=DatabaseAccess("root", "ca.crt"))
-    adapter = connect(fleet, dialer=None)
+    adapter = connect(fleet, None, MemberCache(plan, lambda _: pods))
 
     def request(member, path):
         body = responses.get((member.name, path))
@@ -205,3 +206,12 @@ def test_clock_offset_uses_fastest_sample(monkeypatch, ahead, delays, offset):
     monkeypatch.setattr(observation, "time", clock)
     measured = observation.clock_offset(clock, timedelta(seconds=0.25))
     assert measured == (None if offset is None else pytest.approx(offset, abs=0.002))
+
+
+def test_follows_a_replaced_pod(responses):
+    renamed = json.loads(json.dumps(list(responses.items())).replace("cockroachdb-0", "cockroachdb-new"))
+    pods = ["cockroachdb-old"]
+    adapter = database({tuple(key): body for key, body in renamed}, pods)
+    assert "cockroachdb-old" in adapter.unhealthy_reason()
+    pods[0] = "cockroachdb-new"
+    assert adapter.unhealthy_reason() == ""

@@ -8,11 +8,17 @@ from analysis.core.fleet import Capability, OutageMode
 from analysis.formation.members import database_of
 from kube.errors import ApiError, ExecFailed
 from provision.outages import OutageError, OutageRequest, kubernetes, pods, replicas, sigkill
+from provision.outages.journal import journal_of
 from provision.outages.journaled import JournaledOutages
 from provision.provider import allow_disruption
 
 EAST = "us-east-1"
 SELECTOR = "app=cockroachdb"
+OPERATOR = "/apis/apps/v1/namespaces/operators/deployments/crdb/scale"
+
+
+def owned_by(kind):
+    return {"ownerReferences": [{"kind": kind, "name": "cockroachdb", "controller": True}] if kind else []}
 
 
 class FakeShell:
@@ -44,19 +50,30 @@ class FakeApi:
         self.scale = f"/apis/apps/v1/namespaces/{plan.namespace(EAST)}/statefulsets/{plan.service}/scale"
         self.namespace, self.names = plan.namespace(EAST), [f"{plan.service}-{number}" for number in range(3)]
         self.replicas, self.log, self.without_shell, self.spec = 3, [], "", {}
+        self.operators, self.pod_owner, self.stateful_set_owner = 1, "StatefulSet", ""
 
     def pod(self, name):
-        metadata = {"name": name, "namespace": self.namespace, "uid": name}
-        return {"metadata": metadata, "spec": {"containers": [{"name": "db"}], **self.spec}}
+        metadata = {"name": name, "namespace": self.namespace, "uid": name, **owned_by(self.pod_owner)}
+        return {"metadata": metadata, "spec": {"containers": [{"name": "sidecar"}, {"name": "db"}], **self.spec}}
 
     def get(self, path, **parameters):
+        if path.endswith("/statefulsets"):
+            return {"items": [{"metadata": {"name": "cockroachdb", **owned_by(self.stateful_set_owner)}}]}
+        if path == OPERATOR:
+            return {"metadata": {}, "spec": {"replicas": self.operators}, "status": {"selector": "app=operator"}}
+        if path == "/api/v1/namespaces/operators/pods":
+            return {"items": [], "metadata": {"resourceVersion": "1"}}
         if path == self.scale:
             spec = {"replicas": self.replicas} if self.replicas else {}
             return {"metadata": {}, "spec": spec, "status": {"selector": SELECTOR}}
-        assert (path, parameters) == (self.base, {"labelSelector": SELECTOR})
+        assert (path, parameters) == (self.base, {"labelSelector": ""})
         return {"items": [self.pod(name) for name in self.names], "metadata": {"resourceVersion": "1"}}
 
     def update(self, path, content):
+        if path == OPERATOR:
+            self.operators = content["spec"]["replicas"]
+            self.log.append(f"operator at {self.operators}")
+            return
         assert path == self.scale
         self.replicas = content["spec"]["replicas"]
         self.log.append(f"scaled to {self.replicas}")
@@ -83,7 +100,9 @@ def api(fleet, connect):
 
 
 @pytest.fixture
-def outages(fleet):
+def outages(fleet, request):
+    database = replace(database_of(fleet.plan), operator=getattr(request, "param", None))
+    fleet = replace(fleet, plan=replace(fleet.plan, database=database))
     allowed = allow_disruption(replace(fleet, capabilities=frozenset({Capability.DATABASE_PODS})), fleet.plan.name)
     injector = JournaledOutages(allowed, kubernetes.KubernetesOutages(allowed).planners)
     yield injector
@@ -129,3 +148,25 @@ def test_relists_after_expired_watch(api, outages):
 
     api.watch, first = expired, api.names[0]
     assert [end.pod for end in outages.begin(OutageRequest(OutageMode.SHUTDOWN, (EAST,)))] == [first]
+
+
+@pytest.mark.parametrize("outages", ["operators/crdb"], indirect=True)
+@pytest.mark.parametrize(
+    ("owner", "steps"), [("CrdbNode", ["deleted x7k2p"]), ("StatefulSet", ["scaled to 0", "scaled to 3"])]
+)
+def test_pauses_operator_and_restores_it_last_from_journal(api, outages, fleet, owner, steps):
+    api.pod_owner, api.names, api.spec = owner, ["x7k2p"], {"subdomain": "cockroachdb"}
+    outages.begin(OutageRequest(OutageMode.PODS, (EAST,)))
+    journal_of(fleet).heal()
+    assert api.log == ["operator at 0", "killed x7k2p", *steps, "operator at 1"]
+
+
+@pytest.mark.parametrize(
+    ("owners", "message"),
+    [(("CrdbNode", ""), "would undo"), (("StatefulSet", "CrdbCluster"), "would undo"), (("", ""), "not be recreated")],
+)
+def test_refuses_undeclared_operator_and_unowned_pods(api, outages, owners, message):
+    api.pod_owner, api.stateful_set_owner = owners
+    with pytest.raises(OutageError, match=message):
+        outages.begin(OutageRequest(OutageMode.PODS, (EAST,)))
+    assert api.log == []

@@ -20,7 +20,7 @@ from provision.outages import OutageError
 from scenarios.survival.experiments import Experiment, TargetRegions
 from scenarios.survival.history import read_history
 from scenarios.survival.monitor import MonitorSamples
-from scenarios.survival.runner import OutageRunner, PreconditionError, all_unready
+from scenarios.survival.runner import OutageRunner, PreconditionError, all_unready, reverted_outage_gaps
 from scenarios.survival.workload import OperationGenerator, WorkloadKeys
 from storage.serialization import from_json, to_json
 from tests.unit.scenarios.survival.double import (
@@ -310,3 +310,10 @@ def test_readiness_considers_only_given_regions():
 
 def test_unsampled_pods_are_not_unready():
     assert not all_unready(MonitorSamples(readiness=[sample(EAST, 1.0, False)]), [EAST], 2.0)
+
+
+def test_ready_response_during_an_outage():
+    samples = MonitorSamples(readiness=[ReadinessSample(2, "a", "db", True), ReadinessSample(4, "a", "db", None)])
+    assert not all_unready(samples, ["a"], since=1), "a later timeout does not revoke it"
+    assert [gap.subject for gap in reverted_outage_gaps(samples, ["a"], since=1)] == ["pod db"]
+    assert reverted_outage_gaps(samples, ["a"], since=3) == []

@@ -12,6 +12,7 @@ from analysis.core.fleet import Capability, DatabaseAccess, Fleet
 from analysis.facts import COCKROACHDB
 from lab.topology import aws_calico
 from probes.database.cockroachdb import CockroachDB
+from probes.database.members import MemberCache
 from provision.pki import CertificateAuthority, node_certificate_sans
 from tests.unit.probes.database.cockroachdb.cluster_double import REGIONS, RELEASES, ClusterDouble
 from tests.unit.probes.database.cockroachdb.wire_double import WireDouble, free_port
@@ -117,4 +118,8 @@ def database(plan, servers, certificates):
 
 def adapter(plan, ports, certificates):
     _, access = certificates
-    return CockroachDB(Fleet(plan, "attach", (), frozenset({Capability.DATABASE}), database=access), LocalDialer(ports))
+    return CockroachDB(
+        Fleet(plan, "attach", (), frozenset({Capability.DATABASE}), database=access),
+        LocalDialer(ports),
+        MemberCache(plan),
+    )

@@ -3,6 +3,8 @@
 import socket
 from dataclasses import replace
 from datetime import timedelta
+from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -14,9 +16,11 @@ from probes.database import temporary
 from probes.database.cockroachdb import adapter as cockroachdb
 from probes.database.cockroachdb import rebalancing
 from probes.database.interface import DatabaseError, SessionError
+from probes.database.members import MemberCache
+from probes.observers.formation import database as observer
 from tests.unit.analysis.formation.database_world import workloads
 from tests.unit.probes.database.cockroachdb.cluster_double import RELEASES
-from tests.unit.probes.database.cockroachdb.conftest import adapter
+from tests.unit.probes.database.cockroachdb.conftest import LocalDialer, adapter
 
 TIMEOUT = timedelta(seconds=10)
 newest_release = pytest.mark.parametrize("cluster", RELEASES[-1:], indirect=True)
@@ -293,6 +297,9 @@ def test_restricted_internals_are_gaps(cluster, database, plan):
     assert results["DB-FORM-001"] is Outcome.INCONCLUSIVE
     assert results["DB-FORM-010"] is Outcome.INCONCLUSIVE
     assert Outcome.VIOLATED not in results.values()
+    assert database.unhealthy_reason() == ""
+    not_ready(cluster)
+    assert database.unhealthy_reason() == "8 of 9 nodes are live"
 
 
 @newest_release
@@ -381,3 +388,23 @@ def test_drops_only_its_own_and_abandoned_databases(cluster, database):
     database.prepare(())
     database.clear()
     assert set(cluster.databases) == kept
+
+
+@newest_release
+def test_randomly_named_pods_without_login(cluster, servers, certificates, plan, monkeypatch):
+    pods = [f"cockroachdb-x7k{number}" for number in range(3)]
+    dialer = LocalDialer({(host.replace("db-", "db-x7k"), port): local for (host, port), local in servers.items()})
+    monkeypatch.setattr(observer, "member_cache", lambda _: MemberCache(plan, lambda _: pods))
+    monkeypatch.setattr(observer, "read_ca_bundle", lambda _: Path(certificates[1].ca_file).read_text())
+    for outcome in (Outcome.MET, Outcome.VIOLATED):
+        facts = observer.observe_without_login(SimpleNamespace(fleet=SimpleNamespace(plan=plan)), dialer)
+        decided = {name: each for name, each in outcomes(plan, facts).items() if each is not Outcome.INCONCLUSIVE}
+        assert decided == {"DB-FORM-013": outcome, "DB-FORM-019": outcome}
+        not_ready(cluster)
+        under_replicated(cluster)
+
+
+@newest_release
+def test_compound_max_offset(cluster, database):
+    cluster.max_offset = "--max-offset=1s500ms"
+    assert database.observe().maximum_offset == 1.5

@@ -17,7 +17,7 @@ from tests.unit.analysis.formation.database_world import cockroachdb
 class FakeCluster:
     """A fake cluster that returns the same result for every exec."""
 
-    retries = 0
+    region, retries = "us-east-1", 0
 
     def __init__(self, result, *objects):
         self._result = result
@@ -75,10 +75,10 @@ def test_targets_only_live_nodes(plan):
 def pod_object(name, containers, secret):
     mounts = [{"name": "certs", "mountPath": f"/certs-of-{name}"}]
     return {
-        "metadata": {"name": name},
+        "metadata": {"name": name, "namespace": "us-east-1", "uid": name},
         "status": {"phase": "Running"},
         "spec": {
-            "containers": [{"name": container, "volumeMounts": mounts} for container in containers],
+            "containers": [{"name": container, "image": "db", "volumeMounts": mounts} for container in containers],
             "volumes": [{"name": "certs", "secret": {"secretName": secret}}],
         },
     }
@@ -114,3 +114,13 @@ def test_explains_missing_root_certificate(plan):
     )
     assert attempt.refused is None
     assert "cockroachdb.client.root" in attempt.detail
+
+
+def test_uses_cluster_name_and_rpc_port(plan):
+    plan = replace(plan, database=replace(plan.database, ports=(26257, 8080, 26258)))
+    pod = pod_object("cockroachdb-0", ("db",), "node")
+    pod["spec"]["containers"][0]["args"] = ["start", "--cluster-name", "prod", "--certs-dir=/tls/"]
+    fake = FakeCluster(REFUSAL, pod)
+    probe_second_init(SimpleNamespace(fleet=SimpleNamespace(plan=plan), cluster=lambda _: fake), cockroachdb(plan))
+    host = f"--host={planned_members(plan)[0].name}:26258"
+    assert fake.commands[0][-1][2:] == ["--certs-dir=/tls", host, "--cluster-name=prod"]

@@ -13,7 +13,7 @@ from analysis.facts import (
     VolumeClaim,
 )
 from kube.errors import ApiError
-from probes.observers.formation.capacity import read_node_capacities
+from probes.observers.formation.capacity import pod_requests, read_node_capacities
 from probes.observers.formation.workloads import (
     observe_database_workloads,
     read_bindings,
@@ -107,15 +107,15 @@ def cluster(make_cluster):
             "bindings": f"/apis/rbac.authorization.k8s.io/v1/namespaces/{A}/rolebindings",
             "cluster_bindings": "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings",
         }
-        return make_cluster(A, {paths[name]: items for name, items in collections.items()})
+        return make_cluster(
+            A, {paths[name]: items for name, items in ({"pods": [], "own_pods": []} | collections).items()}
+        )
 
     return make
 
 
-def test_reads_stateful_set_and_service_account(cluster):
-    facts = read_stateful_sets(
-        cluster(stateful_sets=[stateful_set(serviceAccountName="crdb"), stateful_set("other")]), PLAN
-    )
+def test_reads_stateful_set(cluster):
+    facts = read_stateful_sets(cluster(stateful_sets=[stateful_set(), stateful_set("other")]), PLAN)
     assert facts.stateful_sets == (
         StatefulSet(
             A,
@@ -130,7 +130,6 @@ def test_reads_stateful_set_and_service_account(cluster):
             storage=(("datadir", 50 * GIB),),
         ),
     )
-    assert facts.service_accounts == ((A, "crdb"),)
 
 
 def test_reads_member_pods(cluster):
@@ -253,10 +252,19 @@ def test_forbidden_kind_is_a_separate_gap(make_cluster, make_mesh, monkeypatch):
         "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings": forbidden,
         "/api/v1/pods": [],
         "/api/v1/nodes": [],
+        f"/api/v1/namespaces/{A}/services": [],
     }
     cluster = make_cluster(A, paths)
     monkeypatch.setattr(cluster, "has_namespace", lambda name: name == A, raising=False)
     facts = observe_database_workloads(make_mesh(cluster), ProbeSet("run", "meshproof", "2026-11-22T10:00:00Z", ()))
     assert [gap.parts for gap in facts.gaps] == [("claims",), ("bindings",)]
     assert len(facts.stateful_sets) == len(facts.pods) == 1
+    assert facts.service_accounts == ((A, "default"),)
     assert facts.namespaces == ((A, A),)
+
+
+def test_requests_include_sidecars_and_overhead():
+    web = pod("web", requests={"cpu": "1"})
+    sidecar = {"restartPolicy": "Always", "resources": {"requests": {"cpu": "200m"}}}
+    web["spec"] |= {"initContainers": [sidecar], "overhead": {"cpu": "30m"}}
+    assert pod_requests(web) == {"cpu": 1230}

@@ -48,7 +48,9 @@ def secret(name, **entries):
 
 
 def secrets_of(make_cluster, *secrets):
-    cluster = make_cluster("east", {"/api/v1/namespaces/east/secrets": list(secrets)})
+    cluster = make_cluster(
+        "east", {"/api/v1/namespaces/east/secrets": list(secrets), "/api/v1/namespaces/east/pods": []}
+    )
     return read_secrets(cluster, PLAN, [CA.certificate])
 
 
@@ -130,7 +132,7 @@ def test_lists_members_with_non_persistent_mounts(make_cluster):
         {"name": "more", "mountPath": "/more"},
     ]
     spec = {
-        "containers": [{"volumeMounts": mounts}],
+        "containers": [{"name": "db", "volumeMounts": mounts}],
         "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}],
     }
     pods = [
@@ -203,3 +205,18 @@ def test_server_without_tls_fails_verification():
     handshake = parse_handshake("west", HandshakeProbe(MEMBER, DatabasePort.SQL, "x"), result, [])
     assert handshake.verified is False
     assert "no TLS" in handshake.detail
+
+
+def test_finds_hidden_large_and_single_file_keys(tmp_path):
+    (folder := tmp_path / "certs").mkdir()
+    for path, padding in ((folder / ".hidden", 0), (folder / "large", 70_000), (tmp_path / "single", 0)):
+        path.write_text(NODE.key + "x" * padding)
+    output = subprocess.check_output(["sh", "-c", FILES_SCRIPT, "sh", folder, tmp_path / "single"], text=True)
+    files, [gap] = parse_files(MEMBER, output)
+    assert {Path(file.path).name for file in files if file.key} == {".hidden", "single"}
+    assert gap.subject.endswith("/large")
+
+
+@pytest.mark.parametrize("attempt", [LoginKind.FOREIGN_NODE, LoginKind.AUTHORIZED])
+def test_inter_node_probe_and_control_use_rpc_port(attempt):
+    assert build_target(entry(attempt, DatabasePort.RPC), DatabasePlan(ports=(1, 2, 3)), CREDENTIALS)["port"] == 3

@@ -1,0 +1,72 @@
+"""Track the names of the database's pods, which can change when an operator replaces them."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+
+from analysis.core.plan import Plan
+from analysis.formation.members import PlannedMember, database_of, region_members
+from kube.errors import ProbeError
+
+
+class MemberCache:
+    """The pods to connect to. Thread-safe. Iterating never calls the API server, which an outage may have stopped.
+
+    Args:
+        plan: supplies the names SERVICE-ORDINAL until pods have been listed.
+        list_pods: returns the names of a region's database pods. Raises ProbeError.
+    """
+
+    def __init__(self, plan: Plan, list_pods: Callable[[str], Sequence[str]] = lambda _region: ()) -> None:
+        self._database = database_of(plan)
+        self._list_pods = list_pods
+        self._listed: dict[str, Sequence[str]] = {region.name: () for region in plan.regions}
+        self._threads: dict[str, threading.Thread] = {}
+
+    def __iter__(self) -> Iterator[PlannedMember]:
+        """Yield the members of all regions."""
+        return (member for region in self._listed for member in self.of(region))
+
+    def of(self, region: str) -> tuple[PlannedMember, ...]:
+        """Return a region's members."""
+        return region_members(self._database, region, self._listed[region])
+
+    @property
+    def pods(self) -> tuple[tuple[str, str], ...]:
+        """(region, name) of all members and of any further listed pods."""
+        listed = {(region, pod) for region, pods in self._listed.items() for pod in pods}
+        return tuple(sorted(listed | {(member.region, member.pod) for member in self}))
+
+    def refresh(self) -> None:
+        """List the pods of all regions. Raises ProbeError."""
+        for region in self._listed:
+            self._refresh(region)
+
+    def refresh_in_background(self, region: str) -> None:
+        """Start listing a region's pods, unless that is in progress. After an error the last names remain."""
+
+        def refresh() -> None:
+            with suppress(ProbeError):
+                self._refresh(region)
+
+        if region not in self._threads or not self._threads[region].is_alive():
+            self._threads[region] = thread = threading.Thread(target=refresh, daemon=True)
+            thread.start()
+
+    def incomplete_reason(self) -> str:
+        """Refresh, and return why a region has fewer members than planned, or ""."""
+        try:
+            self.refresh()
+        except ProbeError as error:
+            return str(error)
+        for region in self._listed:
+            if (actual := len(self.of(region))) < (planned := self._database.replicas_in(region)):
+                return f"{region} has {actual} of {planned} database pods"
+        return ""
+
+    def _refresh(self, region: str) -> None:
+        stable_names = self._listed[region] and self.of(region) == region_members(self._database, region)
+        if not stable_names:
+            self._listed[region] = self._list_pods(region) or self._listed[region]

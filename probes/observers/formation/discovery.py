@@ -1,0 +1,105 @@
+"""Describe the databases of a cluster without an environment file. Read-only."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from http import HTTPStatus
+
+from analysis.core.plan import DatabasePlan
+from analysis.facts import COCKROACHDB, POSTGRESQL
+from analysis.parsers.cockroach import StartCommand, try_parse_start
+from analysis.tls.secrets import secret_names
+from kube.cluster import Cluster, KubeObject
+from kube.database import (
+    STATEFUL_SET,
+    certificate_folder,
+    command_of,
+    controller_of,
+    database_container,
+    select_database_pods,
+    service_selects,
+)
+from kube.errors import suppress_status
+from probes.observers.formation.workloads import account_of
+from probes.observers.tls.secrets import read_secrets
+
+
+def discover_databases(cluster: Cluster) -> Iterator[DatabasePlan]:
+    """Yield a plan, for this region only, per headless Service of CockroachDB or Patroni pods. Raises ApiError.
+
+    What is not found keeps its default, as the Secrets do if they may not be listed. Sizes stay undeclared.
+    """
+    services, pods = cluster.items("/api/v1/services"), cluster.items("/api/v1/pods")
+    for service in (each for each in services if each["spec"].get("clusterIP") == "None"):
+        metadata = service["metadata"]
+        plan = DatabasePlan(namespaces=((cluster.region, metadata["namespace"]),), service=metadata["name"])
+        members = select_database_pods(cluster, plan, [pod for pod in pods if service_selects(service, pod)])
+        if not members or not (engine := _engine(container := database_container(members[0]["spec"], plan))):
+            continue
+        plan = replace(
+            plan,
+            engine=engine,
+            ports=_ports(container),
+            replicas=len(members),
+            service_account=account_of(members[0]),
+            certificate_folder=certificate_folder(container, plan),
+            operator=_operator(pods, metadata["namespace"]) if _has_operator(cluster, members[0]) else None,
+        )
+        with suppress_status(HTTPStatus.FORBIDDEN):
+            node, client = secret_names(plan, read_secrets(cluster, plan, ())[0], cluster.region)
+            plan = replace(plan, node_secret=node, client_secret=client)
+        yield replace(plan, public_service=_public_service(services, members[0], plan))
+
+
+def _engine(container: KubeObject) -> str:
+    if "patroni" in container["image"]:
+        return POSTGRESQL
+    return (
+        COCKROACHDB if "cockroach" in " ".join((container["image"], container["name"], *command_of(container))) else ""
+    )
+
+
+def _ports(container: KubeObject) -> tuple[int, ...]:
+    """Read the ports from the start flags, or else from the container's named ports."""
+    start = try_parse_start(command_of(container)) or StartCommand("", ())
+    named = {port.get("name"): port["containerPort"] for port in container.get("ports") or ()}
+
+    def port(name: str, default: int, *flags: str) -> int:
+        values = (start.value(flag).rpartition(":")[2] for flag in flags)
+        return int(next(filter(str.isdigit, values), named.get(name, default)))
+
+    rpc = port("grpc", named.get("sql", DatabasePlan().rpc_port), "--listen-addr", "--port")
+    http = port("http", DatabasePlan().console_port, "--http-addr", "--http-port")
+    return tuple(dict.fromkeys((port("sql", rpc, "--sql-addr"), http, rpc)))
+
+
+def _public_service(services: Sequence[KubeObject], pod: KubeObject, plan: DatabasePlan) -> str:
+    names: list[str] = [
+        service["metadata"]["name"]
+        for service in services
+        if service_selects(service, pod)
+        and service["spec"].get("clusterIP") != "None"
+        and any(port["port"] == plan.sql_port for port in service["spec"].get("ports") or ())
+    ]
+    return min(names, key=lambda name: (not name.endswith("-public"), name), default=plan.service)
+
+
+def _has_operator(cluster: Cluster, pod: KubeObject) -> bool:
+    kind, name = controller_of(pod)
+    if kind == STATEFUL_SET:
+        with suppress_status(HTTPStatus.FORBIDDEN):
+            stateful_sets = cluster.items(f"/apis/apps/v1/namespaces/{pod['metadata']['namespace']}/statefulsets")
+            return any(each["metadata"]["name"] == name and controller_of(each)[0] for each in stateful_sets)
+    return kind not in ("", STATEFUL_SET)
+
+
+def _operator(pods: Sequence[KubeObject], database_namespace: str) -> str | None:
+    """Guess the Deployment by its name, because no reference leads from a custom resource to its controller."""
+    owners = ((pod["metadata"]["namespace"], *controller_of(pod)) for pod in pods)
+    found = {
+        f"{namespace}/{name.rpartition('-')[0]}".removeprefix(f"{database_namespace}/")
+        for namespace, kind, name in owners
+        if kind == "ReplicaSet" and "cockroach" in name and "operator" in name
+    }
+    return found.pop() if len(found) == 1 else None
