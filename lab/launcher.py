@@ -48,7 +48,7 @@ from lab.state import Lab, LabState, write_state
 from lab.topology import API_SERVER_PORT, LabRegion, LabTopology
 from provision.errors import ProvisionError
 from provision.files import write_secret
-from provision.lab_options import COREDNS_VARIABLE, KUBEADM
+from provision.lab_options import COREDNS_VARIABLE, KUBEADM, KUBEADM_OPERATOR
 from provision.process import Process
 
 if TYPE_CHECKING:
@@ -400,6 +400,8 @@ def _container_environment() -> dict[str, str]:
 
 def database_engine(profile: str = "") -> str:
     """Return COCKROACHDB if its binary or image is available, else POSTGRESQL. Raises as `cockroach_program`."""
+    if profile == KUBEADM_OPERATOR:
+        return POSTGRESQL
     if profile == KUBEADM:
         from lab.kubeadm import images
 

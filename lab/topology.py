@@ -32,7 +32,7 @@ from analysis.core.plan import (
 )
 from analysis.facts import COCKROACHDB, POSTGRESQL
 from analysis.formation.members import WORKLOADS_DATABASE
-from provision.lab_options import AWS_CALICO, AZURE_CILIUM, KUBEADM, PolicyPeers, Timers
+from provision.lab_options import AWS_CALICO, AZURE_CILIUM, KUBEADM, KUBEADM_OPERATOR, PolicyPeers, Timers
 
 SIMULATED = (AWS_CALICO, AZURE_CILIUM)
 """The profiles with simulated Kubernetes. They need no privileges and support fault injection."""
@@ -111,6 +111,9 @@ _EXTERNAL_NAME = "www.example.net"
 _DATABASE_CPU, _DATABASE_MEMORY, _DATABASE_STORAGE = 500, 1 << 30, 1 << 30
 """Resource requests of a database pod, in millicores and bytes. Simulated nodes do not enforce them."""
 
+OPERATOR, OPERATOR_NAMESPACE = "cockroach-operator", "cockroach-ns"
+"""The operator's Deployment in `kubeadm-operator`, and the namespace that it shares with the database."""
+
 DATABASE_REPLICAS = {COCKROACHDB: 3, POSTGRESQL: 1}
 """Pods per region, by engine."""
 
@@ -149,7 +152,7 @@ class LabNode:
 
 @dataclass(frozen=True)
 class LabRegion:
-    """A VPC or VNet with one router, one subnet and one cluster; `plan` holds the CIDRs."""
+    """A VPC or VNet with one router and one cluster; `plan` holds the CIDRs."""
 
     index: int
     plan: RegionPlan
@@ -167,8 +170,12 @@ class LabRegion:
 
     @property
     def gateway(self) -> IPv4Address:
-        """The router's address, the first in the node subnet."""
+        """The router's address, the first in the first node subnet."""
         return self.plan.node_cidr[1]
+
+    def subnet_of(self, node: LabNode) -> IPv4Network:
+        """Return a node's subnet, whose first address is the router's."""
+        return next(subnet for subnet in self.plan.node_cidrs if node.address in subnet)
 
     @property
     def public_cidr(self) -> IPv4Network:
@@ -280,6 +287,7 @@ class LabTopology:
     @property
     def plan(self) -> Plan:
         """The plan against which the lab is verified."""
+        operator = OPERATOR if self.profile == KUBEADM_OPERATOR else None
         return Plan(
             name=self.name,
             profile=self.profile,
@@ -290,7 +298,8 @@ class LabTopology:
             budgets=Budgets(dns_change=_DNS_CHANGE, rejoin=_REJOIN, rto=_RTO),
             database=DatabasePlan(
                 engine=self.engine,
-                namespaces=tuple((region.name, region.name) for region in self.regions),
+                namespaces=tuple((each.name, OPERATOR_NAMESPACE if operator else each.name) for each in self.regions),
+                operator=operator,
                 replicas=DATABASE_REPLICAS[self.engine],
                 cpu=_DATABASE_CPU,
                 memory=_DATABASE_MEMORY,
@@ -433,7 +442,24 @@ def kubeadm(name: str, *, nodes: int = 2, **options: Any) -> LabTopology:
     return replace(aws, profile=KUBEADM, cni=Cni.NATIVE, regions=tuple(map(_native_region, aws.regions)))
 
 
-TOPOLOGIES: Mapping[str, TopologyBuilder] = {AWS_CALICO: aws_calico, AZURE_CILIUM: azure_cilium, KUBEADM: kubeadm}
+def kubeadm_operator(name: str, **options: Any) -> LabTopology:
+    """Return a `kubeadm` topology in the shape of the CockroachDB operator's multi-region example.
+
+    Raises:
+        ValueError: as `kubeadm`, or the engine is not PostgreSQL.
+    """
+    base = kubeadm(name, **options)
+    if base.engine != POSTGRESQL:
+        raise ValueError(f"profile {KUBEADM_OPERATOR} supports only the database engine {POSTGRESQL}")
+    return replace(base, profile=KUBEADM_OPERATOR, regions=tuple(map(_operator_region, base.regions)))
+
+
+TOPOLOGIES: Mapping[str, TopologyBuilder] = {
+    AWS_CALICO: aws_calico,
+    AZURE_CILIUM: azure_cilium,
+    KUBEADM: kubeadm,
+    KUBEADM_OPERATOR: kubeadm_operator,
+}
 
 
 def topology_from_spec(spec: Mapping[str, Any]) -> LabTopology:
@@ -520,6 +546,17 @@ def _native_region(aws: LabRegion) -> LabRegion:
         for node, block in zip(aws.nodes, _blocks(plan), strict=False)
     )
     return LabRegion(aws.index, plan, tuple(nodes))
+
+
+def _operator_region(base: LabRegion) -> LabRegion:
+    """Add a cluster domain and two subnets. With two nodes, each of three regions leaves another subnet empty."""
+    subnets = tuple(IPv4Network(f"10.{base.index}.{zone}.0/24") for zone in (1, 2, 3))
+    plan = replace(base.plan, secondary_node_cidrs=subnets[1:], cluster_domain=f"cluster.{base.name}")
+    nodes = (
+        replace(node, address=subnets[position % len(subnets)][9 + node.number])
+        for position, node in enumerate(base.nodes, base.index)
+    )
+    return LabRegion(base.index, plan, tuple(nodes))
 
 
 def _azure_region(index: int, node_count: int) -> LabRegion:

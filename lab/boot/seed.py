@@ -187,10 +187,11 @@ def _coredns_container(region: LabRegion) -> dict[str, Any]:
 
 
 def corefile(topology: LabTopology, region: LabRegion) -> str:
-    """Return the region's Corefile, with a stub zone for each other region."""
+    """Return the region's Corefile, with a stub zone for each other region: its own domain, if it has one."""
+    plan = database_of(topology.plan)
     forwards = "".join(
         f"""\
-{database_of(topology.plan).zone(other.name)}:53 {{
+{plan.domain(other.name) if plan.domains else plan.zone(other.name)}:53 {{
     log
     errors
     ready

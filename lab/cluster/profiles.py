@@ -1,4 +1,4 @@
-"""The lab profiles (aws-calico, azure-cilium, kubeadm) and the interfaces that their packages implement.
+"""The lab profiles and the interfaces that their packages implement.
 
 Each process imports only the modules it needs: the launcher `seed` and `credentials`, the agents process `mesh`, and
 PID 1 `readiness`.
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Protocol, cast
 
 from analysis.core.fleet import Capability
 from lab.topology import LabNode, LabRegion, LabTopology
-from provision.lab_options import AWS_CALICO, AZURE_CILIUM, KUBEADM
+from provision.lab_options import AWS_CALICO, AZURE_CILIUM, KUBEADM, KUBEADM_OPERATOR
 
 if TYPE_CHECKING:
     from lab.cluster.mesh import MeshModule
@@ -34,6 +34,7 @@ _COMMON = frozenset(
         Capability.POLICY,
     }
 )
+_ENFORCER = ("network policy", "the lab's own nftables enforcer")
 
 
 class MeshSeed(Protocol):
@@ -155,7 +156,13 @@ PROFILES: Mapping[str, Profile] = {
             name=KUBEADM,
             package="lab.kubeadm",
             mesh_capabilities=frozenset({Capability.NATIVE_ROUTING}),
-            stand_ins=(("network policy", "the lab's own nftables enforcer"),),
+            stand_ins=(_ENFORCER,),
+        ),
+        Profile(
+            name=KUBEADM_OPERATOR,
+            package="lab.kubeadm",
+            mesh_capabilities=frozenset({Capability.NATIVE_ROUTING}),
+            stand_ins=(_ENFORCER, ("operator", "the lab's own pod controller in place of the CockroachDB operator")),
         ),
     )
 }

@@ -88,6 +88,8 @@ def await_mesh(folder: LabFolder, topology: LabTopology, timeout: timedelta = ST
         # Most checks can start before the database is ready. On real nodes, however, probe pods would compete for CPU
         # with Patroni's bootstrap, which does not recover from a lost lease.
         skip_namespace = plan.namespace(region.name) if topology.database and not topology.real_nodes else ""
+        if plan.operator:
+            deadline.wait_for(check_operator, clusters[region.name], plan.namespace(region.name))
         deadline.wait_for(check_pods, clusters[region.name], skip_namespace)
         deadline.wait_for(check_workloads, clusters[region.name], skip_namespace)
         deadline.wait_for(check_dns, region)
@@ -106,6 +108,12 @@ def parse_routes(table: str) -> Iterator[IPv4Network]:
         _, destination, _, flags, _, _, _, mask, *_ = line.split()
         if not int(flags, 16) & _RTF_REJECT:
             yield IPv4Network((_host_order(destination), str(_host_order(mask))))
+
+
+def check_operator(cluster: AdminReader, namespace: str) -> None:
+    """Raise NotReadyError until the operator has created the database pod, which no workload's status counts."""
+    if not cluster.items(f"/api/v1/namespaces/{namespace}/pods?labelSelector=app=cockroachdb"):
+        raise NotReadyError(f"{cluster.region}: the operator has created no pod in namespace {namespace}")
 
 
 def check_pods(cluster: AdminReader, skip_namespace: str) -> None:

@@ -90,7 +90,7 @@ class KubeadmContainer(LabContainer):
             version=rootfs.KUBERNETES,
             node_prefix=region.plan.block_size,
             native_routing=self._settings.until == InstallStage.WORKLOADS,
-            no_snat=tuple(cidr for plan in plans for cidr in (plan.node_cidr, plan.pod_cidr, plan.service_cidr)),
+            no_snat=tuple(cidr for plan in plans for cidr in (*plan.node_cidrs, plan.pod_cidr, plan.service_cidr)),
         )
 
 

@@ -21,6 +21,7 @@ from provision.errors import ProvisionError
 from provision.lab_options import IMAGES_VARIABLE
 
 PAUSE = "lab.test/pause:3.10.1"
+PYTHON = "docker.io/library/python:3.12-slim"  # the default probe image, by name only
 STAND_IN = standin.StandInImages(
     member=f"lab.test/postgresql-patroni:{POSTGRESQL}",
     etcd="lab.test/etcd:3.5.16-0",
@@ -34,7 +35,7 @@ _CONFIGS: Mapping[str, Mapping[str, Any]] = {
     PAUSE: {"Entrypoint": ["catatonit", "-P"], "User": "65535:65535"},
     STAND_IN.etcd: {"Entrypoint": ["etcd"]},
     STAND_IN.member: {"Entrypoint": standin.entry_point(real_image=True)},
-    "docker.io/library/python:3.12-slim": {"Cmd": ["python3"]},  # the default probe image, by name only
+    PYTHON: {"Cmd": ["python3"]},
 }
 
 

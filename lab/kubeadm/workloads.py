@@ -19,7 +19,7 @@ from lab.cluster import rbac
 from lab.cluster.manifests import STORAGE_CLASS, config_map, namespace, service_account, storage_class
 from lab.database import cockroach, standin
 from lab.kube.objects import SELECTED_NODE, KubeObject
-from lab.kubeadm import images, remote_pods
+from lab.kubeadm import images, operator, remote_pods
 from lab.kubeadm.settings import KubeadmSettings
 from lab.runtime.namespace_exec import command_at
 from lab.runtime.paths import LabFolder
@@ -50,7 +50,7 @@ def objects(topology: LabTopology, region: LabRegion, secrets: list[KubeObject])
     plan = database_of(topology.plan)
     db_ns = plan.namespace(region.name)
     samples = [(node, number + 1) for node in region.nodes for number in range(topology.pods_per_node)]
-    return [
+    items = [
         namespace(db_ns),
         *(service_account(each, "default") for each in (db_ns, "default")),  # pods need not wait for the controller
         *secrets,
@@ -60,6 +60,7 @@ def objects(topology: LabTopology, region: LabRegion, secrets: list[KubeObject])
         *rbac.verifier_roles(topology.plan, region.name),
         *remote_pods.policies(topology.plan, region.plan),
     ]
+    return list(operator.convert(items, plan, region.name)) if plan.operator else items
 
 
 def _apply(folder: LabFolder, topology: LabTopology, region: LabRegion, step: StepContext) -> None:

@@ -96,6 +96,7 @@ def _bridge_table(topology: LabTopology, region: LabRegion) -> str:
     ports = [f'"{node.alias}"' for node in region.nodes]
     instances = (f'"{node.alias}" . {node.address}' for node in region.nodes)
     checked = "" if topology.cni is Cni.NATIVE else f"elements = {{ {', '.join(ports)} }}"
+    gateways = ", ".join(str(subnet[1]) for subnet in region.plan.node_cidrs)
     lines = "\n".join(f"        {rule_text(rule)}" for rule in group.rules)
     return f"""\
 table bridge {TABLE} {{
@@ -138,7 +139,7 @@ table bridge {TABLE} {{
         ip frag-off & 0x1fff != 0 accept comment "later fragments have no ports"
         ip saddr . ip protocol . th sport . ip daddr . th dport @connections accept
         icmp type echo-reply ip saddr . ip daddr @pings accept
-        ip saddr {{ {_LINK_LOCAL}, {region.gateway} }} accept comment "the cloud's own routers"
+        ip saddr {{ {_LINK_LOCAL}, {gateways} }} accept comment "the cloud's own routers"
         icmp type {{ destination-unreachable, time-exceeded }} icmp code != frag-needed accept
         oifname {_one_of(ports)} jump {group.name}
     }}
@@ -219,8 +220,8 @@ def _azure_rules(topology: LabTopology) -> Iterator[SecurityRule]:
 
 def _aws_rules(topology: LabTopology, region: LabRegion) -> Iterator[SecurityRule]:
     admin = (IPv4Network((ADMIN_ADDRESS, 32)),)
-    local_nodes = (region.plan.node_cidr,)
-    nodes = tuple(each.plan.node_cidr for each in topology.regions)
+    local_nodes = region.plan.node_cidrs
+    nodes = tuple(subnet for each in topology.regions for subnet in each.plan.node_cidrs)
     yield SecurityRule("ssh", True, TCP, admin, ports=(22, 22))
     yield SecurityRule("kubernetes-api", True, TCP, (*admin, *nodes), ports=(6443, 6443))
     yield SecurityRule("node-ports", True, TCP, admin, ports=NODE_PORTS)

@@ -96,9 +96,10 @@ def build(topology: LabTopology) -> None:
     for region in topology.regions:
         _configure_router(topology, region)
         for node in region.nodes:
+            subnet = region.subnet_of(node)
             with netlink(node.netns) as ip:
-                _configure_interface(ip, NODE_INTERFACE, IPv4Interface((node.address, region.plan.node_cidr.prefixlen)))
-                _add_route(ip, gateway=str(region.gateway))
+                _configure_interface(ip, NODE_INTERFACE, IPv4Interface((node.address, subnet.prefixlen)))
+                _add_route(ip, gateway=str(subnet[1]))
     with ThreadPoolExecutor(_WORKERS) as pool:
         list(pool.map(partial(_load_rules, topology), topology.regions))
         list(pool.map(partial(_limit_peerings, topology), topology.regions))
@@ -143,7 +144,8 @@ def _configure_router(topology: LabTopology, region: LabRegion) -> None:
     """Configure the router's interfaces and routes, and blackhole the unused part of the VPC CIDR."""
     gateway = gateway_links(topology)[region.index]
     with netlink(region.router) as ip:
-        _configure_interface(ip, SUBNET_BRIDGE, IPv4Interface((region.gateway, region.plan.node_cidr.prefixlen)))
+        for subnet in region.plan.node_cidrs:
+            _configure_interface(ip, SUBNET_BRIDGE, IPv4Interface((subnet[1], subnet.prefixlen)))
         bridge = if_nametoindex(SUBNET_BRIDGE)
         for node in region.nodes:
             ip.link("set", index=if_nametoindex(node.alias), ifalias=node.name, master=bridge, state="up")

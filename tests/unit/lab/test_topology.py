@@ -32,6 +32,7 @@ def test_profile_cni_and_service_routing():
         "aws-calico": (Cni.CALICO_BGP, True),
         "azure-cilium": (Cni.CILIUM_CLUSTERMESH, False),
         "kubeadm": (Cni.NATIVE, True),
+        "kubeadm-operator": (Cni.NATIVE, True),
     }
 
 
