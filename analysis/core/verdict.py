@@ -101,7 +101,7 @@ def conclude(
         reference_gaps: gaps in reference data, such as the node list. These void all violations: "belongs to no node"
             proves nothing if a cluster's nodes could not be listed.
         what: a plural noun phrase for the examined objects ("node pairs").
-        measured: the measurement closest to its limit, so that a met verdict shows the margin.
+        measured: the observed values (see `analysis.core.measurements`), or the one closest to its limit.
         cause: the likely cause; defaults to that of the first violation.
         remedy: the corrective action, if it depends on the facts; defaults to the remedy in the catalogue.
         warnings: remarks that do not affect the outcome.

@@ -43,7 +43,7 @@ def build_allure(run: FinishedRun) -> Path:
 
 def _configuration(compliance: Compliance) -> dict[str, Any]:
     replay = " (replay)" if compliance.run.replay_of else ""
-    options = {"singleFile": True, "reportLanguage": "en", "groupBy": ["epic"], "defaultSortBy": "name,asc"}
+    options = {"singleFile": True, "reportLanguage": "en", "groupBy": ["epic"], "defaultSortBy": "order,asc"}
     return {
         "name": f"{compliance.environment.name}{replay}: {compliance.gate.result}",
         "output": "report",

@@ -46,7 +46,8 @@ def render_results(run: FinishedRun) -> dict[str, bytes]:
         "categories.json": json.dumps(CATEGORIES).encode(),
     }
     evidence = {row.id: row.evidence for row in run.compliance.requirements}
-    for result in allure_tests(run.compliance):
+    for position, result in enumerate(allure_tests(run.compliance)):
+        result |= {key: result[key] + position for key in ("start", "stop")}  # Allure numbers tests by start time
         for record in evidence.get(result["fullName"], ()):
             path = run.folder / record.path
             if not record.path.startswith(("facts/", "fleet.json")) and path.stat().st_size <= MAX_ATTACHMENT_BYTES:

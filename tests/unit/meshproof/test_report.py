@@ -6,18 +6,20 @@ import subprocess
 import sys
 
 import pytest
+from tests.browser import chromium
 
 from meshproof.cli import main
 from reporting.allure.history import render_history
 from reporting.loader import load_run
 from reporting.model import SCHEMA_FILE, schema_text
+from tests.nodejs import path_with_node
 
 MARKUP = "<img src=http://127.0.0.1:1/injected>"
 
 
 @pytest.fixture(scope="module")
 def original(tmp_path_factory, pytestconfig):
-    """A replay in which a pod with markup in its name violates NET-ADDR-009."""
+    """A replay in which a pod with markup in its name violates NET-ADDR-006."""
     folder = tmp_path_factory.mktemp("original")
     recording = shutil.copytree(pytestconfig.rootpath / "tests/recordings/aws-calico", folder / "recording")
 
@@ -122,3 +124,32 @@ def test_history_has_each_earlier_run_once(run):
     other = add_sibling(run, id="other", start="2020-01-04T00:00:00Z")
     edit(other, lambda data: data["environment"].update(name="staging"))
     assert [json.loads(line)["name"] for line in render_history(load_run(run)).splitlines()] == ["first", "second"]
+
+
+def wait_for(browser, text):
+    """Wait until the page shows the text; the browser's connection has a timeout."""
+    shown = f"document.body.innerText.includes({json.dumps(text)})"
+    browser.evaluate(f"new Promise(done => setInterval(() => {shown} && done(), 50))")
+
+
+@pytest.mark.timeout(900)  # a bare machine downloads Node.js and Allure
+def test_allure_page_is_complete_and_offline(run, tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", path_with_node())
+    add_sibling(run, id="earlier", start="2020-01-01T00:00:00Z")
+    page = run / "allure/index.html"
+    page.parent.mkdir()
+    page.write_text("an earlier build")
+    assert main(["report", str(run)]) == 1
+    assert "googletagmanager" not in page.read_text()
+    with chromium(tmp_path / "profile") as browser:
+        browser.open(page)
+        wait_for(browser, "NET-ADDR Addressing plan")
+        files = "Object.entries(allureReportData).filter(([name]) => name.startsWith('data/test-results/'))"
+        results = browser.evaluate(f"{files}.map(([, content]) => JSON.parse(atob(content)))")
+        assert len(results) == len(load_run(run).compliance.requirements)
+        [failed] = (result for result in results if result["status"] == "failed")
+        assert (failed["fullName"], len(failed["history"])) == ("NET-ADDR-006", 1)
+        browser.evaluate(f"location.hash = '{failed['id']}'")
+        for text in (MARKUP, "Category: Violated", "Critical", "suites/addressing/", "verdict.json"):
+            wait_for(browser, text)
+        assert (browser.requests, browser.errors) == ([page.as_uri()], [])
