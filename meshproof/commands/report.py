@@ -23,7 +23,7 @@ def report(folder: Path, allure: bool, exit_zero: bool) -> int:
     run = load_run(folder)
     click.echo(run.compliance.summary)
     write_reports(run)
-    for name in (*RENDERERS, JUNIT):
+    for name in (*RENDERERS, JUNIT.name):
         click.echo(folder / name)
     if allure:
         with StatusLine("Allure") as status:
