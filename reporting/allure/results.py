@@ -29,7 +29,7 @@ from reporting.status import (
 PREFIX = "meshproof-"
 """Distinguishes our results and attachments from others in a shared --alluredir."""
 
-MAX_ATTACHMENT_BYTES = 2_000_000
+MAX_TEXT_BYTES, MAX_FIGURE_OR_CAPTURE_BYTES = 100_000, 2_000_000
 """The page embeds its attachments. Larger files are only named."""
 
 CATEGORIES = [
@@ -50,8 +50,10 @@ def render_results(run: FinishedRun) -> dict[str, bytes]:
         result |= {key: result[key] + position for key in ("start", "stop")}  # Allure numbers tests by start time
         for record in evidence.get(result["fullName"], ()):
             path = run.folder / record.path
-            if not record.path.startswith(("facts/", "fleet.json")) and path.stat().st_size <= MAX_ATTACHMENT_BYTES:
-                source = f"{PREFIX}{uuid5(NAMESPACE_URL, record.path)}-attachment{path.suffix}"
+            limit = MAX_FIGURE_OR_CAPTURE_BYTES if path.suffix in (".svg", ".png", ".pcap") else MAX_TEXT_BYTES
+            if not record.path.startswith(("facts/", "fleet.json")) and path.stat().st_size <= limit:
+                # A copy per test: Allure 3 shows a shared file in only one of them.
+                source = f"{PREFIX}{uuid5(NAMESPACE_URL, result['uuid'] + record.path)}-attachment{path.suffix}"
                 files[source] = path.read_bytes()
                 result["attachments"].append({"name": path.name, "source": source, "type": record.media_type})
         files[f"{PREFIX}{result['uuid']}-result.json"] = json.dumps(result).encode()

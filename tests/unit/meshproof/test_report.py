@@ -1,5 +1,6 @@
 """`meshproof report` on a failed run: rebuilt files, damaged folders, and the page that real Allure builds."""
 
+import hashlib
 import json
 import shutil
 import subprocess
@@ -14,6 +15,7 @@ from reporting.loader import load_run
 from reporting.model import SCHEMA_FILE, schema_text
 from tests.nodejs import path_with_node
 
+FIGURE = b'<svg xmlns="http://www.w3.org/2000/svg" width="123" height="45"/>'
 MARKUP = "<img src=http://127.0.0.1:1/injected>"
 
 
@@ -126,16 +128,22 @@ def test_history_has_each_earlier_run_once(run):
     assert [json.loads(line)["name"] for line in render_history(load_run(run)).splitlines()] == ["first", "second"]
 
 
+def wait_until(browser, condition):
+    """The browser's connection has a timeout."""
+    browser.evaluate(f"new Promise(done => setInterval(() => {condition} && done(), 50))")
+
+
 def wait_for(browser, text):
-    """Wait until the page shows the text; the browser's connection has a timeout."""
-    shown = f"document.body.innerText.includes({json.dumps(text)})"
-    browser.evaluate(f"new Promise(done => setInterval(() => {shown} && done(), 50))")
+    wait_until(browser, f"document.body.innerText.includes({json.dumps(text)})")
 
 
 @pytest.mark.timeout(900)  # a bare machine downloads Node.js and Allure
 def test_allure_page_is_complete_and_offline(run, tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", path_with_node())
     add_sibling(run, id="earlier", start="2020-01-01T00:00:00Z")
+    (run / "figure.svg").write_bytes(FIGURE)
+    shared = {"path": "figure.svg", "sha256": hashlib.sha256(FIGURE).hexdigest(), "media_type": "image/svg+xml"}
+    edit(run / "compliance.json", lambda data: [row["evidence"].append(shared) for row in data["requirements"]])
     page = run / "allure/index.html"
     page.parent.mkdir()
     page.write_text("an earlier build")
@@ -147,9 +155,13 @@ def test_allure_page_is_complete_and_offline(run, tmp_path, monkeypatch):
         files = "Object.entries(allureReportData).filter(([name]) => name.startsWith('data/test-results/'))"
         results = browser.evaluate(f"{files}.map(([, content]) => JSON.parse(atob(content)))")
         assert len(results) == len(load_run(run).compliance.requirements)
+        assert all(result["attachments"] for result in results)
         [failed] = (result for result in results if result["status"] == "failed")
         assert (failed["fullName"], len(failed["history"])) == ("NET-ADDR-006", 1)
         browser.evaluate(f"location.hash = '{failed['id']}'")
         for text in (MARKUP, "Category: Violated", "Critical", "suites/addressing/", "verdict.json"):
             wait_for(browser, text)
-        assert (browser.requests, browser.errors) == ([page.as_uri()], [])
+        browser.evaluate("[...document.querySelectorAll('#app *')].findLast(e => e.innerText == 'figure.svg').click()")
+        wait_until(browser, "[...document.images].some(image => image.naturalWidth == 123)")
+        assert [url for url in browser.requests if not url.startswith("blob:")] == [page.as_uri()]
+        assert browser.errors == []
