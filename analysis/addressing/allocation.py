@@ -10,6 +10,7 @@ from itertools import combinations
 from analysis.core.cidr import ADDRESS_BITS, PrefixTable, covers, find_overlaps, overlaps
 from analysis.core.formatting import format_list, group_by_location, missing_region_gaps, pluralize, qualify_name
 from analysis.core.layer import Layer
+from analysis.core.measurements import format_counts, format_groups, format_values
 from analysis.core.plan import Encapsulation, Plan, RegionPlan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.dns.zones import cluster_domain_of
@@ -48,6 +49,7 @@ def judge_vpcs_disjoint(plan: Plan, networks: CloudNetworks) -> Verdict:
         expected=f"the VPC CIDRs of the {len(plan.regions)} regions do not overlap",
         examined=len(list(combinations({region for _, region in cidrs}, 2))),
         what="VPC pairs",
+        measured=format_groups((vpc.region, vpc.cidr) for vpc in networks.networks),
         violations=[
             Finding(
                 f"the VPCs of {region} and {other}",
@@ -90,6 +92,7 @@ def judge_subnets_as_planned(plan: Plan, networks: CloudNetworks) -> Verdict:
         expected="each VPC has a subnet in every node CIDR, and all its subnets lie inside the VPC's CIDRs",
         examined=examined,
         what="subnets",
+        measured=format_groups((vpc.region, subnet) for vpc in networks.networks for subnet in vpc.subnets),
         violations=violations,
         gaps=gap_findings(networks.gaps, "networks") + _vpc_gaps(plan, networks),
         warnings=warnings,
@@ -112,6 +115,7 @@ def judge_pod_cidrs_disjoint(plan: Plan, addressing: Addressing) -> Verdict:
         expected=f"the pod CIDRs of the {len(plan.regions)} clusters do not overlap",
         examined=len(list(combinations(regions, 2))),
         what="cluster pairs",
+        measured=format_groups((pool.region, pool.cidr) for pool in pools),
         violations=[
             Finding(
                 f"pool {pool.name} of {pool.region} and pool {other.name} of {other.region}",
@@ -144,6 +148,7 @@ def judge_service_cidrs(plan: Plan, configuration: MeshConfiguration) -> Verdict
         else "service CIDRs are not routed and may overlap; no DNS server forwards to a remote ClusterIP",
         examined=len(list(combinations(plan.regions, 2))),
         what="cluster pairs",
+        measured=format_groups((region, cidr) for cidr, region in _service_cidrs(plan, configuration)),
         violations=pairs if plan.services_routed else _forwards_to_services(plan, configuration),
         gaps=gap_findings(configuration.gaps + (() if plan.services_routed else configuration.dns_gaps))
         + _identity_gaps(plan, configuration),
@@ -180,6 +185,7 @@ def judge_cidrs_disjoint(plan: Plan, addressing: Addressing, configuration: Mesh
         expected="node, pod and service CIDRs of all clusters do not overlap",
         examined=len(cidrs),
         what="node, pod and service CIDRs",
+        measured=format_groups((kind, cidr) for cidr, (_, kind) in cidrs),
         violations=violations,
         gaps=[
             *gap_findings([*addressing.gaps, *configuration.gaps]),
@@ -200,6 +206,7 @@ def judge_pod_addresses(plan: Plan, inventory: Inventory) -> Verdict:
         + format_list((f"{name} {format_list(each)}" for name, each in cidrs.items()), limit=8),
         examined=len(pods),
         what="pod IPs",
+        measured=format_groups((pod.region, address) for pod, address in pods),
         violations=[
             Finding(
                 f"pod {pod.namespace}/{pod.name} in {pod.region}, on {pod.node}",
@@ -247,6 +254,7 @@ def judge_service_addresses(plan: Plan, inventory: Inventory) -> Verdict:
         + format_list((region.dns_address for region in plan.regions), limit=8),
         examined=len(services),
         what="ClusterIPs",
+        measured=format_groups((service.region, service.cluster_ip) for service in services),
         violations=violations,
         gaps=gap_findings(inventory.gaps)
         + missing_region_gaps(plan, (service.region for service in services), "services"),
@@ -262,6 +270,7 @@ def judge_node_addresses(plan: Plan, inventory: Inventory) -> Verdict:
         + format_list((f"{name} {format_list(each)}" for name, each in cidrs.items()), limit=8),
         examined=len(nodes),
         what="node InternalIPs",
+        measured=format_groups((node.region, node.internal_ip) for node in nodes),
         violations=[
             Finding(
                 f"node {qualify_name((node.region, node.name))}",
@@ -284,6 +293,7 @@ def judge_blocks_in_pod_cidr(plan: Plan, addressing: Addressing) -> Verdict:
         expected="every IPAM block lies in its own cluster's pod CIDR",
         examined=len(blocks),
         what="IPAM blocks",
+        measured=format_groups((block.region, block.cidr) for block in blocks),
         violations=[
             Finding(
                 f"block {block.cidr} of {_block_owner(block)}",
@@ -311,6 +321,7 @@ def judge_block_ownership(plan: Plan, addressing: Addressing) -> Verdict:
         expected="no IPAM block is owned by two nodes",
         examined=len({cidr for cidr, _ in owned}),
         what="IPAM blocks",
+        measured=format_groups((node, cidr) for cidr, (_, node) in owned),
         violations=[
             Finding(
                 f"block {cidr}",
@@ -333,6 +344,7 @@ def judge_block_sizes(plan: Plan, addressing: Addressing) -> Verdict:
         expected="IPAM blocks are " + format_list((f"/{size} in {name}" for name, size in sizes.items()), limit=8),
         examined=len(blocks),
         what="IPAM blocks",
+        measured=format_groups((block.region, f"/{block.cidr.prefixlen}") for block in blocks),
         violations=[
             *(
                 Finding(f"pool {pool.name} of {pool.region}", f"blocks of /{sizes[pool.region]}", f"/{pool.block_size}")
@@ -362,6 +374,7 @@ def judge_node_names_unique(plan: Plan, inventory: Inventory) -> Verdict:
         expected="node names are unique across all clusters",
         examined=len(regions),
         what="node names",
+        measured=format_values(regions),
         violations=[
             Finding(
                 f"node name {name}",
@@ -395,6 +408,7 @@ def judge_node_count(plan: Plan, inventory: Inventory) -> Verdict:
         + format_list((f"{_planned_nodes(region)} in {region.name}" for region in plan.regions), limit=8),
         examined=len(inventory.nodes),
         what="nodes",
+        measured=format_counts((node.region for node in inventory.nodes if node.ready), "Ready in"),
         warnings=[
             f"not verified ({format_list(reasons)}): {format_list(map(qualify_name, sorted(names)))}"
             for names, reasons in group_by_location(

@@ -9,6 +9,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 
 from analysis.core.formatting import format_list, missing_region_gaps, pluralize, qualify_name
+from analysis.core.measurements import format_counts, format_groups, format_values
 from analysis.core.plan import Plan, mesh_name, regions_by_mesh_name
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
@@ -74,6 +75,7 @@ def judge_datastore_contents(plan: Plan, federation: Federation) -> Verdict:
         expected="every datastore holds the state of its own cluster only",
         examined=len([region for region in plan.regions if region.name in observed]),
         what="datastores",
+        measured=format_groups((name, f"{owners.total()} entries") for name, owners in entries.items()),
         violations=violations,
         gaps=gap_findings(federation.gaps, "contents") + missing_region_gaps(plan, observed, "its datastore contents"),
     )
@@ -116,6 +118,7 @@ def judge_remote_access(plan: Plan, federation: Federation) -> Verdict:
         expected="every cluster has read-only access to all remote datastores",
         examined=examined,
         what="ordered cluster pairs",
+        measured=format_counts(f"{t.access.value} {'allowed' if t.allowed else 'denied'}" for t in trials.values()),
         violations=violations,
         gaps=gaps,
     )
@@ -171,6 +174,7 @@ def judge_client_authentication(plan: Plan, federation: Federation) -> Verdict:
         expected="every datastore rejects plaintext, anonymous clients and certificates from an untrusted CA",
         examined=examined,
         what="unauthorized access tests",
+        measured=format_counts((_UNTRUSTED[credential] for _, credential in attempts), "rejected"),
         violations=violations,
         gaps=gaps,
     )
@@ -204,6 +208,7 @@ def judge_datastore_certificates(plan: Plan, federation: Federation) -> Verdict:
         expected="remote clusters can verify every datastore's certificate for the configured host name",
         examined=examined,
         what="server certificate verifications",
+        measured=format_values(f"{c.host} until {c.not_after or 'an unknown date'}" for c in certificates.values()),
         violations=violations,
         gaps=gaps,
     )
@@ -227,6 +232,7 @@ def judge_ca_trust(plan: Plan, federation: Federation) -> Verdict:
         expected="all clusters trust a common CA or each other's CAs",
         examined=len(with_ca),
         what="remote cluster configurations",
+        measured=format_values(map(_abbreviate, trust_counts), "CA"),
         violations=[
             Finding(
                 f"{setting.region}: configuration for {setting.remote}",
@@ -265,6 +271,7 @@ def judge_credentials(plan: Plan, federation: Federation) -> Verdict:
         expected="every cluster has a CA certificate and client credentials for each remote cluster",
         examined=len(settings),
         what="remote cluster configurations",
+        measured=format_values(name for setting in settings for name in setting.credentials or ()),
         violations=[
             Finding(
                 f"{setting.region}: configuration for {setting.remote}",
@@ -324,6 +331,7 @@ def judge_etcd_port_conflicts(plan: Plan, inventory: Inventory, federation: Fede
         expected=expected,
         examined=len(members),
         what="etcd nodes",
+        measured=format_values((setting.port for setting in federation.settings), "datastore ports"),
         violations=violations,
         gaps=[
             *gap_findings(inventory.gaps),
@@ -376,7 +384,14 @@ def judge_etcd_quorum(plan: Plan, inventory: Inventory) -> Verdict:
                     "the loss of one more server stops the cluster's control plane",
                 )
             )
-    return conclude(expected=expected, examined=examined, what="k3s servers", violations=violations, gaps=gaps)
+    return conclude(
+        expected=expected,
+        examined=examined,
+        what="k3s servers",
+        measured=format_counts((node.region for node in nodes if _is_server(node) and node.ready), "Ready voters in"),
+        violations=violations,
+        gaps=gaps,
+    )
 
 
 def _severity(trial: AccessTrial) -> tuple[bool, bool]:

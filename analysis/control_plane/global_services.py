@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from analysis.core.formatting import format_list, missing_region_gaps, pluralize
+from analysis.core.measurements import format_groups
 from analysis.core.plan import Plan, mesh_name, regions_by_mesh_name
 from analysis.core.verdict import Finding, Verdict, conclude, not_tested
 from analysis.facts import Federation, LoadBalancingTrial, RemoteCluster
@@ -65,6 +66,7 @@ def judge_global_services(plan: Plan, federation: Federation) -> Verdict:
         expected=expected,
         examined=len(federation.services),
         what="per-cluster views of global Services",
+        measured=format_groups((item.name, name) for item in federation.services for name, n in item.backends if n),
         violations=violations,
         gaps=gaps,
         warnings=[
@@ -101,6 +103,7 @@ def judge_load_balancing(plan: Plan, federation: Federation) -> Verdict:
         expected=expected,
         examined=examined,
         what="clients of the global test Service",
+        measured=format_groups(((t.region, name) for t in federation.balance for name, _ in t.served_by), "served by"),
         violations=violations,
         gaps=gap_findings(federation.gaps, "balance", "remotes")
         + missing_region_gaps(plan, (trial.region for trial in federation.balance), "connections to a global Service"),

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 
 from analysis.core.formatting import format_list, missing_region_gaps, qualify_name
 from analysis.core.layer import Layer
+from analysis.core.measurements import format_counts, format_values
 from analysis.core.plan import Cni, Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Component, Components, Datapath, Inventory, Pod
@@ -81,6 +82,7 @@ def judge_components_healthy(plan: Plan, components: Components) -> Verdict:
         expected="the CNI components are healthy in every cluster",
         examined=len(installed),
         what="CNI components",
+        measured=format_counts(f"{item.name.partition(' on ')[0]} {item.version}".strip() for item in installed),
         violations=violations,
         gaps=[
             *gap_findings(components.gaps),
@@ -179,6 +181,9 @@ def judge_single_plugin(plan: Plan, inventory: Inventory, components: Components
         expected=f"{PLUGIN_NAMES[plan.cni]} is the only CNI plugin on every node",
         examined=sum((node.region, node.name) in observed for node in nodes),
         what="nodes",
+        measured=format_values(
+            (name for item in observed.values() for name in item.foreign_devices), "foreign devices:"
+        ),
         violations=violations,
         gaps=[
             *gap_findings(inventory.gaps),

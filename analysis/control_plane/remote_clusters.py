@@ -13,6 +13,7 @@ from analysis.core.formatting import (
     pluralize,
     qualify_name,
 )
+from analysis.core.measurements import format_counts, format_groups, format_values
 from analysis.core.plan import Plan, RegionPlan, mesh_name, regions_by_mesh_name
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude
@@ -80,6 +81,7 @@ def judge_kvstore_redundancy(plan: Plan, components: Components) -> Verdict:
         expected=f"every cluster has {RECOMMENDED_REPLICAS} ready replicas of {CLUSTERMESH_APISERVER}",
         examined=len(known),
         what=f"{CLUSTERMESH_APISERVER} Deployments",
+        measured=format_groups(desired.items(), "desired replicas"),
         violations=[
             Finding(
                 f"cluster {name}",
@@ -122,6 +124,7 @@ def judge_agents_healthy(plan: Plan, inventory: Inventory, components: Component
         expected="every Cilium agent is connected to its own cluster's control plane",
         examined=len(known),
         what="Cilium agents",
+        measured=format_counts((region for (region, _), agent in agents.items() if agent.healthy), "healthy in"),
         violations=[
             Finding(
                 f"agent on {describe_nodes(affected, inventory)}",
@@ -181,6 +184,7 @@ def judge_agents_connected(plan: Plan, inventory: Inventory, federation: Federat
         expected=f"every agent is connected to and synchronized with all {len(plan.regions) - 1} remote clusters",
         examined=examined,
         what="agent connections to remote clusters",
+        measured=format_groups(((link.remote, link.nodes) for link in federation.remotes), "synchronized nodes"),
         violations=[
             Finding(
                 f"{describe_nodes(nodes, inventory)} -> {remote}",
@@ -277,6 +281,7 @@ def judge_kvstore_endpoints(plan: Plan, inventory: Inventory, federation: Federa
         expected="every remote cluster endpoint has current addresses and the port of that cluster's kvstore",
         examined=len(settings),
         what="remote cluster endpoints",
+        measured=format_groups((each.remote, f"{ip}:{each.port}") for each in settings for ip in each.addresses),
         violations=violations,
         gaps=gaps + missing_region_gaps(plan, configured, "its remote cluster configurations"),
         reference_gaps=gap_findings(inventory.gaps),
@@ -317,6 +322,7 @@ def judge_clusters_connected(plan: Plan, federation: Federation) -> Verdict:
         expected="every cluster is connected to the datastore of every other cluster",
         examined=examined,
         what="ordered cluster pairs",
+        measured=format_groups((link.region, link.remote) for link in federation.remotes if link.connected),
         violations=violations,
         gaps=gap_findings(federation.gaps, "remotes")
         + missing_region_gaps(plan, observed, "its remote cluster connections"),
@@ -360,6 +366,7 @@ def judge_remotes_configured(plan: Plan, federation: Federation) -> Verdict:
         expected="every cluster is configured for exactly the planned remote clusters",
         examined=examined,
         what="remote cluster configurations",
+        measured=format_groups((each.remote, f"{each.host}:{each.port}") for each in federation.settings),
         violations=violations,
         gaps=gap_findings(federation.gaps, "settings")
         + missing_region_gaps(plan, observed, "its remote cluster configurations"),
@@ -399,6 +406,7 @@ def judge_endpoints_open(plan: Plan, inventory: Inventory, federation: Federatio
         expected="every node can connect to all configured addresses of the remote datastores",
         examined=len(conclusive),
         what="TCP connections to remote datastores",
+        measured=format_values(f"{probe.address}:{probe.port} {probe.outcome.value}" for probe in conclusive),
         violations=[
             Finding(
                 f"{describe_nodes(nodes, inventory)} -> {remote} ({endpoint})",

@@ -9,6 +9,7 @@ from ipaddress import IPv4Network
 from analysis.control_plane.remote_clusters import cilium_kubectl
 from analysis.core.cidr import covers
 from analysis.core.formatting import NodeKey, format_list, group_by_location, qualify_name
+from analysis.core.measurements import format_groups
 from analysis.core.plan import Plan, RegionPlan, mesh_name, regions_by_mesh_name
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude
@@ -62,6 +63,7 @@ def judge_known_nodes(plan: Plan, inventory: Inventory, addressing: Addressing, 
         expected="every agent lists every remote node with its cluster name, current address and pod CIDRs",
         examined=examined,
         what="remote node entries",
+        measured=format_groups((entry.cluster, entry.address) for entry in federation.nodes),
         violations=[
             Finding(f"agents on {describe_nodes(agents, inventory)}: node {target}", expected, observed, cause)
             for agents, failures in group_by_location(deviations)
@@ -103,6 +105,7 @@ def judge_tunnel_peers(plan: Plan, inventory: Inventory, federation: Federation)
         expected="every agent has tunnel peers in each remote node subnet and none outside the planned subnets",
         examined=examined,
         what="remote tunnel peers",
+        measured=format_groups((entry.cluster, entry.address) for entry in federation.nodes),
         violations=[
             Finding(f"agents on {describe_nodes(agents, inventory)}", expected, observed, cause)
             for agents, failures in group_by_location(deviations)
@@ -150,6 +153,7 @@ def judge_known_identities(plan: Plan, inventory: Inventory, federation: Federat
         expected=f"every agent has all identities of the clusters {format_list(names, limit=8)}",
         examined=examined,
         what="per-cluster identity lists of agents",
+        measured=format_groups(((item.cluster, item.identities) for item in federation.identities), "identity count"),
         violations=[
             Finding(f"agents on {describe_nodes(agents, inventory)}: {cluster}", expected, observed, cause)
             for agents, failures in group_by_location(deviations)
@@ -208,6 +212,7 @@ def judge_node_health(plan: Plan, inventory: Inventory, federation: Federation) 
         expected=f"cilium-health reaches all {len(nodes)} nodes from every agent",
         examined=examined,
         what="node-to-node health probes",
+        measured=format_groups(((item.cluster, item.name) for item in federation.health if item.reachable), "reached"),
         violations=[
             Finding(
                 f"{describe_nodes(agents, inventory)} -> {target}",

@@ -9,6 +9,7 @@ from ipaddress import IPv4Address
 from posixpath import dirname
 
 from analysis.core.formatting import format_list, pluralize
+from analysis.core.measurements import format_counts, format_groups, format_values
 from analysis.core.plan import Plan
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
@@ -78,6 +79,7 @@ def judge_forwarded_zones(plan: Plan, dns: Dns) -> Verdict:
         expected="every cluster forwards the zones of exactly the other regions",
         examined=len(corefiles),
         what="Corefiles",
+        measured=format_groups((region.name, rule.zone) for region, _, rule in planned_forwards(plan, dns)),
         violations=dict.fromkeys((*violations, *_unplanned_forwards(plan, dns))),
         gaps=gaps + _unread_imports(dns),
     )
@@ -139,6 +141,7 @@ def judge_own_zone(plan: Plan, dns: Dns) -> Verdict:
         expected="no cluster forwards queries for existing names of its own zone, and there is no forwarding loop",
         examined=len(corefiles),
         what="Corefiles",
+        measured=format_groups(((each.name, rule.zone) for each, _, rule in planned_forwards(plan, dns)), "forwards"),
         violations=violations,
         gaps=_config_gaps(plan, dns, "frontends") + _unread_imports(dns),
         warnings=warnings,
@@ -171,6 +174,7 @@ def judge_zone_names(plan: Plan, dns: Dns) -> Verdict:
         expected="every forwarded zone matches an existing namespace of its region",
         examined=len(forwards),
         what="forwarded zones",
+        measured=format_values(rule.zone for _, _, rule in planned_forwards(plan, dns)),
         violations=violations,
         gaps=gaps or _config_gaps(plan, dns, "namespaces") + _unread_imports(dns),
     )
@@ -186,6 +190,7 @@ def judge_forward_persistence(plan: Plan, dns: Dns) -> Verdict:
         expected="remote zones are forwarded in a ConfigMap that neither k3s nor the add-on manager overwrites",
         examined=len(forwards),
         what="forwarded zones",
+        measured=format_groups((region, str(rule.forward.position)) for region, rule in forwards),
         violations=[
             Finding(
                 f"cluster {region}: zone {rule.zone} ({rule.forward.position})",
@@ -239,6 +244,7 @@ def judge_servers(plan: Plan, dns: Dns) -> Verdict:
         expected="every Corefile is valid, and the DNS servers are Ready and log no rejection of it",
         examined=len(dns.servers),
         what="DNS servers",
+        measured=format_counts((f"{each.region} {each.version}".strip() for each in dns.servers), "Ready in"),
         violations=violations,
         gaps=_config_gaps(plan, dns, "servers") + _unread_imports(dns),
         warnings=warnings,
@@ -291,6 +297,7 @@ def judge_upstreams(plan: Plan, dns: Dns) -> Verdict:
         expected="every upstream is a current DNS address of the remote cluster and responds",
         examined=examined,
         what="upstreams",
+        measured=_describe_upstreams(plan, dns),
         violations=violations,
         gaps=[*gaps, *_config_gaps(plan, dns, "responses", "frontends"), *_unread_imports(dns)],
     )
@@ -343,6 +350,7 @@ def judge_dns_redundancy(plan: Plan, dns: Dns) -> Verdict:
         expected=f"the upstreams of every zone and every cluster's DNS servers span at least {MIN_DNS_NODES} nodes",
         examined=len(dns.servers) if plan.uses_clusterset else examined,
         what="DNS servers" if plan.uses_clusterset else "forwarded zones",
+        measured=_describe_upstreams(plan, dns),
         violations=violations,
         gaps=gaps,
     )
@@ -540,3 +548,8 @@ def _find_loops(plan: Plan, dns: Dns, corefiles: Mapping[str, Corefile]) -> Iter
 
 def _format_target(target: tuple[IPv4Address, int]) -> str:
     return f"{target[0]}:{target[1]}"
+
+
+def _describe_upstreams(plan: Plan, dns: Dns) -> str:
+    forwards = planned_forwards(plan, dns)
+    return format_groups((rule.zone, _format_target(each)) for _, _, rule in forwards for each in rule.forward.targets)

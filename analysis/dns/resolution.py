@@ -8,6 +8,7 @@ from datetime import timedelta
 from ipaddress import IPv4Address
 
 from analysis.core.formatting import format_list, pluralize
+from analysis.core.measurements import format_counts, format_groups, format_values
 from analysis.core.plan import CLUSTER_DOMAIN, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.dns.config import DEFINITIVE_RCODES, describe_dns_response, zone_of
@@ -63,6 +64,7 @@ def judge_pod_records(plan: Plan, dns: Dns) -> Verdict:
         expected="every database pod's name resolves to its current IP in every cluster",
         examined=examined,
         what="responses for database pod names",
+        measured=_describe_answers(dns, QueryPurpose.DATABASE_POD),
         violations=_group_deviations(deviations, "database pod names"),
         gaps=[
             *gap_findings(dns.gaps, "responses", "members"),
@@ -129,6 +131,7 @@ def judge_service_records(plan: Plan, dns: Dns) -> Verdict:
         expected="the headless Service of every region lists all its database pods, and the public one resolves",
         examined=examined,
         what="responses for database Service names",
+        measured=_describe_answers(dns, QueryPurpose.DATABASE_MEMBERS, QueryPurpose.DATABASE_PUBLIC),
         violations=[
             *_group_deviations(deviations, "database Services"),
             *(
@@ -191,6 +194,7 @@ def judge_short_names(plan: Plan, dns: Dns) -> Verdict:
         expected="the short names of the join list resolve inside database pods",
         examined=examined,
         what="short name lookups in database pods",
+        measured=format_groups(lookup for member in dns.members for lookup in member.short_names),
         violations=violations,
         gaps=[*gap_findings(dns.gaps, "members"), *unread],
         warnings=warnings,
@@ -230,6 +234,7 @@ def judge_not_ready_addresses(plan: Plan, dns: Dns) -> Verdict:
         expected="the names of database pods resolve before the pods are Ready",
         examined=len(services),
         what="headless Services",
+        measured=format_counts(f"publishNotReadyAddresses={each.publish_not_ready}" for each in services),
         violations=violations,
         gaps=gap_findings(dns.gaps, "services"),
     )
@@ -285,6 +290,7 @@ def judge_local_and_external_names(plan: Plan, dns: Dns) -> Verdict:
         expected=f"local names{' and ' + plan.external_name if plan.external_name else ''} resolve in every cluster",
         examined=examined,
         what=f"responses for local{' and external' if plan.external_name else ''} names",
+        measured=_describe_answers(dns, QueryPurpose.LOCAL, QueryPurpose.EXTERNAL),
         violations=violations,
         gaps=[
             *gap_findings(dns.gaps, "responses"),
@@ -328,6 +334,7 @@ def judge_dns_over_tcp(plan: Plan, dns: Dns) -> Verdict:
         expected="remote zones can be queried over TCP",
         examined=examined,
         what="TCP queries for remote zones",
+        measured=format_counts(response.code for response in (*forwarded, *direct)),
         violations=_group_deviations(deviations, "zone (TCP)"),
         gaps=[
             *gap_findings(dns.gaps, "responses"),
@@ -358,6 +365,7 @@ def judge_dns_exposure(dns: Dns, underlay: Underlay) -> Verdict:
         expected="cluster DNS does not respond to queries from the internet",
         examined=len(dns.outside),
         what="DNS queries from the internet",
+        measured=format_counts(f"port {port} {outcome.value}" for _, _, port, outcome in dns.outside),
         violations=[
             Finding(
                 f"{region}: port {port} of {format_list(dict.fromkeys(addresses))}",
@@ -417,6 +425,7 @@ def judge_private_names(plan: Plan, dns: Dns) -> Verdict:
         expected=expected,
         examined=examined,
         what="responses for remote kube-system names",
+        measured=format_counts(each.code for each in dns.responses if each.purpose is QueryPurpose.PRIVATE),
         violations=violations,
         gaps=[*gap_findings(dns.gaps, "responses"), *gaps, *_missing_queries(plan, dns, QueryPurpose.PRIVATE)],
     )
@@ -439,6 +448,7 @@ def judge_pod_fqdns(plan: Plan, dns: Dns) -> Verdict:
         expected="every database pod has its planned FQDN",
         examined=sum(bool(member.full_name) for member in dns.members),
         what="database pod FQDNs",
+        measured=format_values(member.full_name for member in dns.members),
         violations=violations,
         gaps=gaps,
     )
@@ -548,3 +558,8 @@ def _truncation_warnings(dns: Dns) -> list[str]:
         {response.name for response in dns.responses if response.truncated and response.protocol is ProbeProtocol.UDP}
     )
     return [f"UDP responses for {format_list(names)} are truncated: clients need DNS over TCP"] if names else []
+
+
+def _describe_answers(dns: Dns, *purposes: QueryPurpose) -> str:
+    responses = (response for response in dns.responses if response.purpose in purposes)
+    return format_groups((response.name, address) for response in responses for address in response.addresses)

@@ -153,6 +153,11 @@ class ProbeSelection:
         return self._pick(self._columns.seen_source)
 
     @cached_property
+    def rtt(self) -> Sequence[float | None]:
+        """The `Probe.rtt` column."""
+        return self._pick(self._columns.rtt)
+
+    @cached_property
     def ttl(self) -> Sequence[int | None]:
         """The `Probe.ttl` column."""
         return self._pick(self._columns.ttl)

@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from analysis.core.formatting import format_megabytes
 from analysis.core.layer import Layer
+from analysis.core.measurements import format_durations, format_groups, format_values
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Database, Gateway
@@ -24,6 +25,7 @@ def judge_sql_endpoints(plan: Plan, database: Database) -> Verdict:
         expected=f"{public}:{database_of(plan).sql_port} accepts SQL connections in every region",
         examined=len(gateways),
         what="SQL endpoints",
+        measured=format_groups(((gateway.endpoint, gateway.node) for gateway in gateways), "node"),
         violations=[
             Finding(
                 f"{gateway.region}: {gateway.endpoint}",
@@ -68,6 +70,9 @@ def judge_reads_and_writes(plan: Plan, database: Database) -> Verdict:
         expected="clients in every region can read and write",
         examined=len({gateway.region for gateway in database.gateways}),
         what="regions",
+        measured=format_groups(
+            ((each.region, each.node) for each in database.gateways if each.written), "wrote on node"
+        ),
         violations=violations,
         gaps=gaps,
     )
@@ -92,6 +97,7 @@ def judge_read_after_write(plan: Plan, database: Database) -> Verdict:
         expected="a row committed in one region is immediately visible in every other",
         examined=len(reads),
         what="cross-region reads",
+        measured=format_durations((read.latency for read in reads.values()), "read after"),
         violations=violations,
         gaps=gaps,
     )
@@ -127,6 +133,7 @@ def judge_large_rows(plan: Plan, database: Database) -> Verdict:
         expected="a large row written in one region is read intact in another",
         examined=len(reads),
         what="large rows",
+        measured=format_values(f"{read.size} bytes" for read in reads.values()),
         violations=violations,
         gaps=gaps,
     )
@@ -146,6 +153,7 @@ def judge_health(plan: Plan, database: Database) -> Verdict:
         expected=f"the health endpoints of every database pod return {OK} over HTTPS",
         examined=len(database.health),
         what="health checks",
+        measured=format_groups(((response.path, response.status) for response in database.health), "HTTP"),
         violations=[
             Finding(
                 f"{response.region}/{response.pod}",

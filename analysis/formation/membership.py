@@ -7,6 +7,7 @@ from dataclasses import replace
 from itertools import permutations
 
 from analysis.core.formatting import format_list, pluralize
+from analysis.core.measurements import format_counts, format_values
 from analysis.core.plan import Plan
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable, not_tested
@@ -100,6 +101,7 @@ def judge_one_cluster(plan: Plan, database: Database) -> Verdict:
         expected="clients in every region reach the same database cluster",
         examined=len(observed),
         what="regions",
+        measured=format_values(ids, "cluster ID"),
         violations=[
             Finding(
                 f"database in {format_list(regions)}",
@@ -146,6 +148,7 @@ def judge_localities(plan: Plan, database: Database) -> Verdict:
         expected=f"every node's locality names its region, and the database's regions are exactly {format_list(names)}",
         examined=len(nodes),
         what="node localities",
+        measured=format_counts(node.locality for node in nodes),
         violations=violations,
         gaps=gaps,
     )
@@ -164,6 +167,7 @@ def judge_initialised_once(database: Database) -> Verdict:
         expected=expected,
         examined=sum(attempt.refused is not None for attempt in database.init),
         what="init attempts",
+        measured=format_values(attempt.detail for attempt in database.init),
         violations=[
             Finding(
                 f"{attempt.region}/{attempt.pod}", "rejection of a second init", f"init succeeded: {attempt.detail}"
@@ -201,6 +205,7 @@ def judge_before_init(database: Database, workloads: Workloads) -> Verdict:
         expected=expected,
         examined=len(examined),
         what="uninitialised pods",
+        measured=format_counts(f"{pod.phase} with HTTP {response.status}" for response, pod in examined),
         violations=[
             Finding(
                 f"{response.region}/{response.pod}",
@@ -245,6 +250,7 @@ def judge_advertised_names(plan: Plan, database: Database) -> Verdict:
         expected="every node advertises a name of its pod that is valid in all regions, and the RPC port",
         examined=len(nodes),
         what="advertised addresses",
+        measured=format_values(node.advertised for node in nodes),
         violations=violations,
         gaps=gap_findings(database.gaps, "nodes") + _gossip_gaps(plan, database),
     )
@@ -276,6 +282,9 @@ def judge_links(plan: Plan, database: Database) -> Verdict:
         expected=f"every node has a healthy connection to {'the primary' if has_primary(database) else 'every other'}",
         examined=sum(map(len, pairs.values())),
         what="inter-node connections",
+        measured=format_values(
+            f"{source} -> {target}: {len(links)} healthy" for (source, target), links in pairs.items()
+        ),
         violations=violations,
         gaps=[*gap_findings(database.gaps, "links", "nodes"), *missing],
     )

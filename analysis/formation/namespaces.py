@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from analysis.core.measurements import format_groups
 from analysis.core.plan import Plan
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude
@@ -34,6 +35,7 @@ def judge_namespaces(plan: Plan, workloads: Workloads) -> Verdict:
         expected="each region's namespace is in its own cluster, and in no other",
         examined=len(plan.regions) - len(unobserved),
         what="clusters",
+        measured=format_groups(existing & set(planned.items())),
         violations=violations,
         gaps=gaps,
         warnings=[
@@ -68,6 +70,9 @@ def judge_bindings(plan: Plan, workloads: Workloads) -> Verdict:
         expected="role bindings of the database's service account name the namespace it runs in",
         examined=examined,
         what="role binding subjects",
+        measured=format_groups(
+            (each.name, subject.namespace) for each in workloads.bindings for subject in each.subjects
+        ),
         violations=violations,
         gaps=gap_findings(workloads.gaps, "bindings", "service_accounts"),
         warnings=[

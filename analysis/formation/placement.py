@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from analysis.core.formatting import check_file_first, format_list, pluralize
+from analysis.core.measurements import format_counts, format_groups
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import Database, Placement, SurvivalGoal, ZoneConfiguration
@@ -137,6 +138,7 @@ def judge_replica_placement(plan: Plan, database: Database) -> Verdict:
         expected=f"all data has replicas in at least {min_regions} regions and tolerates the loss of any one",
         examined=len(stable),
         what="replicated instances" if has_primary(database) else "ranges",
+        measured=format_counts((replica.region for unit in stable for replica in unit.replicas), "replicas in"),
         violations=violations,
         gaps=gaps,
     )
@@ -174,6 +176,7 @@ def judge_zone_goals(plan: Plan, database: Database) -> Verdict:
         expected=expected,
         examined=len(goals),
         what="databases",
+        measured=format_groups(((goal.database, goal.goal) for goal in goals.values()), "goal"),
         violations=violations,
         gaps=gaps,
         warnings=warnings,

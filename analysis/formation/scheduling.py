@@ -10,6 +10,7 @@ from pathlib import PurePosixPath
 from typing import Protocol, TypeVar
 
 from analysis.core.formatting import format_list, pluralize
+from analysis.core.measurements import format_counts, format_groups, format_values
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import DatabasePod, DisruptionBudget, NodeCapacity, StatefulSet, VolumeClaim, Workloads
@@ -70,6 +71,7 @@ def judge_anti_affinity(plan: Plan, workloads: Workloads) -> Verdict:
         expected="no two database pods share a node",
         examined=sum(map(len, pods_by_node.values())),
         what="scheduled database pods",
+        measured=format_groups((pod.node, pod.name) for pod in workloads.pods),
         violations=[
             Finding(
                 f"{region}: node {node}",
@@ -121,6 +123,9 @@ def judge_volumes(plan: Plan, workloads: Workloads) -> Verdict:
         examined=len(workloads.claims),
         reference_gaps=gap_findings(workloads.gaps, "pods"),
         what="PersistentVolumeClaims",
+        measured=format_counts(
+            f"{each.phase} {_gib(each.size or 0)} {each.storage_class}" for each in workloads.claims
+        ),
         violations=violations,
         gaps=gaps,
         warnings=warnings,
@@ -216,6 +221,13 @@ def judge_node_capacity(plan: Plan, workloads: Workloads) -> Verdict:
         expected="the nodes have allocatable capacity for the database pods' requests",
         examined=len(workloads.capacities),
         what="eligible nodes",
+        measured=format_values(
+            (
+                _format_resources(each.cpu - each.cpu_requested, each.memory - each.memory_requested)
+                for each in workloads.capacities
+            ),
+            "unrequested:",
+        ),
         violations=violations,
         gaps=gaps
         or database_region_gaps(plan, (capacity.region for capacity in workloads.capacities), "node capacity"),
@@ -269,6 +281,7 @@ def judge_disruption_budget(plan: Plan, workloads: Workloads) -> Verdict:
         expected="a PodDisruptionBudget allows at most one database pod per region to be evicted at a time",
         examined=len(workloads.pods),
         what="database pods",
+        measured=format_groups((each.region, _format_limits(each)) for each in workloads.budgets if each.covers),
         violations=violations,
         gaps=gaps or database_region_gaps(plan, (pod.region for pod in workloads.pods), "its pods"),
         warnings=warnings,

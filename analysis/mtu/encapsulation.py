@@ -13,6 +13,7 @@ from ipaddress import IPv4Address
 
 from analysis.core.cidr import covers
 from analysis.core.formatting import NodeKey, format_list, group_by_location, qualify_name
+from analysis.core.measurements import format_counts, format_values
 from analysis.core.plan import Encapsulation, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable, not_tested
 from analysis.facts import (
@@ -70,6 +71,9 @@ def judge_encapsulated(plan: Plan, inventory: Inventory, facts: EncapsulationFac
         "with node addresses in the outer header",
         examined=examined,
         what="captured cross-cluster packets",
+        measured=format_counts(
+            _outer_header(packet) for each in facts.captures for packet in each.packets if packet.marked
+        ),
         violations=[
             Finding(
                 f"{describe_nodes({a for a, _ in pairs}, inventory)} "
@@ -130,6 +134,7 @@ def judge_no_pod_address_leak(plan: Plan, addressing: Addressing, facts: Encapsu
         expected=expected,
         examined=sum(len(capture.packets) for capture in facts.captures),
         what="captured packets",
+        measured=format_values((p.outer_source for each in facts.captures for p in each.packets), "outer sources"),
         violations=undeclared
         + [
             Finding(
@@ -185,6 +190,7 @@ def judge_external_tunnel_packets(plan: Plan, facts: EncapsulationFacts, underla
         expected=expected,
         examined=len(external),
         what="node addresses probed with external tunnel packets",
+        measured=format_values((packet.address for packet in external), "not delivered via"),
         violations=[
             Finding(
                 f"{sender} -> "
@@ -228,6 +234,7 @@ def judge_tunnels_closed(plan: Plan, facts: EncapsulationFacts, underlay: Underl
         expected=expected,
         examined=sum(bool(packet.reached) or (packet.region, packet.node) in verified for packet in probed),
         what="node addresses probed with external tunnel packets",
+        measured=format_values((packet.address for packet in probed), "nothing captured at"),
         violations=[
             Finding(
                 f"{sender} -> {format_list(sorted(map(qualify_name, nodes)))}",
@@ -272,6 +279,7 @@ def judge_tunnel_passes(plan: Plan, inventory: Inventory, facts: EncapsulationFa
         expected=expected,
         examined=len(sent),
         what="ordered node pairs",
+        measured=format_values((packet.address for packet in sent if packet.arrived or packet.reached), "received at"),
         violations=findings if control_passed else (),
         gaps=[
             *gap_findings(facts.gaps, "crafted"),
@@ -391,3 +399,8 @@ def _planned_node_keys(plan: Plan, inventory: Inventory) -> list[NodeKey]:
 
 def _node(endpoint: ProbeEndpoint) -> NodeKey:
     return endpoint.region, endpoint.node
+
+
+def _outer_header(packet: CapturedPacket) -> str:
+    fields = {"IP protocol": packet.protocol, "port": packet.port}
+    return " ".join(f"{name} {value}" for name, value in fields.items() if value is not None)

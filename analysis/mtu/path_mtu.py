@@ -12,6 +12,7 @@ from analysis.control_plane.health import FLANNEL_ANNOTATION, K3S_ARGUMENTS, K3S
 from analysis.core.cidr import overlaps
 from analysis.core.formatting import format_list, format_megabytes, missing_region_gaps, pluralize, qualify_name
 from analysis.core.layer import Layer
+from analysis.core.measurements import format_counts, format_values
 from analysis.core.plan import Encapsulation, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import (
@@ -215,6 +216,7 @@ def judge_same_encapsulation(
         expected=f"all clusters encapsulate as planned ({encapsulation}), in the same mode",
         examined=len(nodes) + len(pools),
         what="nodes and IP pools",
+        measured=format_counts([*kinds.elements(), *(f"pool mode {pool.encapsulation_mode}" for pool in pools)]),
         violations=[
             *(
                 Finding(
@@ -258,6 +260,7 @@ def judge_no_ipip(plan: Plan, inventory: Inventory, addressing: Addressing, comp
         expected=expected,
         examined=len(nodes) + len(pools),
         what="nodes and IP pools",
+        measured=format_counts([*(node.encapsulation for node in nodes), *(pool.encapsulation for pool in pools)]),
         violations=[
             *([Finding("the plan", "another encapsulation", ipip, cause)] if plan.encapsulation.value == ipip else []),
             *(
@@ -344,6 +347,7 @@ def judge_no_flannel(plan: Plan, inventory: Inventory, forwarding: Forwarding) -
         expected="no node has a Flannel device, pod, annotation or k3s setting",
         examined=sum((node.region, node.name) in observed for node in nodes),
         what="nodes",
+        measured=format_values((link.name for link in forwarding.links if link.kind == "vxlan"), "VXLAN devices:"),
         violations=[
             Finding(
                 describe_nodes(affected, inventory),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from analysis.core.cidr import covers
+from analysis.core.measurements import format_values
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_tested
 from analysis.facts import EgressProbe, Inventory, Paths, ProbeOutcome
@@ -38,6 +39,7 @@ def judge_egress(plan: Plan, inventory: Inventory, paths: Paths) -> Verdict:
         expected=f"pods reach {plan.egress.address}:{plan.egress.port} with SNAT",
         examined=len(conclusive),
         what="egress connections",
+        measured=format_values((probe.seen_source for probe in conclusive), "source addresses"),
         violations=violations,
         gaps=[
             *gap_findings([*inventory.gaps, *paths.gaps]),

@@ -21,6 +21,7 @@ def judge_no_leftovers(plan: Plan, inventory: Inventory) -> Verdict:
         expected="no test pod of an earlier run is left in any cluster",
         examined=sum(region.name in known for region in plan.regions),
         what="clusters",
+        measured=f"{len(inventory.leftover_pods)} left over, {len(inventory.pods)} pods listed",
         violations=[
             Finding(f"cluster {region}", "no leftover pods", f"{len(names)} left over: {format_list(sorted(names))}")
             for region, names in sorted(by_region.items())

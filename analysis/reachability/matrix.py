@@ -13,6 +13,7 @@ from functools import cached_property
 
 from analysis.core.cidr import IpAddress
 from analysis.core.formatting import NodeKey, describe_members, format_list, group_by_location, pluralize, qualify_name
+from analysis.core.measurements import format_counts, format_durations, format_values
 from analysis.core.plan import Encapsulation, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import (
@@ -46,6 +47,7 @@ def judge_between_clusters(plan: Plan, matrix: ReachabilityMatrix, protocol: Pro
         f"{_PROTOCOL_LABELS[protocol]}, in all {directions} directions",
         examined=len(tally.probes),
         what=f"cross-cluster {protocol.value.upper()} probes{view.sample_note}",
+        measured=format_durations(tally.probes.rtt, "RTT"),
         violations=view.violations(tally),
         gaps=[
             *view.inconclusive_gaps(tally),
@@ -72,6 +74,7 @@ def judge_inside_clusters(plan: Plan, matrix: ReachabilityMatrix) -> Verdict:
         expected=expected,
         examined=sum(len(tally.probes) for tally in tallies),
         what=f"intra-cluster probes{view.sample_note}",
+        measured=format_durations((rtt for tally in tallies for rtt in tally.probes.rtt), "RTT"),
         violations=[finding for tally in tallies for finding in view.violations(tally)],
         gaps=[
             *(finding for tally in tallies for finding in view.inconclusive_gaps(tally)),
@@ -105,6 +108,7 @@ def judge_node_pairs(plan: Plan, inventory: Inventory, matrix: ReachabilityMatri
         expected="pods on any two nodes of different clusters reach each other, control-plane nodes included",
         examined=len(connected | failed),
         what="ordered cross-cluster node pairs",
+        measured=format_counts(f"{source[0]} -> {target[0]}" for source, target in connected),
         violations=_truncate(
             [
                 Finding(
@@ -159,6 +163,7 @@ def judge_source_preserved(inventory: Inventory, matrix: ReachabilityMatrix) -> 
         expected="cross-cluster traffic keeps the pod IP as its source address",
         examined=sum(matrix.observed_sources.values()),
         what=f"source addresses of cross-cluster TCP and UDP probes{view.sample_note}",
+        measured=format_values((address for _, _, address in matrix.observed_sources), "listeners saw"),
         violations=_truncate(
             [
                 Finding(

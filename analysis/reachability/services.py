@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from analysis.core.formatting import format_list, group_by_location, missing_region_gaps
+from analysis.core.measurements import format_groups
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Paths, ProbeOutcome
@@ -31,6 +32,9 @@ def judge_remote_services(plan: Plan, paths: Paths) -> Verdict:
         expected=expected,
         examined=len(conclusive),
         what="queries to kube-dns ClusterIPs",
+        measured=format_groups(
+            (probe.address, f"{probe.protocol.value} {probe.outcome.value}") for probe in conclusive
+        ),
         violations=[
             Finding(
                 f"{format_list(sorted(sources))} -> kube-dns of {target}",
@@ -106,6 +110,7 @@ def _judge_unrouted_services(plan: Plan, paths: Paths) -> Verdict:
         expected="ClusterIPs in the local service CIDR are served by the local cluster",
         examined=len(conclusive) or len(probes),
         what="queries to kube-dns ClusterIPs",
+        measured=format_groups(((probe.source.region, probe.answered_by) for probe in conclusive), "answered by"),
         violations=[
             Finding(f"{format_list(sorted(sources))} -> {target}", "a response from the local DNS", observed, cause)
             for sources, failures in group_by_location(failed)

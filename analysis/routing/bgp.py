@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 
 from analysis.core.cidr import covers
 from analysis.core.formatting import format_list, group_by_location, missing_region_gaps, pluralize, qualify_name
+from analysis.core.measurements import format_counts, format_groups, format_values
 from analysis.core.plan import BgpTopology, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import BgpPeering, BgpSession, Inventory, MeshConfiguration, Node, Routing
@@ -53,6 +54,7 @@ def judge_full_mesh_disabled(plan: Plan, configuration: MeshConfiguration, routi
         expected="the node-to-node mesh is disabled in every cluster, and no node has a mesh session",
         examined=sum(identity.full_node_mesh is not None for identity in identities.values()),
         what="clusters",
+        measured=f"{meshed.total()} of {len(routing.sessions)} BGP sessions are mesh sessions",
         violations=[
             *(
                 Finding(f"cluster {region}", "node-to-node mesh disabled", "nodeToNodeMeshEnabled is true or unset")
@@ -126,6 +128,7 @@ def judge_reflectors(plan: Plan, inventory: Inventory, configuration: MeshConfig
         expected="every cluster has a route reflector with a cluster id that no other cluster uses",
         examined=examined,
         what="route reflectors",
+        measured=format_groups(((region, value) for (region, _), value in ids.items()), "cluster id"),
         violations=violations,
         gaps=[*gap_findings(inventory.gaps), *_node_gaps(plan, inventory)],
         reference_gaps=gap_findings(configuration.gaps),
@@ -163,6 +166,9 @@ def judge_reflector_redundancy(plan: Plan, inventory: Inventory) -> Verdict:
         expected=f"every cluster has at least {RECOMMENDED_REFLECTORS} Ready route reflectors",
         examined=len(observed),
         what="clusters",
+        measured=format_values(
+            n.name for each in observed for n in list_reflectors(plan, inventory, each.name) if n.ready
+        ),
         violations=violations,
         gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory),
     )
@@ -192,6 +198,7 @@ def judge_ibgp_sessions(
         expected=expected,
         examined=len(sessions),
         what="iBGP sessions",
+        measured=_describe_sessions(plan, routing, internal=True),
         violations=_group_findings(faults, inventory),
         gaps=[
             *gap_findings(inventory.gaps),
@@ -228,6 +235,7 @@ def judge_ebgp_sessions(
         + format_list((f"{region.name} {region.as_number}" for region in plan.regions), limit=8),
         examined=len(peerings),
         what=f"BGP peerings of a {speaker} with a remote cluster",
+        measured=_describe_sessions(plan, routing, internal=False),
         violations=_group_findings(dict.fromkeys(faults), inventory),
         gaps=[
             *gap_findings(inventory.gaps),
@@ -294,6 +302,7 @@ def judge_peer_addresses(plan: Plan, inventory: Inventory, configuration: MeshCo
         expected=f"every cross-cluster BGPPeer has the current InternalIP of a remote {role} as its peerIP",
         examined=examined,
         what="cross-cluster BGPPeers",
+        measured=format_groups((peering.region, peering.peer_ip) for peering in configuration.peerings),
         violations=violations,
         gaps=gap_findings(configuration.gaps) + _identity_gaps(plan, configuration),
         reference_gaps=gap_findings(inventory.gaps),
@@ -321,6 +330,7 @@ def judge_sessions_established(plan: Plan, inventory: Inventory, routing: Routin
         expected="every configured BGP session is Established",
         examined=len(sessions),
         what="BGP sessions",
+        measured=format_counts((session.region for session in sessions if session.established), "Established in"),
         violations=[
             Finding(f"{describe_nodes(affected, inventory)} -> {peer}", "an Established session", state, cause)
             for (peer, state, cause), affected in sorted(down.items(), key=lambda item: -len(item[1]))
@@ -373,6 +383,7 @@ def judge_declared_peers(
         expected="every BGP session is with a declared peer",
         examined=len(sessions),
         what="BGP sessions",
+        measured=format_groups((session.region, session.peer_address) for session in sessions),
         violations=[
             Finding(
                 f"{describe_nodes(affected, inventory)} -> {peer}",
@@ -548,3 +559,10 @@ def _reflector_gaps(plan: Plan, inventory: Inventory) -> list[Finding]:
         for region in plan.regions
         if not list_reflectors(plan, inventory, region.name)
     ]
+
+
+def _describe_sessions(plan: Plan, routing: Routing, *, internal: bool) -> str:
+    """Count the session ends by peer AS and state, either within clusters or between them."""
+    cidrs = {region.name: region.node_cidrs for region in plan.regions}
+    ends = (end for end in routing.sessions if covers(cidrs.get(end.region, ()), end.peer_address) == internal)
+    return format_counts(f"{end.region} -> AS {end.peer_as or 'unknown'} {end.state}" for end in ends)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 
 from analysis.core.formatting import format_list, missing_region_gaps, qualify_name
+from analysis.core.measurements import format_groups
 from analysis.core.plan import BgpTopology, Cni, Plan, RegionPlan, mesh_name
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import ClusterIdentity, MeshConfiguration
@@ -65,6 +66,7 @@ def judge_cluster_identities(plan: Plan, configuration: MeshConfiguration) -> Ve
         + format_list((_describe_identity(plan, region) for region in plan.regions), limit=8),
         examined=len(observed),
         what="clusters",
+        measured=format_groups((name, value) for value, names in clusters_by_id.items() for name in names),
         violations=dict.fromkeys(violations),
         gaps=gap_findings(configuration.gaps) + missing_region_gaps(plan, observed, "its ASN or cluster name and id"),
     )

@@ -8,6 +8,7 @@ from ipaddress import IPv4Network, collapse_addresses
 from analysis.core.cidr import covers
 from analysis.core.formatting import NodeKey, format_list, group_by_location, missing_region_gaps, qualify_name
 from analysis.core.layer import Layer
+from analysis.core.measurements import format_groups, format_values
 from analysis.core.plan import BgpTopology, Cni, Encapsulation, Plan, RegionPlan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import (
@@ -79,6 +80,7 @@ def judge_remote_pools(plan: Plan, addressing: Addressing) -> Verdict:
         expected="each remote pod or routed service CIDR has a disabled IPPool with matching encapsulation and no SNAT",
         examined=examined,
         what="IPPools for remote CIDRs",
+        measured=format_groups(((pool.region, pool.cidr) for pool in addressing.pools if pool.disabled), "disabled"),
         violations=violations,
         gaps=gap_findings(addressing.gaps) + _pool_gaps(plan, addressing),
     )
@@ -97,6 +99,7 @@ def judge_outgoing_nat(plan: Plan, addressing: Addressing) -> Verdict:
         expected="only a cluster's own pool has natOutgoing, and remote pod CIDRs are exempt from it",
         examined=len(pools),
         what="IP pools",
+        measured=format_values((pool.cidr for pool in pools if pool.nat_outgoing), "natOutgoing on"),
         violations=[
             Finding(
                 f"{pool.region}: pool {pool.name}, {pool.cidr}",
@@ -158,6 +161,7 @@ def judge_masquerading(plan: Plan, components: Components, matrix: ReachabilityM
         expected="no SNAT applies to cross-cluster pod traffic",
         examined=examined,
         what="pairs of a node and a remote pod CIDR",
+        measured=format_values((address for _, _, address in matrix.observed_sources), "listeners saw"),
         violations=[
             *(
                 Finding(f"{format_list(sorted(map(qualify_name, affected)))} -> {cidr}", "no SNAT", observed, cause)
@@ -220,6 +224,9 @@ def judge_tunnel_sources(
         expected=requirement,
         examined=len(observed_regions) + len(observed_nodes),
         what="tunnel source lists (Felix settings and node IP sets)",
+        measured=format_groups(
+            (i.region, cidr) for i in configuration.identities for cidr in i.accepted_tunnel_sources
+        ),
         violations=violations,
         gaps=[
             *gap_findings([*inventory.gaps, *configuration.gaps]),

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from ipaddress import IPv4Network
 
 from analysis.core.formatting import format_list, group_by_location, missing_region_gaps
+from analysis.core.measurements import format_groups, format_values
 from analysis.core.plan import Cni, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import FibRoute, Forwarding, Inventory, ProbeProtocol, ProbeScope, ReachabilityMatrix, Underlay
@@ -34,6 +35,7 @@ def judge_node_routes(plan: Plan, inventory: Inventory, forwarding: Forwarding, 
         expected=f"every node has a route to the {kind} CIDRs of the other regions",
         examined=len(required),
         what=f"routes to remote {kind} CIDRs",
+        measured=format_groups((region, cidr) for (region, _), cidr in required),
         violations=[
             Finding(f"{describe_nodes(affected, inventory)} -> {cidr}", "a route to a gateway", problem)
             for affected, details in group_by_location(problems)
@@ -77,6 +79,7 @@ def judge_hop_count(plan: Plan, matrix: ReachabilityMatrix, underlay: Underlay) 
         expected="pod traffic between regions takes as many hops as node traffic, plus the two nodes",
         examined=len(measured),
         what="region pairs",
+        measured=format_values((ttl for pair in measured for ttl in observed[pair]), "TTL"),
         violations=[
             Finding(
                 f"pods of {format_list(sorted(pair))}",

@@ -11,6 +11,7 @@ from ipaddress import IPv4Address, IPv4Network
 from analysis.core.cidr import ADDRESS_BITS, PrefixTable, covers
 from analysis.core.formatting import NodeKey, format_list, group_by_location, missing_region_gaps, qualify_name
 from analysis.core.layer import Layer
+from analysis.core.measurements import format_counts, format_groups, format_values
 from analysis.core.plan import Cni, Encapsulation, Plan, RegionPlan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import (
@@ -45,11 +46,12 @@ def judge_remote_routes(
     if plan.vpc_routes_pods:
         return judge_node_routes(plan, inventory, forwarding)
     fib = _Fib(plan, inventory, addressing, forwarding, routing)
-    deviations = []
+    deviations, prefixes = [], set()
     for node, block, covering, more_specific in fib.block_routes():
         if covering is None:
             deviations.append((node, (block, "no route")))
             continue
+        prefixes.add(covering.prefix)
         discarding = [route for route in (covering, *more_specific) if route.kind != "unicast"]
         if discarding:
             deviations.append((node, (block, _describe_kind(discarding[0]))))
@@ -57,6 +59,7 @@ def judge_remote_routes(
         expected="every node has a route to every remote IPAM block",
         examined=fib.pairs,
         what="routes from a node to a remote block",
+        measured=format_values(prefixes),
         violations=fib.findings(deviations, "a unicast route", fib.missing_route_cause, fib.missing_route_layer),
         gaps=fib.gaps,
     )
@@ -73,10 +76,12 @@ def judge_next_hops(
     fib = _Fib(plan, inventory, addressing, forwarding, routing)
     deviations: list[_Deviation] = []
     unknown: list[tuple[NodeKey, RemoteBlock]] = []
+    next_hops: set[tuple[IPv4Network, IPv4Address | None]] = set()
     examined = 0
     for node, block, route in fib.forwarding_routes():
         examined += 1
         endpoints = fib.next_hops(route)
+        next_hops.update((route.prefix, address) for address in endpoints)
         # Calico IPAM can borrow an address from another node's block.
         allowed = fib.address_hosts.get(route.prefix) or block.endpoints
         unexpected = [address for address in endpoints if address is not None and address not in allowed]
@@ -94,6 +99,7 @@ def judge_next_hops(
         expected="the next hop of every remote block is the node that owns it",
         examined=examined,
         what="routes to remote blocks",
+        measured=format_groups(next_hops, "via"),
         violations=[
             *fib.findings(deviations, "the block's owner as next hop", fib.next_hop_cause, fib.next_hop_layer),
             *fib.findings(
@@ -124,11 +130,13 @@ def judge_tunnel_devices(plan: Plan, inventory: Inventory, addressing: Addressin
     fib = _Fib(plan, inventory, addressing, forwarding, Routing((), ()))
     deviations: list[_Deviation] = []
     unknown: dict[tuple[str, str, str], None] = {}
+    devices = []
     examined = 0
     for node, block, route in fib.forwarding_routes():
         examined += 1
         for _, device in route.gateways:
             kind = kinds.get((*node, device))
+            devices.append(device)
             if kind is None:
                 unknown[(*node, device)] = None
             elif kind not in (plan.encapsulation.value, plan.encryption.value):
@@ -137,6 +145,7 @@ def judge_tunnel_devices(plan: Plan, inventory: Inventory, addressing: Addressin
         expected=expected,
         examined=examined,
         what="routes to remote blocks",
+        measured=format_counts(devices, "via"),
         violations=fib.findings(
             deviations,
             f"an output device of type {plan.encapsulation.value}",
@@ -220,6 +229,7 @@ def judge_service_routes(
         expected=expected,
         examined=examined,
         what="routes to remote service CIDRs",
+        measured=format_groups(((name, cidr) for name, cidrs in advertised.items() for cidr in cidrs), "advertises"),
         violations=violations,
         gaps=gaps,
         reference_gaps=gap_findings(inventory.gaps),
@@ -258,6 +268,7 @@ def _judge_no_service_routes(
         expected="no cluster advertises its service CIDR, and no node has a route to a remote service CIDR",
         examined=sum((node.region, node.name) in observed for node in nodes),
         what="node routing tables",
+        measured=format_values(cidrs, f"{len(forwarding.routes)} routes compared with"),
         violations=[
             *(
                 Finding(
@@ -303,6 +314,7 @@ def judge_no_local_service_routes(plan: Plan, inventory: Inventory, forwarding: 
         expected="no node has a route from BGP to the service CIDR of its own cluster",
         examined=sum((node.region, node.name) in observed for node in nodes),
         what="node routing tables",
+        measured=format_values(cidrs.values(), f"{len(forwarding.routes)} routes compared with"),
         violations=[
             Finding(
                 f"{describe_nodes(affected, inventory)} -> {prefix}",
@@ -340,6 +352,7 @@ def judge_exchanged_prefixes(plan: Plan, inventory: Inventory, addressing: Addre
         expected="only pod and service prefixes in use are exchanged, each advertised by its own cluster",
         examined=len(learned),
         what="routes learned by BGP",
+        measured=format_groups((f"AS {route.as_path[-1]}", route.prefix) for route in learned if route.as_path),
         violations=[
             Finding(
                 f"{prefix} on {describe_nodes(nodes, inventory)}",
@@ -378,14 +391,14 @@ def judge_direct_paths(plan: Plan, inventory: Inventory, addressing: Addressing,
     services = {region.service_cidr: region.name for region in plan.regions}
     redistributed = _kernel_imports(routing)
     deviations: list[tuple[NodeKey, tuple[str, tuple[int, ...], IPv4Network]]] = []
-    examined = 0
+    as_paths = []
     for route in routing.routes:
         if not (route.best and route.from_bgp):
             continue
         owner = next(iter(owners.exact(route.prefix)), services.get(route.prefix))
         if owner is None or owner == route.region or (route.region, owner) not in direct:
             continue
-        examined += 1
+        as_paths.append(route.as_path)
         if len(route.as_path) != int(asns.get(route.region) != asns[owner]):
             deviations.append(((route.region, route.node), (owner, route.as_path, route.prefix)))
     violations = []
@@ -405,8 +418,9 @@ def judge_direct_paths(plan: Plan, inventory: Inventory, addressing: Addressing,
         ]
     return conclude(
         expected="the best path to every remote prefix has no transit AS",
-        examined=examined,
+        examined=len(as_paths),
         what="best paths to remote prefixes",
+        measured=format_values((f"[{' '.join(map(str, path))}]" for path in set(as_paths)), "AS paths"),
         violations=violations,
         gaps=[*gap_findings([*inventory.gaps, *addressing.gaps]), *_rib_gaps(inventory, routing)],
     )

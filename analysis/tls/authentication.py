@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from analysis.core.formatting import format_list
+from analysis.core.measurements import format_values
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import COCKROACHDB, Certificate, DatabasePort, Login, LoginKind, PresentedChain, Tls
@@ -55,6 +56,7 @@ def judge_console(plan: Plan, tls: Tls) -> Verdict:
         expected=f"port {database.console_port} requires HTTPS and presents a certificate from the planned CA",
         examined=sum(bool(handshake.chain) for handshake in handshakes),
         what="TLS handshakes with the console port",
+        measured=format_values(f"{each.version} issued by {each.chain[0].issuer}" for each in handshakes if each.chain),
         violations=violations.values(),
         gaps=[
             *(_handshake_gap(handshake) for handshake in handshakes if handshake.verified is None),
@@ -92,6 +94,7 @@ def judge_names_served(plan: Plan, tls: Tls) -> Verdict:
         expected="every database pod serves a certificate that is valid for its FQDN",
         examined=sum(bool(handshake.chain) for handshake in handshakes),
         what="certificates served to other regions",
+        measured=format_values((handshake.name for handshake in handshakes if handshake.chain), "valid for"),
         violations=violations.values(),
         gaps=[
             *(_handshake_gap(handshake) for handshake in handshakes if not handshake.chain),

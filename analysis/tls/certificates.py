@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from datetime import timedelta
 
 from analysis.core.formatting import format_list, missing_region_gaps
+from analysis.core.measurements import format_counts, format_groups, format_values
 from analysis.core.plan import DatabasePlan, Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Certificate, DatabasePort, SecretEntry, Tls
@@ -46,6 +47,7 @@ def judge_ca_bundles(plan: Plan, tls: Tls) -> Verdict:
         expected="all regions trust exactly the planned CA certificates",
         examined=len(bundles),
         what="CA bundles in Secrets and pods",
+        measured=format_values(f"{ca.subject} {ca.fingerprint[:16]}" for entry in entries for ca in entry.certificates),
         violations=violations,
         gaps=[
             *_secret_gaps(tls),
@@ -81,6 +83,7 @@ def judge_node_sans(plan: Plan, tls: Tls) -> Verdict:
         expected="every node certificate has the SANs planned for its region",
         examined=examined,
         what="node certificates",
+        measured=format_values(name for _, _, each in _node_certificates(plan, tls) for name in each.names),
         violations=violations,
         gaps=[*_secret_gaps(tls), *_without_node_certificate(plan, tls)],
     )
@@ -126,6 +129,7 @@ def judge_regional_certificates(plan: Plan, tls: Tls) -> Verdict:
         expected="every region has its own node key, and no SAN matches another region's names",
         examined=len(certificates) + len(impersonations),
         what="node certificates and impersonation attempts",
+        measured=format_groups(((region, each.key[:16]) for _, region, each in certificates), "public key digest"),
         violations=violations,
         gaps=[
             *_secret_gaps(tls),
@@ -178,6 +182,9 @@ def judge_subjects(plan: Plan, tls: Tls) -> Verdict:
         expected=f"node certificates have CN={NODE}, serverAuth and clientAuth; the client has CN={ROOT}, clientAuth",
         examined=examined,
         what="node and client certificates",
+        measured=format_counts(
+            f"CN={each.certificates[0].subject}" for each in _planned_entries(plan, tls) if each.certificates
+        ),
         violations=violations,
         gaps=[*_secret_gaps(tls), *_without_node_certificate(plan, tls)],
     )
@@ -202,6 +209,7 @@ def judge_ca_key(plan: Plan, tls: Tls) -> Verdict:
         expected="no CA private key is in a Secret of the database's namespaces or mounted in its pods",
         examined=len(keys) + sum(file.private_key for file in tls.files),
         what="private keys in Secrets and pods",
+        measured=format_values(ca_names.values(), "none belongs to"),
         violations=violations,
         gaps=[
             *gap_findings(tls.gaps, "secrets", "other_secrets", "files"),
@@ -241,6 +249,7 @@ def judge_secrets(plan: Plan, tls: Tls) -> Verdict:
         expected="each region has a CA certificate, and Secrets with the node's and the root client's key pairs",
         examined=2 * len(regions),
         what="Secrets",
+        measured=format_groups((entry.secret, entry.entry) for entry in _planned_entries(plan, tls)),
         violations=violations,
         gaps=gaps,
     )
@@ -253,6 +262,7 @@ def judge_key_modes(plan: Plan, tls: Tls) -> Verdict:
         expected="mounted keys grant no permission to group or others, except group read if root owns them",
         examined=len(keys),
         what="mounted keys",
+        measured=format_counts(f"mode {file.mode:04o}" for file in keys),
         violations=[
             Finding(
                 f"{file.region}/{file.pod}: {file.path}",
@@ -289,6 +299,7 @@ def judge_root_key(plan: Plan, tls: Tls) -> Verdict:
         expected="the root client key is not mounted in database pods",
         examined=len(keys),
         what="mounted keys",
+        measured=format_values(file.path for file in keys),
         violations=violations,
         gaps=[
             *_secret_gaps(tls),

@@ -18,6 +18,7 @@ from typing import TypeAlias
 from analysis.core.cidr import covers, parse_ipv4
 from analysis.core.fleet import VantageKind
 from analysis.core.formatting import NodeKey, format_list, group_by_location, qualify_name
+from analysis.core.measurements import format_counts, format_durations, format_groups, format_values
 from analysis.core.plan import DatabasePlan, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable, not_tested
 from analysis.facts import (
@@ -85,6 +86,7 @@ def judge_node_pings(plan: Plan, inventory: Inventory, matrix: ReachabilityMatri
         expected="every node replies to pings from every node of the other regions at its private address",
         examined=sum(result is not None for result in results.values()),
         what="ordered cross-region node pairs",
+        measured=format_durations(matrix.select(ProbeScope.BETWEEN_HOSTS, ProbeProtocol.ICMP).rtt, "RTT"),
         violations=[
             Finding(
                 f"{describe_nodes(sources, inventory)} -> {describe_nodes(targets, inventory)}",
@@ -117,6 +119,7 @@ def judge_private_paths(plan: Plan, underlay: Underlay) -> Verdict:
         expected="no responding hop between two regions has a public address",
         examined=sum(trace.reached for pair in pairs for trace in by_pair[pair]),
         what="cross-region traceroutes",
+        measured=format_values((hop for trace in underlay.traces for hop in trace.hops), "hops"),
         violations=[
             Finding(
                 f"{a} -> {b}",
@@ -256,6 +259,7 @@ def _judge_port_probes(
         expected=expected,
         examined=sum(result is not None for result in results.values()),
         what=what,
+        measured=format_groups((port, result[0].value) for (_, _, port), result in results.items() if result),
         violations=[
             Finding(
                 f"{describe_nodes(sources, inventory)} -> {describe_nodes(targets, inventory)} ({port})",
@@ -318,6 +322,7 @@ def judge_admin_access(plan: Plan, underlay: Underlay) -> Verdict:
         expected=f"an administrator can connect to {format_list(services.values())} in every region",
         examined=len(probes),
         what="administrator connections",
+        measured=format_counts(f"{probe.role.value} {probe.outcome.value}" for probe in probes),
         violations=[
             Finding(
                 f"{services[probe.role]} of {_target_name(probe)} ({probe.address}:{probe.port})",
@@ -387,6 +392,7 @@ def judge_port_exposure(underlay: Underlay, networks: CloudNetworks) -> Verdict:
         expected=expected,
         examined=len(probes),
         what="connection attempts from the internet",
+        measured=format_values((probe.port for probe in probes), "filtered ports", limit=12),
         violations=[
             Finding(
                 f"{format_list(sorted(map(qualify_name, nodes)))}: {port}",
@@ -453,6 +459,7 @@ def judge_kernel_settings(plan: Plan, inventory: Inventory, underlay: Underlay) 
         expected="IP forwarding is enabled on every node and persists across reboots",
         examined=examined,
         what="nodes",
+        measured=format_groups((setting.name, setting.value) for setting in underlay.settings),
         violations=[
             Finding(
                 f"{describe_nodes(nodes, inventory)}: {name}",
@@ -492,22 +499,24 @@ def judge_allocatable_resources(plan: Plan, inventory: Inventory) -> Verdict:
             pods_by_node[pod.region, pod.node].append(pod)
     violations: list[tuple[NodeKey, tuple[str, str]]] = []
     gaps = gap_findings(inventory.gaps)
-    examined = 0
+    free_cpu, free_memory = [], []
     for node in planned_nodes(plan, inventory):
         if not node.schedulable:
             continue
         if node.cpu is None or node.memory is None:
             gaps.append(node_gap(node, "its allocatable resources", inventory.gaps))
             continue
-        examined += 1
         pods = pods_by_node[node.region, node.name]
         cpu, memory = node.cpu - sum(pod.cpu for pod in pods), node.memory - sum(pod.memory for pod in pods)
+        free_cpu.append(cpu)
+        free_memory.append(memory)
         if (shortage := _shortage(database, cpu, memory)) is not None:
             violations.append(((node.region, node.name), shortage))
     return conclude(
         expected=expected,
-        examined=examined,
+        examined=len(free_cpu),
         what="schedulable nodes",
+        measured=f"at least {min(free_cpu, default=0)}m CPU and {min(free_memory, default=0) // 2**20} MiB free",
         violations=[
             Finding(
                 describe_nodes(nodes, inventory),
@@ -652,6 +661,7 @@ def judge_peering_lost(plan: Plan, loss: PeeringLoss) -> Verdict:
         expected=f"removing the peering of {loss.a} and {loss.b} disconnects only that pair on the underlay",
         examined=len(loss.pings),
         what="cross-region pings",
+        measured=format_counts(f"{ping.outcome.value} {ping.phase.value}" for ping in loss.pings),
         violations=violations,
         gaps=gaps,
     )

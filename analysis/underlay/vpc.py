@@ -8,6 +8,7 @@ from ipaddress import IPv4Network, collapse_addresses
 
 from analysis.core.cidr import covers, overlaps
 from analysis.core.formatting import format_list, missing_region_gaps
+from analysis.core.measurements import format_counts, format_groups, format_values
 from analysis.core.plan import Plan, RegionPlan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable, not_tested
 from analysis.facts import (
@@ -80,6 +81,7 @@ def judge_vpc_count(plan: Plan, networks: CloudNetworks) -> Verdict:
         expected=f"each of the {len(names)} regions has exactly one VPC, and the regions are distinct",
         examined=len(networks.networks),
         what="VPCs",
+        measured=format_groups((vpc.region, vpc.cidr) for vpc in networks.networks),
         violations=violations,
         gaps=gap_findings(networks.gaps, "networks")
         + missing_region_gaps(plan, _observed_regions(networks), "its VPC"),
@@ -268,7 +270,14 @@ def judge_pod_cidr_routes(plan: Plan, inventory: Inventory, addressing: Addressi
             for part, route in longest_prefix_matches(table.routes, block.cidr)
             if route is None or route.via not in (block.node, str(address))
         )
-    return conclude(expected=expected, examined=len(blocks), what="pod CIDRs", violations=violations, gaps=gaps)
+    return conclude(
+        expected=expected,
+        examined=len(blocks),
+        what="pod CIDRs",
+        measured=format_groups((block.node, block.cidr) for _, block in blocks),
+        violations=violations,
+        gaps=gaps,
+    )
 
 
 def _blackhole_routes(plan: Plan, region: RegionPlan, table: RouteTable) -> Iterator[Finding]:
@@ -317,6 +326,9 @@ def judge_peering_options(plan: Plan, networks: CloudNetworks) -> Verdict:
         expected="every peering allows direct and forwarded traffic",
         examined=len(ends),
         what="peering ends",
+        measured=format_values(
+            (end.name for end in ends if end.allows_traffic and end.allows_forwarded), "both allowed by"
+        ),
         violations=violations,
         gaps=gaps,
     )
@@ -365,6 +377,7 @@ def judge_source_dest_check(plan: Plan, networks: CloudNetworks, addressing: Add
         expected="the source/destination check is off on every node, or every pool of its cluster always encapsulates",
         examined=examined,
         what="instances",
+        measured=format_counts(f"check {'off' if each.ip_forwarding else 'on'}" for each in networks.instances),
         violations=violations,
         gaps=gaps,
     )

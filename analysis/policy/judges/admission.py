@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 
 from analysis.core.formatting import format_list
+from analysis.core.measurements import format_counts
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Policies
 from analysis.facts.findings import gap_findings
@@ -36,6 +37,7 @@ def judge_admission(policies: Policies) -> Verdict:
         expected="the API accepts every policy object and drops none of its fields",
         examined=sum(admission.accepted is not None for admission in policies.admissions),
         what="policy objects",
+        measured=format_counts((each.kind for each in policies.admissions if each.accepted), "accepted"),
         violations=violations,
         gaps=gaps,
     )

@@ -7,6 +7,7 @@ from dataclasses import replace
 from ipaddress import IPv4Address
 
 from analysis.core.formatting import format_list
+from analysis.core.measurements import format_groups
 from analysis.core.plan import DATABASE, Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Policies
@@ -73,6 +74,7 @@ def judge_policy_coverage(plan: Plan, policies: Policies) -> Verdict:
         expected="every cluster has ingress and egress policy that selects its database pods",
         examined=len(plan.regions) - len(unread) if policies.objects or not gaps else 0,
         what="clusters",
+        measured=format_groups(((policy.cluster, policy.name) for policy in world.policies), "evaluated"),
         violations=violations,
         gaps=gaps,
     )

@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from analysis.core.formatting import format_list, missing_region_gaps
 from analysis.core.layer import Layer
+from analysis.core.measurements import format_groups
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Outcome, Verdict, conclude
 from analysis.facts import Database, Enforcement, HealthResponse, Workloads
@@ -44,6 +45,7 @@ def judge_readiness(plan: Plan, enforcement: Enforcement, workloads: Workloads, 
         expected="under the policy every database pod is Ready and passes its health checks",
         examined=len(workloads.pods),
         what="database pods",
+        measured=format_groups(((response.path, response.status) for response in database.health), "HTTP"),
         violations=violations,
         gaps=[
             *gaps,
@@ -66,6 +68,7 @@ def judge_formation(plan: Plan, enforcement: Enforcement, database: Database) ->
         expected="under the policy all nodes are live and connected, and regions read each other's writes",
         examined=sum(verdict.examined for verdict in verdicts),
         what="nodes, connections and rows",
+        measured="; ".join(verdict.observed for verdict in verdicts),
         violations=[
             replace(finding, cause=finding.cause or _CAUSE)
             for verdict in verdicts

@@ -7,6 +7,7 @@ from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 
 from analysis.core.cache import cached_on_facts
 from analysis.core.formatting import format_list, pluralize
+from analysis.core.measurements import format_counts
 from analysis.core.plan import Plan, PolicyPlan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Enforcement, PeerKind, Policies, ProbeMode
@@ -89,6 +90,7 @@ def judge_allowed(
         expected=expected,
         examined=len(blocked) + len(passed),
         what=what,
+        measured=format_counts((flow.port_label for flow in passed), "allowed"),
         violations=[_blocked_finding(group, flows, predictor) for group in group_by_peers(blocked).values()],
         gaps=[
             *probe_gaps(enforcement),

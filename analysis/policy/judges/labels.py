@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from analysis.core.formatting import format_list
+from analysis.core.measurements import format_counts
 from analysis.core.plan import DATABASE, Plan
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable, not_tested
@@ -66,6 +67,9 @@ def judge_labels(plan: Plan, policies: Policies) -> Verdict:
         f"{format_list(intent.labels(DATABASE, ''))} as planned",
         examined=len(pods),
         what="database pods",
+        measured=format_counts(
+            f"{intent.region_label}={dict(pod.labels).get(intent.region_label)}" for pod in pods.values()
+        ),
         violations=violations,
         gaps=gaps,
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterator
 
 from analysis.core.formatting import format_list
+from analysis.core.measurements import format_counts
 from analysis.core.plan import DATABASE, Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Enforcement, PeerKind, Policies, ProbeMode
@@ -88,6 +89,7 @@ def judge_new_connections(plan: Plan, policies: Policies, enforcement: Enforceme
         expected="policy applies to new connections to a pod that is labelled later or recreated",
         examined=len(after) - len(inconclusive),
         what="new connections to relabelled or recreated pods",
+        measured=format_counts(f"{flow.port_label} {flow.trial.outcome.value}" for flow in after),
         violations=[
             *(not_denied_finding(group, predictor) for group in group_by_peers(not_denied).values()),
             *(_blocked_finding(group) for group in group_by_peers(blocked).values()),

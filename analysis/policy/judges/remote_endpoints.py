@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from analysis.core.formatting import format_list
 from analysis.core.layer import Layer
+from analysis.core.measurements import format_groups
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Policies, RemoteEndpoints
@@ -57,6 +58,7 @@ def judge_remote_endpoints(plan: Plan, policies: Policies) -> Verdict:
         expected="every cluster's policy engine can identify the database pods of every other cluster",
         examined=examined,
         what="remote endpoint sources",
+        measured=format_groups((view.region, f"{view.remote} by {view.source}") for view in policies.remotes),
         violations=violations,
         gaps=gaps,
     )

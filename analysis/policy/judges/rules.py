@@ -9,6 +9,7 @@ from dataclasses import replace
 from ipaddress import IPv4Address
 
 from analysis.core.formatting import format_list
+from analysis.core.measurements import format_groups
 from analysis.core.plan import DATABASE, Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Policies
@@ -39,6 +40,7 @@ def judge_satisfiable(plan: Plan, policies: Policies) -> Verdict:
         expected="every selector is satisfiable",
         examined=len(world.policies),
         what="policies",
+        measured=format_groups((policy.cluster, policy.name) for policy in world.policies),
         violations=_findings((each for each in dead if each.reason in _UNSATISFIABLE), "a selector that can match"),
         gaps=[*gap_findings(policies.gaps, "objects"), *_evaluation_gaps(dead)],
         warnings=[
@@ -60,6 +62,7 @@ def judge_matching(plan: Plan, policies: Policies) -> Verdict:
         expected="every selector of a policy and of its rules matches an endpoint or a network set",
         examined=len(world.policies) if policies.endpoints else 0,
         what="policies",
+        measured=f"evaluated against {len(policies.endpoints)} pods in {len(policies.namespaces)} namespaces",
         violations=_findings(unmatched, "selectors that match something"),
         gaps=[*gap_findings(policies.gaps, "objects", "endpoints", "namespaces"), *_evaluation_gaps(dead)],
         reference_gaps=gap_findings(policies.gaps, *inputs) if unmatched else (),

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from analysis.core.formatting import format_list
+from analysis.core.measurements import format_values
 from analysis.core.plan import Cni, Plan, regions_by_mesh_name
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
@@ -84,6 +85,7 @@ def judge_cluster_scope(plan: Plan, policies: Policies) -> Verdict:
         expected=expected,
         examined=len(peers),
         what="peer selectors",
+        measured=format_values((name for peer in peers for name in peer.values(CLUSTER) or ()), "clusters"),
         violations=violations,
         gaps=gap_findings(policies.gaps, "objects"),
         remedy=f"add {{key: {CLUSTER}, operator: In, values: [{', '.join(known)}]}} to matchExpressions, "
@@ -117,6 +119,7 @@ def judge_namespace_scope(plan: Plan, policies: Policies) -> Verdict:
         expected=expected,
         examined=len(peers),
         what="peer selectors",
+        measured=format_values((name for peer in peers for name in peer.values(NAMESPACE) or ()), "named namespaces:"),
         violations=violations,
         gaps=gap_findings(policies.gaps, "objects"),
         reference_gaps=gap_findings(policies.gaps, "namespaces"),

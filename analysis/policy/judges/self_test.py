@@ -14,6 +14,7 @@ def judge_sample(result: SampleAnalysis | None = None) -> Verdict:
         expected="the published sample policy evaluates to deny-all: every rule dead, DNS blocked",
         examined=result.rules,
         what="rules of the sample",
+        measured=result.summary,
         violations=()
         if result.isolates_everything
         else [

@@ -6,8 +6,10 @@ These judges cover every address and port. They complement the probes judged in 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from ipaddress import IPv4Network
 
 from analysis.core.formatting import format_list
+from analysis.core.measurements import format_groups, format_values
 from analysis.core.plan import Encapsulation, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable, not_tested
 from analysis.facts import CloudNetworks, Inventory, PortRole, SecurityRule
@@ -109,12 +111,20 @@ def _judge_ingress(
     extra_gaps: Sequence[Finding] = (),
 ) -> Verdict:
     attachments, gaps = group_attachments(plan, networks)
+    decisions = (
+        decision
+        for ingress in required
+        for attached in attachments
+        if attached.region == ingress.region
+        for decision in attached.decide(ingress.flows)
+    )
     return conclude(
         expected=f"security groups allow {traffic}",
         examined=len(
             [ingress for ingress in required for attached in attachments if attached.region == ingress.region]
         ),
         what="required ingress flows",
+        measured=format_values((each.rule.name for each in decisions if each.rule), "allowed by"),
         violations=blocked_flows(attachments, required),
         gaps=[*gaps, *gap_findings(inventory.gaps if inventory else ()), *extra_gaps],
         remedy="add a security group rule that allows the denied sources, protocol and ports",
@@ -128,6 +138,7 @@ def judge_rule_exposure(plan: Plan, inventory: Inventory, networks: CloudNetwork
         expected="security groups deny tunnel, BGP, etcd and database traffic from the internet",
         examined=len(attachments),
         what="security group sets",
+        measured=_describe_rules(attachments),
         violations=exposed_flows(plan, attachments, plan_port_probes(plan, inventory)),
         gaps=[*gaps, *gap_findings(inventory.gaps)],
     )
@@ -166,6 +177,7 @@ def judge_custom_rules(plan: Plan, networks: CloudNetworks) -> Verdict:
         expected="custom security group rules allow exactly the planned ports, from administrators only",
         examined=examined,
         what="custom allow rules and planned port ranges",
+        measured=_describe_rules(attachments),
         violations=violations,
         gaps=[*gaps, *_administrator_gaps(plan)],
     )
@@ -192,11 +204,13 @@ def judge_admin_sources(plan: Plan, networks: CloudNetworks) -> Verdict:
     admins = plan.underlay.administrators
     authorized = flows([*mesh_cidrs(plan), AZURE_PLATFORM_CIDR, *admins])
     violations: list[Finding] = []
+    sources: set[IPv4Network] = set()
     for attached in attachments:
         exposed: dict[SecurityRule, list[str]] = {}
         for service, ports in ADMIN_PORTS.items():
             for port in ports:
                 for decision in attached.decide(flows([ANYWHERE], TCP, (port, port))):
+                    sources.update(decision.rule.sources if decision.allowed and decision.rule else ())
                     if (
                         decision.allowed
                         and decision.rule
@@ -217,6 +231,7 @@ def judge_admin_sources(plan: Plan, networks: CloudNetworks) -> Verdict:
         expected="SSH and the Kubernetes API are allowed only from administrator and mesh CIDRs",
         examined=len(attachments) * len(ADMIN_PORTS),
         what="SSH and API ports of security group sets",
+        measured=format_values(sources, "allowed from"),
         violations=violations,
         gaps=[*gaps, *_administrator_gaps(plan)],
     )
@@ -226,3 +241,8 @@ def _administrator_gaps(plan: Plan) -> list[Finding]:
     if plan.underlay.administrators:
         return []
     return [Finding("the plan", "administrator CIDRs", "underlay.administrators is not set")]
+
+
+def _describe_rules(attachments: Sequence[AttachedGroups]) -> str:
+    rules = (rule for attached in attachments for rule in attached.rules if rule.allow and not rule.builtin)
+    return format_groups(((rule.name, source) for rule in rules for source in rule.sources), "from")
