@@ -47,7 +47,7 @@ def judge_ca_bundles(plan: Plan, tls: Tls) -> Verdict:
         expected="all regions trust exactly the planned CA certificates",
         examined=len(bundles),
         what="CA bundles in Secrets and pods",
-        measured=format_values(f"{ca.subject} {ca.fingerprint[:16]}" for entry in entries for ca in entry.certificates),
+        measured=format_values(f"{ca.subject} {ca.fingerprint[:16]}" for _, _, bundle in bundles for ca in bundle),
         violations=violations,
         gaps=[
             *_secret_gaps(tls),

@@ -7,12 +7,12 @@ import subprocess
 import sys
 
 import pytest
-from tests.browser import chromium
 
 from meshproof.cli import main
 from reporting.allure.history import render_history
 from reporting.loader import load_run
 from reporting.model import SCHEMA_FILE, schema_text
+from tests.browser import chromium
 from tests.nodejs import path_with_node
 
 FIGURE = b'<svg xmlns="http://www.w3.org/2000/svg" width="123" height="45"/>'
