@@ -33,7 +33,7 @@ def _synced_addresses(facts: Policies, plan: Plan) -> Callable[[IPv4Address], bo
     """Return a predicate for the addresses of test pods, deleted pods and pods that have a policy role."""
     roles = {(role.key, role.value) for role in plan.policy.roles} if plan.policy else set()
     known = {pod.address: not (pod.host_network or roles.isdisjoint(pod.labels)) for pod in facts.endpoints}
-    known |= dict.fromkeys(facts.transient, True)
+    known |= {address: True for address in facts.transient if isinstance(address, IPv4Address)}
     only_pods = [cidr for cidr in plan.pod_cidrs if not any(map(cidr.overlaps, plan.node_cidrs))]
     return lambda address: known.get(address, any(address in cidr for cidr in only_pods))
 

@@ -23,7 +23,7 @@ from analysis.formation.members import database_of
 from kube.cluster import Cluster
 from kube.errors import ProbeError
 from kube.redaction import register
-from probes.observers.formation.members import MemberPod
+from probes.observers.database_pods import MemberPod
 from probes.observers.tls.certificates import describe_certificates, forged_credential
 from probes.observers.tls.handshakes import HTTP2_PREFACE, HTTP2_SETTINGS, ClientCredential
 from probes.runtime.agent_client import run_operation

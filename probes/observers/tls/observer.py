@@ -11,7 +11,7 @@ from pathlib import Path
 from analysis.facts import Certificate, Gap, MountedFile, SecretEntry, Tls
 from analysis.formation.members import database_of
 from kube.errors import ProbeError
-from probes.observers.formation.members import MemberPod, list_members
+from probes.observers.database_pods import MemberPod, list_members
 from probes.observers.tls.authentication import observe_authentication
 from probes.observers.tls.certificates import describe_certificates
 from probes.observers.tls.handshakes import load_certificates

@@ -21,7 +21,7 @@ from kube.database import (
     pod_secrets,
 )
 from kube.errors import ProbeError
-from probes.observers.formation.members import MemberPod, list_members
+from probes.observers.database_pods import MemberPod, list_members
 from probes.observers.tls.certificates import PRIVATE_KEY, describe_certificates, key_fingerprint
 from probes.observers.tls.handshakes import load_certificates
 from probes.runtime.mesh import Mesh

@@ -25,9 +25,9 @@ from analysis.policy import model
 from analysis.policy.decide import Evaluator
 from analysis.policy.read import ApiObject, world_from
 from meshproof.cli import main
+from probes.observers.database_pods import list_members
 from probes.observers.dns.resolution import build_queries, list_dns, merge_objects, read_dns_response
 from probes.observers.formation.discovery import discover_databases
-from probes.observers.formation.members import list_members
 from probes.observers.formation.workloads import observe_database_workloads
 from probes.observers.tls.certificates import describe_certificates
 from probes.observers.tls.secrets import observe_files, observe_secrets

@@ -11,7 +11,7 @@ import pytest
 from analysis.core.plan import DatabasePlan
 from analysis.facts import COCKROACHDB, DatabasePort, LoginKind
 from lab.database import patroni
-from probes.observers.formation.members import MemberPod, list_members
+from probes.observers.database_pods import MemberPod, list_members
 from probes.observers.tls.authentication import (
     REPLICATOR,
     HandshakeProbe,
