@@ -9,11 +9,9 @@ from analysis.core.fleet import ABSENT_BY_DESIGN, ENABLED_BY
 def requirement_page(requirement: Requirement) -> str:
     """Return the requirement's page. It has no links or tables, so it is also readable in a terminal."""
     blocks = [f"# {requirement.id}", requirement.title, _summary(requirement)]
-    if method := requirement.method:
-        conditions = {"Met": method.met, "Violated": method.violated, "Inconclusive": method.inconclusive}
-        blocks += ["## Method", method.observation, _bullets(conditions)]
-    if requirement.remedy:
-        blocks += ["## Remedy", requirement.remedy]
+    method = requirement.method
+    conditions = {"Met": method.met, "Violated": method.violated, "Inconclusive": method.inconclusive}
+    blocks += ["## Method", method.observation, _bullets(conditions), "## Remedy", requirement.remedy]
     return "\n\n".join([*blocks, "## Diagnosis", _diagnosis(requirement)]) + "\n"
 
 

@@ -80,14 +80,14 @@ class Requirement:
     title: str
     severity: Severity
     layer: Layer
+    method: Method
+    remedy: str
     level: Level = Level.MUST
     cni: tuple[str, ...] = ()
     cloud: str = ""
     needs: frozenset[Capability] = frozenset()
     outages: tuple[str, ...] = ()
     two_regions: bool = False
-    method: Method | None = None
-    remedy: str = ""
     confirm: tuple[str, ...] = ()
     affects_service: bool = True
     per_path: bool = False
@@ -100,7 +100,7 @@ class Requirement:
 
     def with_remedy(self, verdict: Verdict) -> Verdict:
         """Return the verdict, with this entry's remedy if it is violated and its judge gave none."""
-        if verdict.outcome is Outcome.VIOLATED and self.remedy and not verdict.remedy:
+        if verdict.outcome is Outcome.VIOLATED and not verdict.remedy:
             return replace(verdict, remedy=self.remedy)
         return verdict
 
@@ -264,7 +264,7 @@ def _fields(data: Any, parsers: _Parsers, required: Iterable[str]) -> dict[str, 
         parse = parsers[_name(key, parsers)]
         with _error_context(key):
             values[key] = parse(value)
-    if missing := [key for key in required if key not in values]:
+    if missing := [key for key in required if values.get(key, "") == ""]:
         raise CatalogueError(f"{missing[0]} is missing")
     return values
 
@@ -312,4 +312,4 @@ _ENTRY: _Parsers = {
     **dict.fromkeys(("two_regions", "affects_service", "per_path"), partial(_typed, bool)),
     **dict.fromkeys(("outages", "symptom_of", "causes", "explains", "depends_on"), _names),
 }
-_REQUIRED = ("title", "severity", "layer")
+_REQUIRED = ("title", "severity", "layer", "method", "remedy")

@@ -146,6 +146,9 @@ def test_links_resolve_through_failure_modes_and_from_either_end(tmp_path):
     [
         ({"title": None}, "title is missing"),
         ({"severity": None}, "severity is missing"),
+        ({"method": None}, "method is missing"),
+        ({"remedy": None}, "remedy is missing"),
+        ({"remedy": ""}, "remedy is missing"),
         ({"severity": "bad"}, "severity: 'bad' is not a valid Severity"),
         ({"needs": ["magic"]}, "needs: 'magic' is not a valid Capability"),
         ({"cni": ["weave"]}, "cni: weave is unknown"),
