@@ -85,5 +85,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except ReportError as error:
         click.echo(error, err=True)
         return ProvisionError.exit_code
+    except OSError as error:
+        if error.filename is None:
+            raise
+        click.echo(f"{error.filename}: {error.strerror}; check the path and its permissions", err=True)
+        return ProvisionError.exit_code
     except click.Abort:
         return 130

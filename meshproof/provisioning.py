@@ -11,7 +11,7 @@ from provision.steps import ProgressLog
 
 def load_pipeline(file: str) -> Pipeline:
     """Load the pipeline. Raises ProvisionError if the file is invalid or its provider has nothing to provision."""
-    path = Path(file).expanduser()
+    path = Path(os.path.expanduser(file))  # noqa: PTH111 - Path.expanduser raises for an unknown ~USER
     if not path.suffix and not path.is_file():
         raise ProvisionError("no such environment file", where=file, remedy="for a lab, see `meshproof lab --help`")
     return Pipeline(load_environment(path, kubeconfigs=False), ProgressLog())

@@ -114,8 +114,12 @@ def resolve_environment(spec: str) -> Environment:
         require_extra(LAB)
         provider = import_module(PROVIDERS[LAB].partition(":")[0])
         return cast("Environment", provider.lab_environment(profile, name=f"{LAB}-{profile}"))
-    path = Path(spec).expanduser()
-    if not path.exists():
+    try:
+        path = Path(spec).expanduser()
+        exists = path.exists()
+    except (OSError, RuntimeError) as error:  # RuntimeError: ~USER is unknown
+        raise EnvironmentSpecError(f"cannot be read: {error}", where=f"--env {spec}") from None
+    if not exists:
         known = (LAB, *(f"{LAB}:{name}" for name in LAB_PROFILES), *_sibling_yaml_files(path))
         raise EnvironmentSpecError(
             f"no such file{did_you_mean(spec, known)}",

@@ -51,7 +51,7 @@ def lint_files(files: tuple[str, ...], output: str, endpoints: str | None) -> in
 def _manifests(files: Sequence[str]) -> Iterator[PolicyManifest | LintFinding]:
     for name in files:
         path = Path(name)
-        if name != _STANDARD_INPUT and path.is_dir():
+        if name != _STANDARD_INPUT and os.path.isdir(path):  # noqa: PTH112 - Path.is_dir raises on EACCES
             paths = sorted(each for each in path.rglob("*") if each.suffix in _SUFFIXES)
             if not paths:
                 raise click.UsageError(f"there is no {' or '.join(_SUFFIXES)} file in {name}")
@@ -68,10 +68,10 @@ def _inventory(name: str) -> PodInventory:
 
 
 def _text(name: str) -> str:
-    if name == _STANDARD_INPUT:
-        return sys.stdin.read()
     try:
+        if name == _STANDARD_INPUT:
+            return sys.stdin.read().encode().decode()  # in the C locale, invalid bytes arrive as surrogates
         return Path(name).read_text(encoding="utf-8")
-    except (OSError, UnicodeDecodeError) as error:
+    except (OSError, UnicodeError) as error:
         reason = getattr(error, "strerror", None) or "not valid UTF-8"
         raise click.UsageError(f"{name} cannot be read: {reason}") from error

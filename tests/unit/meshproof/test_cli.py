@@ -1,5 +1,6 @@
 """Dispatch, help, completion and errors of the `meshproof` command."""
 
+import io
 import os
 import subprocess
 import sys
@@ -8,6 +9,8 @@ import pytest
 
 from meshproof import ROOT
 from meshproof.cli import cli, main
+from provision.errors import ProvisionError
+from provision.provider import resolve_environment
 
 MINIMAL = str(ROOT / "environments/minimal.yaml")
 
@@ -72,3 +75,16 @@ def test_exit_code_and_message(arguments, code, message, capsys, monkeypatch, tm
     monkeypatch.setenv("KUBECONFIG", str(tmp_path / "absent"))
     assert main(arguments) == code
     assert message in "".join(capsys.readouterr())
+
+
+@pytest.mark.parametrize("path", ["x" * 300, "~no-such-user/prod.yaml"], ids=["stat fails", "unknown user"])
+def test_inaccessible_path_is_a_usage_error(path):
+    assert [main([*command.split(), path]) for command in ("plan", "report", "policy lint")] == [4, 4, 2]
+    with pytest.raises(ProvisionError, match="--env"):
+        resolve_environment(path)
+
+
+@pytest.mark.parametrize("errors", ["strict", "surrogateescape"])
+def test_lint_rejects_invalid_utf8_on_standard_input(errors, monkeypatch):
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO("# é".encode("latin-1")), "utf-8", errors))
+    assert main(["policy", "lint", "-"]) == 2
