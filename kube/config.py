@@ -181,7 +181,7 @@ def read_kubeconfig(path: str | Path) -> Kubeconfig:
         KubeconfigError: the message continues a sentence that begins with the path.
     """
     names = dict.fromkeys((str(path), *str(path).split(os.pathsep)))
-    files = [file for name in names if name and os.access(file := Path(name).expanduser().absolute(), os.F_OK)]
+    files = [Path(name).absolute() for name in map(os.path.expanduser, names) if os.access(name, os.F_OK)]
     if not files:
         raise KubeconfigError("cannot be read: it does not exist")
     merged = Kubeconfig(str(path), {key: entry for file in files[::-1] for key, entry in _entries(file).items()})

@@ -146,7 +146,10 @@ def _parse_path(value: Any, info: ValidationInfo) -> Path:
     if not isinstance(value, str) or not value.strip():
         raise invalid_value("is not a path", "the path of a file, like ~/.kube/config")
     folder = (info.context or {}).get("folder", Path())
-    return Path(folder / Path(value).expanduser()).absolute()
+    try:
+        return Path(folder / Path(value).expanduser()).absolute()
+    except RuntimeError:
+        raise invalid_value("is in an unknown home directory", "the path of a file, like ~/.kube/config") from None
 
 
 def _parse_source_cidr(value: Any) -> IPv4Network:

@@ -88,3 +88,9 @@ def test_inaccessible_path_is_a_usage_error(path):
 def test_lint_rejects_invalid_utf8_on_standard_input(errors, monkeypatch):
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO("# é".encode("latin-1")), "utf-8", errors))
     assert main(["policy", "lint", "-"]) == 2
+
+
+def test_validate_reports_unknown_home_directory(tmp_path, capsys):
+    (tmp_path / "prod.yaml").write_text("kubeconfig: ~.kube/config")
+    assert main(["validate", str(tmp_path / "prod.yaml")]) == 4
+    assert "unknown home directory" in capsys.readouterr().err
