@@ -105,7 +105,7 @@ METRICS = {metric.key: metric for metric in _METRICS}
 
 
 @dataclass(frozen=True)
-class Experiment:
+class BenchmarkSpec:
     """A benchmark that yields one or more metrics.
 
     Attributes:
@@ -177,7 +177,7 @@ def measure_agent_vs_exec(profile: str, runs: int, progress: ProgressCallback) -
             yield {"agent_vs_exec": exec_s / agent_s}
 
 
-def mesh_experiment(key: str, size: LabSize, runs: int) -> Experiment:
+def mesh_experiment(key: str, size: LabSize, runs: int) -> BenchmarkSpec:
     """Return a benchmark of a full pod mesh on four ports, with per-stage data."""
 
     def measure(profile: str, runs: int, progress: ProgressCallback) -> Generator[Sample, None, None]:
@@ -188,10 +188,10 @@ def mesh_experiment(key: str, size: LabSize, runs: int) -> Experiment:
                 progress(f"run {run} of {runs}")
                 yield {key: bench.probe(targets)[0]} | stages
 
-    return Experiment((key,), runs, measure, size)
+    return BenchmarkSpec((key,), runs, measure, size)
 
 
-def regions_experiment(regions: int) -> Experiment:
+def regions_experiment(regions: int) -> BenchmarkSpec:
     """Return a benchmark of the time from lab start to verdicts, excluding benchmark overhead."""
     key, size = f"regions_{regions}_s", LabSize(regions, 3, 3)
 
@@ -201,7 +201,7 @@ def regions_experiment(regions: int) -> Experiment:
                 stages = bench.measure_stages(progress)
             yield {key: sum(seconds for name, seconds in stages.items() if name.endswith("_s"))} | stages
 
-    return Experiment((key,), 1, measure, size)
+    return BenchmarkSpec((key,), 1, measure, size)
 
 
 def measure_database(profile: str, runs: int, progress: ProgressCallback) -> Generator[Sample, None, None]:
@@ -243,7 +243,7 @@ def measure_history(profile: str, runs: int, progress: ProgressCallback) -> Gene
         yield json.loads(subprocess.check_output([sys.executable, "tools/bench_history.py"], cwd=ROOT))
 
 
-def suite_experiment(key: str, workers: str, *, all_profiles: bool, disruption: bool = False) -> Experiment:
+def suite_experiment(key: str, workers: str, *, all_profiles: bool, disruption: bool = False) -> BenchmarkSpec:
     """Return a benchmark of `pytest suites/`, including lab start-up."""
 
     def measure(profile: str, runs: int, progress: ProgressCallback) -> Generator[Sample, None, None]:
@@ -258,22 +258,22 @@ def suite_experiment(key: str, workers: str, *, all_profiles: bool, disruption: 
                     sample |= json.loads(subprocess.check_output(command, cwd=ROOT))
                 yield sample
 
-    return Experiment((key, "reports_s", "html_mb") if disruption else (key,), 2, measure, all_profiles=all_profiles)
+    return BenchmarkSpec((key, "reports_s", "html_mb") if disruption else (key,), 2, measure, all_profiles=all_profiles)
 
 
 EXPERIMENTS = (
-    Experiment(("lab_up_s", "lab_down_s"), 5, measure_lab_lifecycle),
-    Experiment(("lab_memory_mb", "probes_per_s"), 3, measure_probing),
-    Experiment(("agent_vs_exec",), 2, measure_agent_vs_exec, all_profiles=False),
+    BenchmarkSpec(("lab_up_s", "lab_down_s"), 5, measure_lab_lifecycle),
+    BenchmarkSpec(("lab_memory_mb", "probes_per_s"), 3, measure_probing),
+    BenchmarkSpec(("agent_vs_exec",), 2, measure_agent_vs_exec, all_profiles=False),
     mesh_experiment("mesh_27_s", LabSize(3, 3, 3), runs=3),
     mesh_experiment("mesh_90_s", LabSize(3, 10, 3), runs=2),
     mesh_experiment("mesh_270_s", LabSize(3, 10, 9), runs=1),
     *(regions_experiment(number) for number in REGIONS),
     suite_experiment("suite_n0_s", "0", all_profiles=False),
     suite_experiment("suite_auto_s", "auto", all_profiles=True),
-    Experiment(("database_up_s",), 3, measure_database),
-    Experiment(("policies_s",), 3, measure_policies),
-    Experiment(("history_s", "history_mb"), 3, measure_history, all_profiles=False),
+    BenchmarkSpec(("database_up_s",), 3, measure_database),
+    BenchmarkSpec(("policies_s",), 3, measure_policies),
+    BenchmarkSpec(("history_s", "history_mb"), 3, measure_history, all_profiles=False),
     suite_experiment("survival_s", "auto", all_profiles=True, disruption=True),
 )
 
@@ -417,7 +417,7 @@ def _format_value(value: float, unit: str) -> str:
 
 
 def run_experiments(
-    experiments: Sequence[Experiment], profile: str, runs: int | None, console: Console
+    experiments: Sequence[BenchmarkSpec], profile: str, runs: int | None, console: Console
 ) -> tuple[ProfileResults, bool]:
     """Run experiments in sequence. Return the results and whether all succeeded."""
     results, complete = ProfileResults(), True
@@ -441,7 +441,7 @@ def run_experiments(
 
 
 def _collect_samples(
-    experiment: Experiment, profile: str, runs: int, samples: Samples, progress: ProgressCallback
+    experiment: BenchmarkSpec, profile: str, runs: int, samples: Samples, progress: ProgressCallback
 ) -> None:
     # Closing the generator removes its lab.
     with closing(experiment.measure(profile, runs, progress)) as generator:
@@ -513,7 +513,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return 0 if complete else 1
 
 
-def select_experiments(only: Sequence[str] | None, *, first: bool) -> list[Experiment]:
+def select_experiments(only: Sequence[str] | None, *, first: bool) -> list[BenchmarkSpec]:
     """Return the experiments for the metrics in `only`, or the defaults for the first or a later profile."""
     if only:
         return [experiment for experiment in EXPERIMENTS if set(experiment.keys) & set(only)]

@@ -22,7 +22,7 @@ from analysis.facts.cloud import (
     TransitAttachment,
 )
 from analysis.facts.components import Component, Components, Datapath
-from analysis.facts.configuration import BgpPeering, ClusterIdentity, DnsForward, MeshConfiguration, NodeOverride
+from analysis.facts.configuration import BgpPeering, DnsForward, MeshConfiguration, MeshIdentity, NodeOverride
 from analysis.facts.database import (
     COCKROACHDB,
     POSTGRESQL,
@@ -175,7 +175,6 @@ __all__ = [
     "CloudNetworks",
     "CloudRoute",
     "CloudVpc",
-    "ClusterIdentity",
     "Component",
     "Components",
     "CraftedTunnelPacket",
@@ -227,6 +226,7 @@ __all__ = [
     "Login",
     "LoginKind",
     "MeshConfiguration",
+    "MeshIdentity",
     "Milestone",
     "MountedFile",
     "Mtu",

@@ -9,7 +9,7 @@ from analysis.facts.gap import Gap
 
 
 @dataclass(frozen=True)
-class ClusterIdentity:
+class MeshIdentity:
     """A cluster's identifiers and cluster-wide mesh settings.
 
     Attributes:
@@ -71,7 +71,7 @@ class DnsForward:
 class MeshConfiguration:
     """The cross-cluster configuration of all clusters."""
 
-    identities: tuple[ClusterIdentity, ...]
+    identities: tuple[MeshIdentity, ...]
     node_overrides: tuple[NodeOverride, ...] = ()
     peerings: tuple[BgpPeering, ...] = ()
     dns_forwards: tuple[DnsForward, ...] = ()

@@ -8,7 +8,7 @@ from analysis.core.formatting import format_list, missing_region_gaps, qualify_n
 from analysis.core.measurements import format_groups
 from analysis.core.plan import BgpTopology, Cni, Plan, RegionPlan, mesh_name
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
-from analysis.facts import ClusterIdentity, MeshConfiguration
+from analysis.facts import MeshConfiguration, MeshIdentity
 from analysis.facts.findings import gap_findings
 
 AS, NAME, ID = "AS", "cluster name", "cluster id"
@@ -92,7 +92,7 @@ def _planned_identity(plan: Plan, region: RegionPlan) -> dict[str, object]:
     return identifiers
 
 
-def _observed_identity(identity: ClusterIdentity) -> dict[str, object]:
+def _observed_identity(identity: MeshIdentity) -> dict[str, object]:
     identifiers = {AS: identity.as_number, NAME: identity.cluster_name, ID: identity.cluster_id}
     return {kind: value for kind, value in identifiers.items() if value is not None}
 

@@ -27,7 +27,7 @@ from lab.runtime import kernel
 from lab.runtime.agents_config import FABRIC_READY
 from lab.runtime.netns import NETNS_DIR
 from lab.runtime.paths import RUNTIME_DIR, LabFolder
-from lab.runtime.stages import Milestone, Stage, record
+from lab.runtime.stages import Stage, StageRecord, record
 from lab.topology import topology_from_spec
 
 DETACH = b"stay"
@@ -147,7 +147,7 @@ class LabContainer:
             raise StartError(str(error)) from None
 
     def _record(self, stage: Stage, error: str = "") -> None:
-        record(self._folder.stages, Milestone(stage, round(time.monotonic() - self._config.launched_at, 3), error))
+        record(self._folder.stages, StageRecord(stage, round(time.monotonic() - self._config.launched_at, 3), error))
 
     def _start(self, daemon: Daemon) -> None:
         with self._log(daemon.name).open("ab") as log:

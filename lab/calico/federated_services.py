@@ -18,7 +18,7 @@ from typing import TypeAlias
 
 from lab.calico.control_plane import KUBE_CONTROLLERS, NAMESPACE
 from lab.calico.resources import REMOTE_CLUSTERS
-from lab.calico.selector import SelectorError, parse_selector
+from lab.calico.selector import CalicoSelectorError, parse_selector
 from lab.calico.typha import RemoteAccess, RemoteConfigError, read_access
 from lab.kube.client import ENDPOINT_SLICES, PODS, SECRETS, SERVICES, ApiClient, ApiError, KubeObject, Reflector, synced
 from lab.kube.controllers.endpoints import MANAGER_LABEL, SERVICE_LABEL
@@ -169,7 +169,7 @@ def federated_slices(
     meta = service["metadata"]
     try:
         selector = parse_selector(meta["annotations"][SELECTOR])
-    except SelectorError as error:
+    except CalicoSelectorError as error:
         log.warning("service %s/%s: %s", meta["namespace"], meta["name"], error)
         return
     selected = {

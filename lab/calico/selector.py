@@ -27,7 +27,7 @@ _CALL = re.compile(r"(all|global)\([ \t]*\)|has\(")
 _OPERATOR = re.compile(r"(?:(contains|in)|(starts|ends)[ \t]*(with)|(not)[ \t]*(in))(?![A-Za-z0-9_./-])")
 
 
-class SelectorError(ValueError):
+class CalicoSelectorError(ValueError):
     """A selector has a syntax error. The message quotes the selector and the offending token."""
 
 
@@ -41,7 +41,7 @@ def parse_selector(text: str, *, prefix: str = "", scope_label: str = "") -> Pre
             namespaced from global resources. If empty, both match everything.
 
     Raises:
-        SelectorError: the syntax is invalid.
+        CalicoSelectorError: the syntax is invalid.
     """
     return _SelectorParser(text, prefix, scope_label).parse()
 
@@ -73,13 +73,13 @@ class _SelectorParser:
     def _peek(self) -> re.Match[str] | None:
         return _TOKEN.match(self._text, self._position)
 
-    def _error(self, expected: str) -> SelectorError:
+    def _error(self, expected: str) -> CalicoSelectorError:
         if self._at_end():
-            return SelectorError(f"selector {self._text!r}: expected {expected}, found end of input")
+            return CalicoSelectorError(f"selector {self._text!r}: expected {expected}, found end of input")
         token = self._peek()
         if token is None:
-            return SelectorError(f"selector {self._text!r}: cannot parse {self._text[self._position :]!r}")
-        return SelectorError(f"selector {self._text!r}: expected {expected}, found {token.group().strip()}")
+            return CalicoSelectorError(f"selector {self._text!r}: cannot parse {self._text[self._position :]!r}")
+        return CalicoSelectorError(f"selector {self._text!r}: expected {expected}, found {token.group().strip()}")
 
     def _accept(self, symbol: str) -> bool:
         token = self._peek()

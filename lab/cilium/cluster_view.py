@@ -7,7 +7,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 from lab.cilium import keys
 from lab.cilium.endpoints import ClusterInfo
-from lab.cilium.remote import RemoteCluster
+from lab.cilium.remote import RemoteClusterSync
 from lab.cilium.state import (
     HEALTH,
     HOST,
@@ -15,7 +15,7 @@ from lab.cilium.state import (
     RESERVED_LABELS,
     WORLD,
     IdentityEntry,
-    IpcacheEntry,
+    IpcacheRecord,
     NodeEntry,
     NodeSource,
     ServiceEntry,
@@ -30,27 +30,27 @@ def build_ipcache(
     watch: CiliumWatch,
     cluster: ClusterInfo,
     nodes: Sequence[NodeEntry],
-    remotes: Collection[RemoteCluster],
+    remotes: Collection[RemoteClusterSync],
     tunnels: Sequence[TunnelEntry],
     *,
     pod_cidrs: bool,
-) -> tuple[IpcacheEntry, ...]:
+) -> tuple[IpcacheRecord, ...]:
     """Return every known address with its security identity and tunnel endpoint, sorted by prefix.
 
     `tunnels` is the kernel's tunnel map. With `pod_cidrs`, the pod CIDRs of other nodes are included.
     """
     tunnel_map = {entry.prefix: entry.endpoint for entry in tunnels}
     lengths = sorted({prefix.prefixlen for prefix in tunnel_map}, reverse=True)
-    entries = {_DEFAULT_ROUTE: IpcacheEntry(_DEFAULT_ROUTE, WORLD)}
+    entries = {_DEFAULT_ROUTE: IpcacheRecord(_DEFAULT_ROUTE, WORLD)}
     if pod_cidrs:
-        entries |= {prefix: IpcacheEntry(prefix, WORLD, node_ip) for prefix, node_ip in tunnel_map.items()}
+        entries |= {prefix: IpcacheRecord(prefix, WORLD, node_ip) for prefix, node_ip in tunnel_map.items()}
 
     def add(address: IPv4Address, identity: int, cluster_id: int) -> None:
         # Pass integers: `ipaddress` would format an address object and parse it again.
         supernets = (IPv4Network((int(address), length), strict=False) for length in lengths)
         tunnel = next((tunnel_map[prefix] for prefix in supernets if prefix in tunnel_map), None)
         prefix = IPv4Network(int(address))
-        entries[prefix] = IpcacheEntry(prefix, identity, tunnel, cluster_id != cluster.cluster_id)
+        entries[prefix] = IpcacheRecord(prefix, identity, tunnel, cluster_id != cluster.cluster_id)
 
     for node in nodes:
         role = HOST if node.source is NodeSource.LOCAL else REMOTE_NODE
@@ -69,7 +69,7 @@ def build_ipcache(
     return tuple(entries[prefix] for prefix in sorted(entries))
 
 
-def list_identities(watch: CiliumWatch, remotes: Collection[RemoteCluster]) -> tuple[IdentityEntry, ...]:
+def list_identities(watch: CiliumWatch, remotes: Collection[RemoteClusterSync]) -> tuple[IdentityEntry, ...]:
     """Return the reserved, local and remote identities, sorted by ID."""
     labels = dict(RESERVED_LABELS)
     for obj in watch.identities:
@@ -79,7 +79,7 @@ def list_identities(watch: CiliumWatch, remotes: Collection[RemoteCluster]) -> t
     return tuple(IdentityEntry(identity, labels[identity]) for identity in sorted(labels))
 
 
-def list_services(watch: CiliumWatch, cluster: str, remotes: Collection[RemoteCluster]) -> tuple[ServiceEntry, ...]:
+def list_services(watch: CiliumWatch, cluster: str, remotes: Collection[RemoteClusterSync]) -> tuple[ServiceEntry, ...]:
     """Return one entry per local Service port. A global service also has the backends that remote clusters share."""
     entries: list[ServiceEntry] = []
     for obj in sorted(watch.services, key=lambda obj: (obj["metadata"]["namespace"], obj["metadata"]["name"])):
@@ -114,7 +114,7 @@ def list_services(watch: CiliumWatch, cluster: str, remotes: Collection[RemoteCl
     return tuple(entries)
 
 
-def shared_services(remotes: Iterable[RemoteCluster]) -> Iterator[keys.StoredService]:
+def shared_services(remotes: Iterable[RemoteClusterSync]) -> Iterator[keys.StoredService]:
     """Yield the services whose backends remote clusters share."""
     for remote in remotes:
         yield from (service for service in remote.cache.services.values() if service.shared)

@@ -21,7 +21,7 @@ _RESERVED = 3
 """The first addresses of a pod CIDR are the network address, the router IP and the health endpoint."""
 
 
-class NoAddressError(Exception):
+class PodCidrError(Exception):
     """The node has no pod CIDR, or it is exhausted."""
 
 
@@ -74,7 +74,7 @@ class CiliumPodNetwork:
         """Connect the pod's network namespace to its node and return the pod IP.
 
         Raises:
-            NoAddressError: the node has no pod CIDR yet, or it is exhausted.
+            PodCidrError: the node has no pod CIDR yet, or it is exhausted.
             KernelError: a device, address or route could not be created.
         """
         await self._fabric_ready.wait()
@@ -83,7 +83,7 @@ class CiliumPodNetwork:
         cilium_node = self._cilium_nodes.get(node)
         addressing = node_addressing(cilium_node) if cilium_node is not None else None
         if addressing is None:
-            raise NoAddressError(f"{node} has no pod CIDR: see status.ipam.operator-status of its CiliumNode")
+            raise PodCidrError(f"{node} has no pod CIDR: see status.ipam.operator-status of its CiliumNode")
         address = self._assign(pod, addressing.pod_cidr)
         await self._admit(pod, address)
         link = Veth(device_name(pod), self._mtu(node))
@@ -109,7 +109,7 @@ class CiliumPodNetwork:
             hosts = (pod_cidr[offset] for offset in range(_RESERVED, pod_cidr.num_addresses - 1))
             free = next((address for address in chain(freed, hosts) if address not in in_use), None)
             if free is None:
-                raise NoAddressError(f"pod CIDR {pod_cidr} of node {pod['spec']['nodeName']} is exhausted")
+                raise PodCidrError(f"pod CIDR {pod_cidr} of node {pod['spec']['nodeName']} is exhausted")
             address = free
         self._freed = [freed for freed in self._freed if freed != address]
         self._allocated[metadata["uid"]] = address

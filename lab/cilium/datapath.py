@@ -68,7 +68,7 @@ class DatapathConfig:
         return self.mtu - VXLAN_OVERHEAD
 
 
-class Datapath:
+class KernelDatapath:
     """Programs the kernel of the node with InternalIP `address`.
 
     Methods block: call them in a thread, and never concurrently.

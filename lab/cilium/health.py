@@ -15,7 +15,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from ipaddress import IPv4Address
 
-from lab.cilium.state import AddressHealth, HealthReport, NodeEntry, NodeHealth, PathHealth
+from lab.cilium.state import AddressHealth, HealthReport, NodeEntry, NodeHealthEntry, PathHealth
 from lab.runtime import netns
 
 PORT = 4240
@@ -86,7 +86,7 @@ class HealthProber:
             for address, echo, response in zip(addresses, echoes, responses, strict=True)
         }
         health = tuple(
-            NodeHealth(
+            NodeHealthEntry(
                 f"{node.cluster}/{node.name}",
                 by_address[node.address],
                 by_address[node.health] if node.health is not None else None,

@@ -24,12 +24,12 @@ from lab.cilium.etcd import Backoff
 from lab.cilium.health import HealthProber
 from lab.cilium.policy.enforcer import AgentView, PolicyEnforcer
 from lab.cilium.policy.model import PolicySemantics
-from lab.cilium.remote import ClusterIds, KvstoreAccess, RemoteCluster
+from lab.cilium.remote import ClusterIds, KvstoreAccess, RemoteClusterSync
 from lab.cilium.state import (
     AgentState,
     ControllerState,
     EndpointEntry,
-    IpcacheEntry,
+    IpcacheRecord,
     NodeEntry,
     NodeSource,
     TunnelEntry,
@@ -111,7 +111,7 @@ class AgentInstance:
         self._settings: dict[str, str] = dict(config.get("data") or {})
         self._cluster = ClusterInfo.from_settings(self._settings)
         self._ids = ClusterIds(self._cluster.name, self._cluster.cluster_id)
-        self._remotes: dict[str, RemoteCluster] = {}
+        self._remotes: dict[str, RemoteClusterSync] = {}
         self._remotes_changed = asyncio.Event()
         node = context.node
         self._endpoints = LocalEndpoints(node.name, node.address, self._cluster, context.watch, context.allocator)
@@ -200,7 +200,7 @@ class AgentInstance:
         kubernetes_version, kubernetes_error = await self._check_api_server()
         entries = self._with_enforcement(self._endpoints.entries)
         remotes = [remote for _, remote in sorted(self._remotes.items())]
-        ipcache: tuple[IpcacheEntry, ...] = ()
+        ipcache: tuple[IpcacheRecord, ...] = ()
         if maps:
             pod_cidrs = minor_version(self._version) >= POD_CIDRS_IN_IPCACHE
             ipcache = cluster_view.build_ipcache(
@@ -269,7 +269,7 @@ class AgentInstance:
                 self._ids.release(name)
             for name, content in configs.items():
                 if name not in running:
-                    remote = RemoteCluster(
+                    remote = RemoteClusterSync(
                         self._context.node.name,
                         name,
                         partial(self._access, name),

@@ -7,7 +7,7 @@ import asyncio
 from lab.cilium import keys
 from lab.cilium.agent import CiliumController
 from lab.cilium.cni import CiliumPodNetwork
-from lab.cilium.datapath import Datapath
+from lab.cilium.datapath import KernelDatapath
 from lab.cilium.operator import CiliumOperator
 from lab.cilium.watch import CiliumWatch
 from lab.cluster.global_services import RemoteEndpointMap
@@ -26,7 +26,7 @@ class CiliumMesh:
         self._topology = topology
         self._fabric_ready = fabric_ready
         self._watches = {region.name: CiliumWatch(clients[region.name, CILIUM]) for region in topology.regions}
-        self._datapaths = {node.name: Datapath(node.netns, node.address) for node in topology.nodes}
+        self._datapaths = {node.name: KernelDatapath(node.netns, node.address) for node in topology.nodes}
         self.remote_endpoints = RemoteEndpointMap(keys.is_global)
         self._controller = CiliumController(topology, self._watches, self._datapaths, self.remote_endpoints)
         self._operators = [

@@ -77,7 +77,7 @@ class RemoteCache:
             _set(self.services, key, keys.read_service(value) if value is not None else None)
 
 
-class RemoteCluster:
+class RemoteClusterSync:
     """One agent's connection to one remote kvstore.
 
     Args:

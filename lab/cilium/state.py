@@ -67,7 +67,7 @@ class NodeEntry:
 
 
 @dataclass(frozen=True)
-class IpcacheEntry:
+class IpcacheRecord:
     """The security identity of a prefix, and its tunnel endpoint if it has one."""
 
     prefix: IPv4Network
@@ -217,7 +217,7 @@ class AddressHealth:
 
 
 @dataclass(frozen=True)
-class NodeHealth:
+class NodeHealthEntry:
     """The probe results for a node and, if it has one, its health endpoint."""
 
     name: str
@@ -237,7 +237,7 @@ class HealthReport:
     """The last round of health probes."""
 
     local: str
-    nodes: tuple[NodeHealth, ...]
+    nodes: tuple[NodeHealthEntry, ...]
     timestamp: datetime
     interval_s: float
 
@@ -277,7 +277,7 @@ class AgentState:
     allocated: tuple[tuple[IPv4Address, str], ...] = ()
     nodes: tuple[NodeEntry, ...] = ()
     tunnels: tuple[TunnelEntry, ...] = ()
-    ipcache: tuple[IpcacheEntry, ...] = ()
+    ipcache: tuple[IpcacheRecord, ...] = ()
     identities: tuple[IdentityEntry, ...] = ()
     endpoints: tuple[EndpointEntry, ...] = ()
     services: tuple[ServiceEntry, ...] = ()

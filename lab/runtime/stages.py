@@ -26,7 +26,7 @@ class Stage(str, Enum):
 
 
 @dataclass(frozen=True)
-class Milestone:
+class StageRecord:
     """A stage, the seconds from launch until it was reached, and the error if it is FAILED."""
 
     stage: Stage
@@ -34,7 +34,7 @@ class Milestone:
     error: str = ""
 
 
-def record(file: Path, milestone: Milestone) -> None:
+def record(file: Path, milestone: StageRecord) -> None:
     """Append the milestone in a single write, so that concurrent writers do not interleave."""
     line = json.dumps(asdict(milestone)) + "\n"
     descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
@@ -44,11 +44,13 @@ def record(file: Path, milestone: Milestone) -> None:
         os.close(descriptor)
 
 
-def milestones(file: Path) -> tuple[Milestone, ...]:
+def milestones(file: Path) -> tuple[StageRecord, ...]:
     """Return the milestones recorded so far, or () if the file does not exist."""
     try:
         text = file.read_text()
     except FileNotFoundError:
         return ()
     complete = text[: text.rfind("\n") + 1].splitlines()
-    return tuple(Milestone(Stage(line["stage"]), line["seconds"], line["error"]) for line in map(json.loads, complete))
+    return tuple(
+        StageRecord(Stage(line["stage"]), line["seconds"], line["error"]) for line in map(json.loads, complete)
+    )

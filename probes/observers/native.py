@@ -13,12 +13,12 @@ from analysis.core.plan import RegionPlan
 from analysis.facts import (
     Addressing,
     AddressPool,
-    ClusterIdentity,
     Components,
     Datapath,
     Gap,
     IpamBlock,
     MeshConfiguration,
+    MeshIdentity,
     NetworkDevice,
 )
 from kube.cluster import Cluster, KubeObject
@@ -83,7 +83,7 @@ def read_addressing(region: RegionPlan, nodes: Iterable[KubeObject], pods: Itera
 def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration:
     """Read the DNS forwarders. Clusters have no ASN or cluster id and advertise nothing."""
     forwards, gaps = observe_forwards(mesh)
-    return MeshConfiguration(tuple(map(ClusterIdentity, mesh.regions)), dns_forwards=forwards, dns_gaps=gaps)
+    return MeshConfiguration(tuple(map(MeshIdentity, mesh.regions)), dns_forwards=forwards, dns_gaps=gaps)
 
 
 def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:

@@ -83,7 +83,7 @@ def observe(plan, *extra):
     observed = SimpleNamespace(
         inventory=observe_inventory(mesh, probes),
         addressing=native.observe_addressing(mesh, probes),
-        configuration=facts.MeshConfiguration(tuple(map(facts.ClusterIdentity, mesh.regions))),
+        configuration=facts.MeshConfiguration(tuple(map(facts.MeshIdentity, mesh.regions))),
         networks=facts.CloudNetworks(()),
     )
     mesh.close()

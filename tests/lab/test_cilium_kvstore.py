@@ -31,7 +31,7 @@ from lab.cilium.dbg.kvstore import run_kvstore
 from lab.cilium.dbg.troubleshoot import troubleshoot
 from lab.cilium.etcd import EtcdClient, KeyValue
 from lab.cilium.names import ADMIN_SECRET, REMOTE_USER, kvstore_host
-from lab.cilium.remote import ClusterIds, KvstoreAccess, RemoteCluster
+from lab.cilium.remote import ClusterIds, KvstoreAccess, RemoteClusterSync
 from lab.cilium.settings import EtcdSettings
 from lab.cilium.state import NodeSource
 from lab.faults.control import wait_for
@@ -259,7 +259,7 @@ async def until(condition) -> None:
 async def remote_cluster(etcd: EtcdServer, own_id: int = 1):
     """Run an eastus agent's connection to westus."""
     access = KvstoreAccess(etcd.target(), etcd.tls(remote(etcd)))
-    cluster = RemoteCluster("node", WEST, lambda: access, ClusterIds(EAST, own_id).accept, lambda: None)
+    cluster = RemoteClusterSync("node", WEST, lambda: access, ClusterIds(EAST, own_id).accept, lambda: None)
     task = asyncio.create_task(cluster.run())
     try:
         yield cluster

@@ -27,7 +27,7 @@ from lab.faults import CATALOGUES
 from lab.faults.control import wait_for
 from lab.faults.model import Fault, FaultError, PlantedFault
 from tools.prove import CONFIRM_TIMEOUT, REPORTS, TrialLab
-from tools.sweep.recording import FILE, Recording
+from tools.sweep.recording import FILE, SweepRecording
 from tools.sweep.replay import sweep
 
 FAULTS = yaml.safe_load(Path(__file__).with_name("faults.yaml").read_text(encoding="utf-8"))
@@ -65,7 +65,7 @@ def _plant(fault: Fault, lab: TrialLab) -> None:
 
 
 @cache
-def _load(folder: Path) -> Recording:
+def _load(folder: Path) -> SweepRecording:
     return pickle.loads((folder / FILE).read_bytes())
 
 

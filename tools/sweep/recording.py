@@ -23,7 +23,7 @@ from probes.observers import observe
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
 from storage.serialization import from_json, to_json
-from tools.sweep.transport import InjectionPoint, Responses, Transport
+from tools.sweep.transport import InjectionPoint, Responses, SweepTransport
 
 FILE = "recording.pickle"
 FIXTURES = frozenset({"plan", "facts", "evidence", "require"})
@@ -34,7 +34,7 @@ TEARDOWN = re.compile(r'^DELETE |"op": "stop"')
 
 
 @dataclass
-class Recording:
+class SweepRecording:
     """One run of the suites.
 
     Attributes:
@@ -52,7 +52,7 @@ class Recording:
     responses: dict[str, Responses] = field(default_factory=dict)
     live: dict[str, dict[InjectionPoint, Any]] = field(default_factory=dict)
 
-    def observe(self, family: str, mesh: Mesh, transport: Transport) -> Any:
+    def observe(self, family: str, mesh: Mesh, transport: SweepTransport) -> Any:
         """Run the real observer; returns the facts, or the exception that makes their checks inconclusive."""
         with transport.installed():
             try:
@@ -62,24 +62,26 @@ class Recording:
 
     def record(self, family: str, mesh: Mesh) -> Any:
         """Observe a family, and also record the requests that are only made after another has failed."""
-        first = Transport({}, self.run_id, "all")
+        first = SweepTransport({}, self.run_id, "all")
         facts = self.observe(family, mesh, first)
         if isinstance(facts, Exception):
             raise facts
         if any(request.kind == "stream" for request in first.counts):
             points = (InjectionPoint(request, name) for request in first.counts for name in request.failures)
             self.live[family] = {
-                point: self.observe(family, mesh, Transport({}, self.run_id, "all", point)) for point in points
+                point: self.observe(family, mesh, SweepTransport({}, self.run_id, "all", point)) for point in points
             }
             return facts
         self.responses[family] = first.responses
         torn_down = any(TEARDOWN.search(request.content) for request in first.counts)
         for request in () if torn_down else first.counts:
-            self.observe(family, mesh, Transport(first.responses, self.run_id, "new", InjectionPoint(request, "error")))
+            self.observe(
+                family, mesh, SweepTransport(first.responses, self.run_id, "new", InjectionPoint(request, "error"))
+            )
         return facts
 
 
-_RECORDING = pytest.StashKey[Recording]()
+_RECORDING = pytest.StashKey[SweepRecording]()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -105,7 +107,7 @@ def pytest_runtestloop(session: pytest.Session) -> Generator[None, object, objec
     config, folder = session.config, session.config.option.responses
     run, fleet, source = config.stash[RUN], current_fleet(config), live_source(config)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    recording = config.stash[_RECORDING] = Recording(_detached(fleet, folder), run.id, source.probe_set(run))
+    recording = config.stash[_RECORDING] = SweepRecording(_detached(fleet, folder), run.id, source.probe_set(run))
     unrecorded = source.observe
     recording.facts["networks"] = unrecorded("networks", run, fleet)
 

@@ -18,8 +18,8 @@ from analysis.core.plan import Plan
 from analysis.core.verdict import Outcome, Verdict
 from probes.runtime.mesh import Mesh
 from tools.sweep.failures import REPEAT
-from tools.sweep.recording import Recording
-from tools.sweep.transport import InjectionPoint, Request, Transport
+from tools.sweep.recording import SweepRecording
+from tools.sweep.transport import InjectionPoint, Request, SweepTransport
 
 
 class ReplayedVerdict(NamedTuple):
@@ -101,11 +101,11 @@ def select_points(counts: Counter[Request], sample: int | None) -> list[Injectio
 
 
 @cached_on_facts
-def _baseline(recording: Recording) -> dict[tuple[str, str, str], ReplayedVerdict]:
+def _baseline(recording: SweepRecording) -> dict[tuple[str, str, str], ReplayedVerdict]:
     return {check: judge(check, recording.fleet.plan, recording.facts) for check in recording.checks}
 
 
-def sweep(recording: Recording, family: str, sample: int | None = None) -> SweepResult:
+def sweep(recording: SweepRecording, family: str, sample: int | None = None) -> SweepResult:
     """Fail each request of a family in turn, and judge again the checks that read it."""
     plan, result = recording.fleet.plan, SweepResult()
     baseline = {check: each for check, each in _baseline(recording).items() if family in each.families}
@@ -125,7 +125,7 @@ def sweep(recording: Recording, family: str, sample: int | None = None) -> Sweep
 
 
 def _observations(
-    recording: Recording, family: str, result: SweepResult, sample: int | None
+    recording: SweepRecording, family: str, result: SweepResult, sample: int | None
 ) -> Iterator[tuple[InjectionPoint | None, Any]]:
     """Yield the facts of a replay without a failure, then those of each point. Update the counts in `result`."""
     if live := recording.live.get(family):
@@ -133,12 +133,12 @@ def _observations(
         yield from live.items()
         return
     with closing(Mesh(recording.fleet, recording.run_id, lambda: recording.facts["networks"])) as mesh:
-        control = Transport(recording.responses[family], recording.run_id)
+        control = SweepTransport(recording.responses[family], recording.run_id)
         yield None, recording.observe(family, mesh, control)
         result.requests = len(control.counts)
         result.flips += (f"not repeatable | {request}" for request in control.unrecorded)
         for point in () if result.flips else select_points(control.counts, sample):
-            transport = Transport(control.responses, recording.run_id, point=point)
+            transport = SweepTransport(control.responses, recording.run_id, point=point)
             yield point, recording.observe(family, mesh, transport)
             result.points += point.request in transport.counts
             result.compound += bool(transport.unrecorded)

@@ -68,7 +68,7 @@ Responses: TypeAlias = dict[Request, dict[Position, Any]]
 
 
 @dataclass
-class Transport:
+class SweepTransport:
     """Serves the requests of one run of an observer.
 
     Attributes:

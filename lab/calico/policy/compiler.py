@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 
 from lab.calico.policy.objects import (
-    EntityRule,
+    FelixEntityRule,
     FelixNetworkSet,
     FelixPolicy,
     FelixRule,
@@ -144,7 +144,7 @@ class PolicyCompiler:
                 if name in names and rule.protocol in (None, protocol):
                     yield match(((number, number),), peers, protocol)
 
-    def _peers(self, entity: EntityRule) -> frozenset[IPv4Network] | None:
+    def _peers(self, entity: FelixEntityRule) -> frozenset[IPv4Network] | None:
         return (
             entity.nets if entity.selector is None else _intersect_nets(self._select_nets(entity.selector), entity.nets)
         )
@@ -159,7 +159,7 @@ class PolicyCompiler:
         return self._selector_cache[id(term)]
 
     def _resolve_named_ports(
-        self, names: set[str], entity: EntityRule
+        self, names: set[str], entity: FelixEntityRule
     ) -> dict[tuple[str, int], frozenset[IPv4Network]]:
         """Resolve named ports to the addresses that expose them, by (protocol, port)."""
         by_port: dict[tuple[str, int], frozenset[IPv4Network]] = {}
@@ -177,7 +177,7 @@ def selectable_set(network_set: FelixNetworkSet, namespace_labels: Mapping[str, 
     return Selectable(network_set.nets, {**namespace_labels, **network_set.labels})
 
 
-def _matches_pod(entity: EntityRule, pod: WorkloadEndpoint) -> bool:
+def _matches_pod(entity: FelixEntityRule, pod: WorkloadEndpoint) -> bool:
     labels = pod.selectable.labels
     return (
         (entity.selector is None or entity.selector(labels))

@@ -13,7 +13,7 @@ from lab.calico.policy.objects import (
     NAMESPACE_LABEL,
     NAMESPACE_PREFIX,
     ORCHESTRATOR_LABEL,
-    EntityRule,
+    FelixEntityRule,
     FelixPolicy,
     FelixRule,
     PortSpec,
@@ -53,11 +53,13 @@ def _rules(rules: Iterable[Mapping[str, Any]] | None, peer_field: str, namespace
     for rule in rules or ():
         for peer in rule.get(peer_field) or [None]:
             for protocol, ports in _ports(rule.get("ports")):
-                entity = _peer(peer, namespace) if peer else EntityRule()
+                entity = _peer(peer, namespace) if peer else FelixEntityRule()
                 if peer_field == "from":
-                    yield FelixRule(RuleAction.ALLOW, source=entity, target=EntityRule(ports=ports), protocol=protocol)
+                    yield FelixRule(
+                        RuleAction.ALLOW, source=entity, target=FelixEntityRule(ports=ports), protocol=protocol
+                    )
                 else:
-                    target = EntityRule(entity.selector, None, entity.nets, entity.not_nets, ports)
+                    target = FelixEntityRule(entity.selector, None, entity.nets, entity.not_nets, ports)
                     yield FelixRule(RuleAction.ALLOW, target=target, protocol=protocol)
 
 
@@ -78,13 +80,15 @@ def _ports(ports: Iterable[Mapping[str, Any]] | None) -> Iterator[tuple[str | No
         yield protocol, None if ranges is None else tuple(ranges)
 
 
-def _peer(peer: Mapping[str, Any], namespace: str) -> EntityRule:
+def _peer(peer: Mapping[str, Any], namespace: str) -> FelixEntityRule:
     block, namespaces = peer.get("ipBlock"), peer.get("namespaceSelector")
     if block:
-        return EntityRule(nets=parse_nets([block["cidr"]]), not_nets=parse_nets(block.get("except")) or frozenset())
+        return FelixEntityRule(
+            nets=parse_nets([block["cidr"]]), not_nets=parse_nets(block.get("except")) or frozenset()
+        )
     scope = in_namespace(namespace) if namespaces is None else _namespace_selector(namespaces)
     pods = peer.get("podSelector")
-    return EntityRule(selector=all_of(scope, _pod_selector(pods) if pods is not None else _is_pod))
+    return FelixEntityRule(selector=all_of(scope, _pod_selector(pods) if pods is not None else _is_pod))
 
 
 def _is_pod(labels: Mapping[str, str]) -> bool:

@@ -50,7 +50,7 @@ class RuleAction(str, Enum):
 
 
 @dataclass(frozen=True)
-class EntityRule:
+class FelixEntityRule:
     """The `source` or `destination` of a rule. All criteria must match.
 
     Attributes:
@@ -72,8 +72,8 @@ class FelixRule:
     """A policy rule. `protocol` is the nftables name, or None for any; `icmp` is (type, code)."""
 
     action: RuleAction
-    source: EntityRule = EntityRule()
-    target: EntityRule = EntityRule()
+    source: FelixEntityRule = FelixEntityRule()
+    target: FelixEntityRule = FelixEntityRule()
     protocol: str | None = None
     not_protocol: str | None = None
     icmp: tuple[int | None, int | None] = (None, None)
@@ -235,7 +235,7 @@ def _rule(rule: Mapping[str, Any], namespace: str) -> FelixRule:
     )
 
 
-def _entity_rule(entity: Mapping[str, Any], namespace: str) -> EntityRule:
+def _entity_rule(entity: Mapping[str, Any], namespace: str) -> FelixEntityRule:
     if entity.get("services"):
         raise ValueError("services in a rule are not supported by the lab")
     selector, not_selector = entity.get("selector"), entity.get("notSelector")
@@ -252,7 +252,7 @@ def _entity_rule(entity: Mapping[str, Any], namespace: str) -> EntityRule:
     ports, not_ports = entity.get("ports"), tuple(map(_port, entity.get("notPorts") or ()))
     if any(isinstance(port, str) for port in not_ports):
         raise ValueError("named ports in notPorts are not supported by the lab")
-    return EntityRule(
+    return FelixEntityRule(
         selector=included if included is None or excluded is None else all_of(included, negate(excluded)),
         not_selector=excluded if included is None else None,
         nets=parse_nets(entity.get("nets")),

@@ -7,7 +7,7 @@ from ipaddress import IPv4Address
 from typing import Any
 
 from lab.cilium.dbg.formatting import format_table, omit_empty, to_json
-from lab.cilium.state import AgentState, EndpointEntry, IpcacheEntry, NodeEntry, ServiceEntry
+from lab.cilium.state import AgentState, EndpointEntry, IpcacheRecord, NodeEntry, ServiceEntry
 
 _POLICY_ENABLED = {(False, False): "none", (True, False): "ingress", (False, True): "egress", (True, True): "both"}
 
@@ -72,7 +72,7 @@ def ipcache_text(state: AgentState) -> str:
     return format_table([["IP PREFIX/ADDRESS", "IDENTITY"], *rows])
 
 
-def _ipcache_value(state: AgentState, entry: IpcacheEntry) -> str:
+def _ipcache_value(state: AgentState, entry: IpcacheRecord) -> str:
     value = f"identity={entry.identity} encryptkey=0 tunnelendpoint={entry.tunnel or IPv4Address(0)}"
     if state.minor < (1, 16):
         return value

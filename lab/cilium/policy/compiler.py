@@ -11,7 +11,7 @@ from enum import Enum
 from ipaddress import IPv4Address, IPv4Network
 
 from lab.cilium.policy.ipcache import NamedPorts, PolicyIpcache
-from lab.cilium.policy.model import AgentRule, CidrPeer, Direction, EntityPeer, PolicySpec, PortProtocol
+from lab.cilium.policy.model import AgentRule, CidrPeer, EntityPeer, PolicySpec, PortProtocol, RuleDirection
 from lab.cilium.policy.selectors import EndpointSelector
 from lab.cilium.state import RESERVED_LABELS, WORLD, Labels
 from lab.policy.rules import FilterAction, FilterChain, FilterRule, PacketMatch, PodRules
@@ -55,7 +55,7 @@ class EnforcementSettings:
 
 
 @dataclass(frozen=True)
-class PolicyEndpoint:
+class EnforcedEndpoint:
     """A local pod with its identity labels and host-side veth (`device`)."""
 
     address: IPv4Address
@@ -73,7 +73,7 @@ class _ResolvedPeers:
 
 
 def translate(
-    pods: Iterable[PolicyEndpoint],
+    pods: Iterable[EnforcedEndpoint],
     policies: Sequence[PolicySpec],
     ipcache: PolicyIpcache,
     settings: EnforcementSettings,
@@ -85,7 +85,7 @@ def translate(
     compiled = []
     for pod in pods:
         selecting = [policy for policy in policies if policy.subject.matches(pod.labels)]
-        ingress, egress = (builder.chain(pod, selecting, direction) for direction in Direction)
+        ingress, egress = (builder.chain(pod, selecting, direction) for direction in RuleDirection)
         if ingress is not None or egress is not None:
             compiled.append(PodRules(pod.device, pod.address, ingress, egress))
     return tuple(compiled)
@@ -99,7 +99,9 @@ class _ChainBuilder:
         self._settings = settings
         self._addresses: dict[AgentRule, tuple[_ResolvedPeers, ...]] = {}
 
-    def chain(self, pod: PolicyEndpoint, policies: Sequence[PolicySpec], direction: Direction) -> FilterChain | None:
+    def chain(
+        self, pod: EnforcedEndpoint, policies: Sequence[PolicySpec], direction: RuleDirection
+    ) -> FilterChain | None:
         rules = [rule for policy in policies for rule in policy.rules if rule.direction is direction]
         default_deny = self._settings.mode is EnforcementMode.ALWAYS or any(
             direction in policy.isolates for policy in policies
@@ -112,13 +114,13 @@ class _ChainBuilder:
             FilterAction.DROP if default_deny else FilterAction.ACCEPT,
         )
 
-    def _compile_rule(self, rule: AgentRule, pod: PolicyEndpoint) -> Iterator[FilterRule]:
+    def _compile_rule(self, rule: AgentRule, pod: EnforcedEndpoint) -> Iterator[FilterRule]:
         action = FilterAction.DROP if rule.deny else FilterAction.ACCEPT
         for addresses in self._peers(rule):
             for match in self._matches(rule, pod, addresses):
                 yield FilterRule(action, match, rule.name)
 
-    def _matches(self, rule: AgentRule, pod: PolicyEndpoint, peers: _ResolvedPeers) -> Iterator[PacketMatch]:
+    def _matches(self, rule: AgentRule, pod: EnforcedEndpoint, peers: _ResolvedPeers) -> Iterator[PacketMatch]:
         if rule.icmp_types is not None:
             for number in rule.icmp_types:
                 yield PacketMatch(peers.included, peers.excluded, protocol="icmp", icmp_type=number)
@@ -131,11 +133,11 @@ class _ChainBuilder:
                 yield PacketMatch(peers.included, peers.excluded, protocol=protocol, ports=ranges)
 
     def _named_port_matches(
-        self, port: PortProtocol, rule: AgentRule, pod: PolicyEndpoint, peers: _ResolvedPeers
+        self, port: PortProtocol, rule: AgentRule, pod: EnforcedEndpoint, peers: _ResolvedPeers
     ) -> Iterator[PacketMatch]:
         """Resolve a named port at the destination pod. Pods without that port do not match."""
         key = (port.name, port.protocol)
-        if rule.direction is Direction.INGRESS:
+        if rule.direction is RuleDirection.INGRESS:
             if (number := pod.ports.get(key)) is not None:
                 yield PacketMatch(peers.included, peers.excluded, protocol=port.protocol, ports=((number, number),))
             return

@@ -15,12 +15,12 @@ from ipaddress import IPv4Address
 
 from lab.cilium.cni import device_name
 from lab.cilium.etcd import Backoff
-from lab.cilium.policy.compiler import EnforcementMode, EnforcementSettings, PolicyEndpoint, translate
+from lab.cilium.policy.compiler import EnforcedEndpoint, EnforcementMode, EnforcementSettings, translate
 from lab.cilium.policy.ipcache import build_policy_ipcache, named_ports
 from lab.cilium.policy.kubernetes import read_network_policy
 from lab.cilium.policy.model import InvalidPolicyError, PolicySemantics, PolicySpec
 from lab.cilium.policy.parser import read_policy
-from lab.cilium.remote import RemoteCluster
+from lab.cilium.remote import RemoteClusterSync
 from lab.cilium.state import EndpointEntry, Labels, NodeEntry, PolicyEntry
 from lab.cilium.watch import CiliumWatch
 from lab.kube.client import KubeObject
@@ -47,7 +47,7 @@ class AgentView:
 
     endpoints: Collection[EndpointEntry]
     nodes: Iterable[NodeEntry]
-    remotes: Collection[RemoteCluster]
+    remotes: Collection[RemoteClusterSync]
 
 
 class PolicyEnforcer:
@@ -85,7 +85,7 @@ class PolicyEnforcer:
         self._imported: tuple[tuple[PolicySpec, ...], tuple[PolicyEntry, ...]] = ((), ())
         self._revision = 1
         self._changed = changed
-        self._admitted: dict[str, PolicyEndpoint] = {}  # pods without a CiliumEndpoint yet, by device
+        self._admitted: dict[str, EnforcedEndpoint] = {}  # pods without a CiliumEndpoint yet, by device
         self._waiting: list[asyncio.Future[None]] = []
 
     @property
@@ -106,7 +106,7 @@ class PolicyEnforcer:
         if self._loaded is None:
             return
         device = device_name(pod)
-        self._admitted[device] = PolicyEndpoint(address, labels, device, named_ports(pod))
+        self._admitted[device] = EnforcedEndpoint(address, labels, device, named_ports(pod))
         loaded = asyncio.get_running_loop().create_future()
         self._waiting.append(loaded)
         self._changed.set()
@@ -187,7 +187,7 @@ class PolicyEnforcer:
     def _translate(self, settings: EnforcementSettings) -> tuple[PodRules, ...]:
         view, policies = self._view(), self._read_policies()
         pods = [
-            PolicyEndpoint(entry.address, entry.labels, entry.device, self._named_ports(entry))
+            EnforcedEndpoint(entry.address, entry.labels, entry.device, self._named_ports(entry))
             for entry in view.endpoints
         ]
         for pod in pods:

@@ -12,7 +12,7 @@ from ipaddress import IPv4Address, IPv4Network
 
 from lab.cilium import keys
 from lab.cilium.policy.selectors import CLUSTER_KEY, RESERVED, EndpointSelector, has_value
-from lab.cilium.remote import RemoteCluster
+from lab.cilium.remote import RemoteClusterSync
 from lab.cilium.state import HEALTH, HOST, REMOTE_NODE, RESERVED_LABELS, Labels, NodeEntry, NodeSource
 from lab.cilium.watch import CiliumWatch
 from lab.kube.client import KubeObject
@@ -68,7 +68,7 @@ def _is_reserved(label: str) -> bool:
 
 
 def build_policy_ipcache(
-    watch: CiliumWatch, nodes: Iterable[NodeEntry], remotes: Collection[RemoteCluster]
+    watch: CiliumWatch, nodes: Iterable[NodeEntry], remotes: Collection[RemoteClusterSync]
 ) -> PolicyIpcache:
     """Build the ipcache from the local cluster's resources, all known nodes and the remote cluster caches."""
     labels: dict[IPv4Address, Labels] = {}

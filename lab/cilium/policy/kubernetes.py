@@ -9,11 +9,11 @@ from typing import Any
 from lab.cilium.policy.model import (
     AgentRule,
     CidrPeer,
-    Direction,
     InvalidPolicyError,
     PolicySemantics,
     PolicySpec,
     PortProtocol,
+    RuleDirection,
     RulePeer,
 )
 from lab.cilium.policy.parser import with_default_cluster
@@ -22,13 +22,13 @@ from lab.cilium.policy.selectors import (
     NAMESPACE_KEY,
     NAMESPACE_LABELS,
     EndpointSelector,
-    SelectorError,
+    EndpointSelectorError,
     exists,
     has_value,
     read_selector,
 )
 
-_PEER_FIELDS = {Direction.INGRESS: "from", Direction.EGRESS: "to"}
+_PEER_FIELDS = {RuleDirection.INGRESS: "from", RuleDirection.EGRESS: "to"}
 
 
 def read_network_policy(obj: Mapping[str, Any], semantics: PolicySemantics) -> PolicySpec:
@@ -38,7 +38,7 @@ def read_network_policy(obj: Mapping[str, Any], semantics: PolicySemantics) -> P
     types = spec.get("policyTypes") or ["Ingress", *(["Egress"] if spec.get("egress") else [])]
     try:
         subject = _pod_selector(spec.get("podSelector") or {}).with_requirements(has_value(NAMESPACE_KEY, namespace))
-        directions = [direction for direction in Direction if direction.value.title() in types]
+        directions = [direction for direction in RuleDirection if direction.value.title() in types]
         rules = [
             AgentRule(
                 direction,
@@ -51,7 +51,7 @@ def read_network_policy(obj: Mapping[str, Any], semantics: PolicySemantics) -> P
             for direction in directions
             for index, entry in enumerate(spec.get(direction.value) or ())
         ]
-    except (SelectorError, TypeError, AttributeError, KeyError, ValueError) as error:
+    except (EndpointSelectorError, TypeError, AttributeError, KeyError, ValueError) as error:
         raise InvalidPolicyError(f"{name} is invalid: {error}") from error
     return PolicySpec(name, subject, tuple(rules), frozenset(directions))
 

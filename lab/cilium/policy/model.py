@@ -13,7 +13,7 @@ class InvalidPolicyError(ValueError):
     """The agent rejects a policy."""
 
 
-class Direction(str, Enum):
+class RuleDirection(str, Enum):
     """The direction of traffic, relative to the selected pod."""
 
     INGRESS = "ingress"
@@ -65,7 +65,7 @@ class AgentRule:
         name: the rule's path, such as "ccnp/NAME/ingressDeny/0".
     """
 
-    direction: Direction
+    direction: RuleDirection
     deny: bool
     peers: tuple[RulePeer, ...] | None
     ports: tuple[PortProtocol, ...] | None
@@ -87,7 +87,7 @@ class PolicySpec:
     name: str
     subject: EndpointSelector
     rules: tuple[AgentRule, ...]
-    isolates: frozenset[Direction]
+    isolates: frozenset[RuleDirection]
     notes: tuple[str, ...] = ()
 
 

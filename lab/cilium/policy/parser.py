@@ -9,12 +9,12 @@ from typing import Any
 from lab.cilium.policy.model import (
     AgentRule,
     CidrPeer,
-    Direction,
     EntityPeer,
     InvalidPolicyError,
     PolicySemantics,
     PolicySpec,
     PortProtocol,
+    RuleDirection,
     RulePeer,
 )
 from lab.cilium.policy.selectors import (
@@ -22,7 +22,7 @@ from lab.cilium.policy.selectors import (
     NAMESPACE_KEY,
     NAMESPACE_LABELS,
     EndpointSelector,
-    SelectorError,
+    EndpointSelectorError,
     exists,
     has_value,
     read_selector,
@@ -50,14 +50,14 @@ ENTITIES = frozenset(
 PORT_PROTOCOLS = ("tcp", "udp", "sctp")
 _MAX_PORTS = 40
 _SECTIONS = (
-    ("ingress", Direction.INGRESS, False),
-    ("ingressDeny", Direction.INGRESS, True),
-    ("egress", Direction.EGRESS, False),
-    ("egressDeny", Direction.EGRESS, True),
+    ("ingress", RuleDirection.INGRESS, False),
+    ("ingressDeny", RuleDirection.INGRESS, True),
+    ("egress", RuleDirection.EGRESS, False),
+    ("egressDeny", RuleDirection.EGRESS, True),
 )
 _PEER_FIELDS = {
-    Direction.INGRESS: ("fromEndpoints", "fromEntities", "fromCIDR", "fromCIDRSet", "fromNodes", "fromGroups"),
-    Direction.EGRESS: (
+    RuleDirection.INGRESS: ("fromEndpoints", "fromEntities", "fromCIDR", "fromCIDRSet", "fromNodes", "fromGroups"),
+    RuleDirection.EGRESS: (
         "toEndpoints",
         "toEntities",
         "toCIDR",
@@ -89,7 +89,7 @@ def read_policy(obj: Mapping[str, Any], semantics: PolicySemantics) -> tuple[Pol
         raise InvalidPolicyError(f"{name} has neither spec nor specs")
     try:
         return tuple(_SpecParser(name, namespace, semantics).read(spec) for spec in specs)
-    except (SelectorError, TypeError, AttributeError, KeyError, ValueError) as error:
+    except (EndpointSelectorError, TypeError, AttributeError, KeyError, ValueError) as error:
         raise InvalidPolicyError(f"{name} is invalid: {error}") from error
 
 
@@ -129,7 +129,7 @@ class _SpecParser:
             else parsed
         )
 
-    def _rule(self, entry: Mapping[str, Any], direction: Direction, deny: bool, name: str) -> AgentRule | None:
+    def _rule(self, entry: Mapping[str, Any], direction: RuleDirection, deny: bool, name: str) -> AgentRule | None:
         """Parse a rule. Return None for `{}`, which enables default deny and allows nothing."""
         peers = self._peers(entry, direction, name)
         ports, icmp_types = self._ports(entry, name), self._icmp_types(entry)
@@ -140,7 +140,7 @@ class _SpecParser:
             return None
         return AgentRule(direction, deny, peers, ports, icmp_types, name)
 
-    def _peers(self, entry: Mapping[str, Any], direction: Direction, name: str) -> tuple[RulePeer, ...] | None:
+    def _peers(self, entry: Mapping[str, Any], direction: RuleDirection, name: str) -> tuple[RulePeer, ...] | None:
         """Parse a rule's peers. An empty list matches no peer; an absent one matches all and yields None."""
         fields = [field for field in _PEER_FIELDS[direction] if entry.get(field) is not None]
         if sum(bool(entry[field]) for field in fields) > 1:

@@ -18,11 +18,11 @@ CLUSTER_KEY = "io.cilium.k8s.policy.cluster"
 NAMESPACE_LABELS = "io.cilium.k8s.namespace.labels."
 
 
-class SelectorError(ValueError):
+class EndpointSelectorError(ValueError):
     """A label selector is invalid."""
 
 
-class LabelOperator(str, Enum):
+class MatchOperator(str, Enum):
     """A `matchExpressions` operator."""
 
     IN = "In"
@@ -32,25 +32,25 @@ class LabelOperator(str, Enum):
 
 
 @dataclass(frozen=True)
-class LabelRequirement:
+class MatchExpression:
     """One requirement of a selector. The source `any` matches labels of every source."""
 
     source: str
     key: str
-    operator: LabelOperator
+    operator: MatchOperator
     values: frozenset[str] = frozenset()
 
     def matches(self, labels: Labels) -> bool:
         """Return whether the labels satisfy the requirement. A missing label satisfies NotIn."""
         values = [value for source, key, value in map(split_label, labels) if key == self.key and self._is_from(source)]
         match self.operator:
-            case LabelOperator.IN:
+            case MatchOperator.IN:
                 return any(value in self.values for value in values)
-            case LabelOperator.NOT_IN:
+            case MatchOperator.NOT_IN:
                 return not any(value in self.values for value in values)
-            case LabelOperator.EXISTS:
+            case MatchOperator.EXISTS:
                 return bool(values)
-            case LabelOperator.DOES_NOT_EXIST:
+            case MatchOperator.DOES_NOT_EXIST:
                 return not values
 
     def _is_from(self, source: str) -> bool:
@@ -61,7 +61,7 @@ class LabelRequirement:
 class EndpointSelector:
     """A conjunction of requirements. An empty selector matches everything."""
 
-    requirements: tuple[LabelRequirement, ...] = ()
+    requirements: tuple[MatchExpression, ...] = ()
 
     def matches(self, labels: Labels) -> bool:
         """Return whether an identity with these labels is selected."""
@@ -80,7 +80,7 @@ class EndpointSelector:
         """Whether a requirement uses a `reserved:` label."""
         return any(term.source == RESERVED for term in self.requirements)
 
-    def with_requirements(self, *requirements: LabelRequirement) -> EndpointSelector:
+    def with_requirements(self, *requirements: MatchExpression) -> EndpointSelector:
         """Return a copy with additional requirements."""
         return EndpointSelector((*self.requirements, *requirements))
 
@@ -90,19 +90,19 @@ class EndpointSelector:
 
 
 @lru_cache(maxsize=4096)
-def _match_all(requirements: tuple[LabelRequirement, ...], labels: Labels) -> bool:
+def _match_all(requirements: tuple[MatchExpression, ...], labels: Labels) -> bool:
     """Match all requirements. Cached, because every agent re-evaluates every identity on each pod change."""
     return all(requirement.matches(labels) for requirement in requirements)
 
 
-def has_value(key: str, value: str) -> LabelRequirement:
+def has_value(key: str, value: str) -> MatchExpression:
     """Return the requirement that a Kubernetes label has this value."""
-    return LabelRequirement(K8S, key, LabelOperator.IN, frozenset({value}))
+    return MatchExpression(K8S, key, MatchOperator.IN, frozenset({value}))
 
 
-def exists(key: str) -> LabelRequirement:
+def exists(key: str) -> MatchExpression:
     """Return the requirement that a Kubernetes label exists."""
-    return LabelRequirement(K8S, key, LabelOperator.EXISTS)
+    return MatchExpression(K8S, key, MatchOperator.EXISTS)
 
 
 def split_label(label: str) -> tuple[str, str, str]:
@@ -122,12 +122,12 @@ def read_selector(selector: Any, split_key: Callable[[str], tuple[str, str]] = c
     """Parse `matchLabels` and `matchExpressions`. `split_key` maps a selector key to (source, key).
 
     Raises:
-        SelectorError: the selector is invalid.
+        EndpointSelectorError: the selector is invalid.
     """
     if not isinstance(selector, Mapping):
-        raise SelectorError(f"invalid label selector {selector!r}")
+        raise EndpointSelectorError(f"invalid label selector {selector!r}")
     requirements = [
-        LabelRequirement(*split_key(key), LabelOperator.IN, frozenset({str(value)}))
+        MatchExpression(*split_key(key), MatchOperator.IN, frozenset({str(value)}))
         for key, value in sorted((selector.get("matchLabels") or {}).items())
     ]
     return EndpointSelector(
@@ -135,12 +135,14 @@ def read_selector(selector: Any, split_key: Callable[[str], tuple[str, str]] = c
     )
 
 
-def _expression(expression: Mapping[str, Any], split_key: Callable[[str], tuple[str, str]]) -> LabelRequirement:
+def _expression(expression: Mapping[str, Any], split_key: Callable[[str], tuple[str, str]]) -> MatchExpression:
     try:
-        operator = LabelOperator(expression["operator"])
+        operator = MatchOperator(expression["operator"])
         values = frozenset(map(str, expression.get("values") or ()))
     except (KeyError, ValueError, TypeError) as error:
-        raise SelectorError(f"invalid match expression {expression!r}") from error
-    if bool(values) is not (operator in (LabelOperator.IN, LabelOperator.NOT_IN)):
-        raise SelectorError(f"{operator.value} on {expression['key']} has {'values' if values else 'no values'}")
-    return LabelRequirement(*split_key(str(expression["key"])), operator, values)
+        raise EndpointSelectorError(f"invalid match expression {expression!r}") from error
+    if bool(values) is not (operator in (MatchOperator.IN, MatchOperator.NOT_IN)):
+        raise EndpointSelectorError(
+            f"{operator.value} on {expression['key']} has {'values' if values else 'no values'}"
+        )
+    return MatchExpression(*split_key(str(expression["key"])), operator, values)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ipaddress import IPv4Address, IPv4Network
 
-from analysis.facts import BgpPeering, ClusterIdentity, Gap, MeshConfiguration, NodeOverride
+from analysis.facts import BgpPeering, Gap, MeshConfiguration, MeshIdentity, NodeOverride
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
 from probes.observers.dns.resolution import observe_forwards
@@ -20,7 +20,7 @@ TUNNEL_SOURCES_VARIABLE = "FELIX_EXTERNALNODESCIDRLIST"
 
 def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration:
     """Read the BGP settings, node overrides, BGPPeers and DNS forwarders of every region."""
-    identities: list[ClusterIdentity] = []
+    identities: list[MeshIdentity] = []
     overrides: list[NodeOverride] = []
     peerings: list[BgpPeering] = []
     gaps: list[Gap] = []
@@ -63,7 +63,7 @@ def _observe(cluster: Cluster) -> MeshConfiguration:
     return MeshConfiguration((identity,), tuple(overrides), tuple(peerings))
 
 
-def read_identity(region: str, bgp: KubeObject, felix: KubeObject, environment: dict[str, str]) -> ClusterIdentity:
+def read_identity(region: str, bgp: KubeObject, felix: KubeObject, environment: dict[str, str]) -> MeshIdentity:
     """Parse the cluster-wide settings and apply Calico's defaults.
 
     `bgp` and `felix` are the specs of the default BGPConfiguration and FelixConfiguration ({} if absent). `environment`
@@ -74,7 +74,7 @@ def read_identity(region: str, bgp: KubeObject, felix: KubeObject, environment: 
     if override and override.lower() == "none":  # Felix's notation for an empty value
         sources = []
     services = [entry["cidr"] for entry in bgp.get("serviceClusterIPs") or ()]
-    return ClusterIdentity(
+    return MeshIdentity(
         region=region,
         as_number=parse_asn(bgp.get("asNumber")) or DEFAULT_AS,
         full_node_mesh=bgp.get("nodeToNodeMeshEnabled", True),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from analysis.facts import ClusterIdentity, Gap, MeshConfiguration
+from analysis.facts import Gap, MeshConfiguration, MeshIdentity
 from analysis.parsers.cilium import AgentStatus, parse_status
 from kube.cluster import Cluster
 from kube.errors import ProbeError
@@ -18,7 +18,7 @@ MAX_AGENTS_QUERIED = 3
 
 def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration:
     """Read the configured cluster name and id, those of a running agent if they differ, and DNS forwarding rules."""
-    identities: list[ClusterIdentity] = []
+    identities: list[MeshIdentity] = []
     gaps: list[Gap] = []
     for region, result in mesh.each_region(_identities):
         if isinstance(result, ProbeError):
@@ -29,7 +29,7 @@ def observe_configuration(mesh: Mesh, _probe_set: ProbeSet) -> MeshConfiguration
     return MeshConfiguration(tuple(identities), dns_forwards=forwards, gaps=tuple(gaps), dns_gaps=dns_gaps)
 
 
-def _identities(cluster: Cluster) -> list[ClusterIdentity]:
+def _identities(cluster: Cluster) -> list[MeshIdentity]:
     configured = read_identity(cluster.region, config_map(cluster, CILIUM_CONFIG))
     status = _first_status(cluster)
     running = configured if status is None else running_identity(configured, status)
@@ -49,18 +49,18 @@ def _first_status(cluster: Cluster) -> AgentStatus | None:
     return None
 
 
-def read_identity(region: str, config: dict[str, str]) -> ClusterIdentity:
+def read_identity(region: str, config: dict[str, str]) -> MeshIdentity:
     """Return the cluster id and name in cilium-config, which default to 0 and "default"."""
-    return ClusterIdentity(
+    return MeshIdentity(
         region=region,
         cluster_id=int(config.get("cluster-id") or 0),
         cluster_name=config.get("cluster-name") or "default",
     )
 
 
-def running_identity(configured: ClusterIdentity, status: AgentStatus) -> ClusterIdentity:
+def running_identity(configured: MeshIdentity, status: AgentStatus) -> MeshIdentity:
     """Override the configured id and name with those of an agent, which reads cilium-config only at startup."""
-    return ClusterIdentity(
+    return MeshIdentity(
         region=configured.region,
         cluster_id=configured.cluster_id if status.cluster_id is None else status.cluster_id,
         cluster_name=status.cluster or configured.cluster_name,

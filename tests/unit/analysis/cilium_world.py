@@ -14,7 +14,6 @@ from analysis.facts import (
     AgentHealth,
     CloudNetworks,
     CloudVpc,
-    ClusterIdentity,
     Component,
     Components,
     CredentialKind,
@@ -34,6 +33,7 @@ from analysis.facts import (
     KnownNode,
     LoadBalancingTrial,
     MeshConfiguration,
+    MeshIdentity,
     NetworkDevice,
     Node,
     NodeHealth,
@@ -210,7 +210,7 @@ def _inventory(mesh: _Mesh, matrix: ReachabilityMatrix) -> Inventory:
 def _configuration(mesh: _Mesh) -> MeshConfiguration:
     return MeshConfiguration(
         identities=tuple(
-            ClusterIdentity(r.name, cluster_id=int(r.cluster_id or 0), cluster_name=r.cluster_name)
+            MeshIdentity(r.name, cluster_id=int(r.cluster_id or 0), cluster_name=r.cluster_name)
             for r in mesh.plan.regions
         ),
         dns_forwards=tuple(

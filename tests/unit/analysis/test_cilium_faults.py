@@ -9,7 +9,6 @@ import pytest
 from analysis.core.verdict import Outcome
 from analysis.facts import (
     AccessKind,
-    ClusterIdentity,
     CredentialKind,
     DatastoreContent,
     DnsForward,
@@ -17,6 +16,7 @@ from analysis.facts import (
     GlobalService,
     IdentityCount,
     KnownNode,
+    MeshIdentity,
     Pod,
     ProbeOutcome,
     ProbeProtocol,
@@ -602,7 +602,7 @@ def test_fault_violates_only_expected_requirements(fault):
 
 
 def test_pending_cluster_id_change_is_violated():
-    configured = ClusterIdentity(WEST, cluster_id=1, cluster_name=cluster(WEST))
+    configured = MeshIdentity(WEST, cluster_id=1, cluster_name=cluster(WEST))
     identities = (configured, *PERFECT.configuration.identities)
     world = replace(PERFECT, configuration=replace(PERFECT.configuration, identities=identities))
     verdict = verdicts(world)["NET-ROUTE-001"]

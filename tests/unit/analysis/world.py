@@ -16,7 +16,6 @@ from analysis.facts import (
     BulkTransfer,
     CloudNetworks,
     CloudVpc,
-    ClusterIdentity,
     Component,
     Components,
     Datapath,
@@ -28,6 +27,7 @@ from analysis.facts import (
     Inventory,
     IpamBlock,
     MeshConfiguration,
+    MeshIdentity,
     Mtu,
     NetworkDevice,
     Node,
@@ -196,7 +196,7 @@ def _configuration(topology: LabTopology) -> MeshConfiguration:
     reflector = {region.name: region.nodes[0] for region in topology.regions}
     return MeshConfiguration(
         identities=tuple(
-            ClusterIdentity(
+            MeshIdentity(
                 region.name,
                 as_number=region.as_number,
                 full_node_mesh=False,

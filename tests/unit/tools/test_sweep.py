@@ -12,7 +12,7 @@ from kube.errors import ApiError
 from kube.exec import ExecResult
 from probes.observers.cilium.api import split_outputs
 from tools.sweep.failures import failures_of
-from tools.sweep.recording import Recording
+from tools.sweep.recording import SweepRecording
 from tools.sweep.replay import ReplayedVerdict, is_flip, sweep
 
 
@@ -37,7 +37,7 @@ def test_detects_swallowed_errors(monkeypatch, swallows, flips):
 
     monkeypatch.setattr("tools.sweep.recording.observe", observe)
     monkeypatch.setattr(Cluster, "_send", lambda *_: SimpleNamespace(data=b'{"items": ["node-1"]}'))
-    recording = Recording(SimpleNamespace(plan=None), "run", None, [("X-1", __name__, "check")])
+    recording = SweepRecording(SimpleNamespace(plan=None), "run", None, [("X-1", __name__, "check")])
     recording.facts["nodes"] = recording.record("nodes", None)
     monkeypatch.setattr(Cluster, "_send", lambda *_: pytest.fail("a replay sends nothing"))
     result = sweep(recording, "nodes")

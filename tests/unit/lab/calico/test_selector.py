@@ -2,7 +2,7 @@
 
 import pytest
 
-from lab.calico.selector import SelectorError, parse_selector
+from lab.calico.selector import CalicoSelectorError, parse_selector
 
 REFLECTOR = {"route-reflector": "true", "kubernetes.io/os": "linux"}
 WORKER = {"kubernetes.io/os": "linux"}
@@ -68,7 +68,7 @@ def test_selector_matches_labels(selector, reflector, worker):
     ],
 )
 def test_syntax_error_quotes_selector(selector):
-    with pytest.raises(SelectorError) as error:
+    with pytest.raises(CalicoSelectorError) as error:
         parse_selector(selector)
     assert repr(selector) in str(error.value)
 

@@ -13,9 +13,9 @@ from lab.cilium.state import (
     EndpointEntry,
     HealthReport,
     IdentityEntry,
-    IpcacheEntry,
+    IpcacheRecord,
     NodeEntry,
-    NodeHealth,
+    NodeHealthEntry,
     NodeSource,
     PathHealth,
     RemoteConfig,
@@ -86,8 +86,10 @@ def path(status: str = "") -> PathHealth:
 
 
 def health() -> HealthReport:
-    def node_health(entry: NodeEntry, status: str = "") -> NodeHealth:
-        return NodeHealth(f"{entry.cluster}/{entry.name}", AddressHealth(entry.address, path(status), path(status)))
+    def node_health(entry: NodeEntry, status: str = "") -> NodeHealthEntry:
+        return NodeHealthEntry(
+            f"{entry.cluster}/{entry.name}", AddressHealth(entry.address, path(status), path(status))
+        )
 
     return HealthReport(
         f"{EAST}/crdb-eastus-node1",
@@ -130,9 +132,9 @@ def agent_state(version: str = "1.16.5") -> AgentState:
             TunnelEntry(IPv4Network("10.11.0.0/24"), IPv4Address("10.2.1.4")),
         ),
         ipcache=(
-            IpcacheEntry(IPv4Network("10.1.1.4/32"), 1),
-            IpcacheEntry(IPv4Network("10.10.0.17/32"), 110119),
-            IpcacheEntry(IPv4Network("10.11.0.17/32"), 131912, IPv4Address("10.2.1.4"), remote_cluster=True),
+            IpcacheRecord(IPv4Network("10.1.1.4/32"), 1),
+            IpcacheRecord(IPv4Network("10.10.0.17/32"), 110119),
+            IpcacheRecord(IPv4Network("10.11.0.17/32"), 131912, IPv4Address("10.2.1.4"), remote_cluster=True),
         ),
         identities=(IdentityEntry(1, ("reserved:host",)), IdentityEntry(110119, LABELS)),
         endpoints=(

@@ -45,7 +45,7 @@ def kernel(monkeypatch):
 
 @pytest.fixture
 def node(kernel):
-    path = datapath.Datapath("node", IPv4Address("10.1.1.4"))
+    path = datapath.KernelDatapath("node", IPv4Address("10.1.1.4"))
     path.set_up(ROUTER, POD_CIDR, SETTINGS)
     return path
 
@@ -111,7 +111,7 @@ def test_set_up_reruns_only_on_config_change(kernel, node):
 def test_failed_set_up_rolls_back(kernel):
     kernel.fail_on = ("cilium_vxlan",)
     with pytest.raises(KernelError):
-        datapath.Datapath("node", IPv4Address("10.1.1.4")).set_up(ROUTER, POD_CIDR, SETTINGS)
+        datapath.KernelDatapath("node", IPv4Address("10.1.1.4")).set_up(ROUTER, POD_CIDR, SETTINGS)
     assert "link del cilium_host" in kernel.deletions
 
 
@@ -143,7 +143,7 @@ def test_parses_tunnel_map(monkeypatch, code, out, err, entries):
 
 
 def test_route_mtu_subtracts_vxlan_overhead(kernel):
-    path = datapath.Datapath("node", IPv4Address("10.1.1.4"))
+    path = datapath.KernelDatapath("node", IPv4Address("10.1.1.4"))
     assert path.mtu == 1500
     path.set_up(ROUTER, POD_CIDR, SETTINGS | {"mtu": "1400"})
     path.sync([WEST_1])

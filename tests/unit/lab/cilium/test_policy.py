@@ -6,9 +6,9 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from lab.cilium.policy.compiler import EnforcementMode, EnforcementSettings, PolicyEndpoint, translate
+from lab.cilium.policy.compiler import EnforcedEndpoint, EnforcementMode, EnforcementSettings, translate
 from lab.cilium.policy.ipcache import PolicyIpcache
-from lab.cilium.policy.model import Direction, InvalidPolicyError, PolicySemantics
+from lab.cilium.policy.model import InvalidPolicyError, PolicySemantics, RuleDirection
 from lab.cilium.policy.parser import read_policy
 from lab.policy.rules import FilterAction, PacketMatch
 
@@ -26,7 +26,7 @@ def labels(app: str, cluster: str) -> tuple[str, ...]:
 
 
 DATABASE_IP, LOCAL_CLIENT, REMOTE_CLIENT, NODE = map(IPv4Address, ("10.10.0.5", "10.10.1.5", "10.11.0.5", "10.1.1.5"))
-DATABASE = PolicyEndpoint(DATABASE_IP, labels("cockroachdb", EAST), "lxc1", {("sql", "tcp"): 26257})
+DATABASE = EnforcedEndpoint(DATABASE_IP, labels("cockroachdb", EAST), "lxc1", {("sql", "tcp"): 26257})
 IPCACHE = PolicyIpcache(
     {
         DATABASE_IP: DATABASE.labels,
@@ -135,7 +135,7 @@ def test_warns_of_l7_rules_and_enforces_l4():
     (spec,) = read_policy(policy(ingress=[{"fromEndpoints": CLIENTS, "toPorts": ports}]), OLD)
     assert "rules" in spec.notes[0]
     assert spec.rules[0].ports[0].first == 26257
-    assert spec.isolates == {Direction.INGRESS}
+    assert spec.isolates == {RuleDirection.INGRESS}
 
 
 @pytest.mark.parametrize(

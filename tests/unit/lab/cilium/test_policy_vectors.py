@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 import yaml
 
-from lab.cilium.policy.compiler import EnforcementSettings, PolicyEndpoint, translate
+from lab.cilium.policy.compiler import EnforcedEndpoint, EnforcementSettings, translate
 from lab.cilium.policy.ipcache import PolicyIpcache
 from lab.cilium.policy.kubernetes import read_network_policy
-from lab.cilium.policy.model import Direction, PolicySemantics
+from lab.cilium.policy.model import PolicySemantics, RuleDirection
 from lab.cilium.policy.parser import read_policy
 from lab.policy.rules import FilterAction, FilterChain, PacketMatch
 
@@ -71,7 +71,7 @@ def endpoint_allows(group, policies, subject, peer, direction, flow) -> bool:
     ports = {
         (name, text.split("/")[0].lower()): int(text.split("/")[1]) for name, text in subject.get("ports", {}).items()
     }
-    pod = PolicyEndpoint(IPv4Address(subject["ip"]), labels_of(subject), "lxc1", ports)
+    pod = EnforcedEndpoint(IPv4Address(subject["ip"]), labels_of(subject), "lxc1", ports)
     rules = translate([pod], specs, build_ipcache(cluster), EnforcementSettings.from_settings(cluster, config))
     chain = getattr(rules[0], direction.value) if rules else None
     return chain is None or chain_allows(chain, IPv4Address(peer["ip"]), flow)
@@ -134,6 +134,6 @@ def build_ipcache(cluster: str) -> PolicyIpcache:
 @pytest.mark.parametrize(("group", "policies", "flow"), list(vectors()))
 def test_flow_verdict_matches_vector(group, policies, flow):
     source, target = endpoint(flow["src"]), endpoint(flow["dst"])
-    egress_allowed = endpoint_allows(group, policies, source, target, Direction.EGRESS, flow)
-    ingress_allowed = endpoint_allows(group, policies, target, source, Direction.INGRESS, flow)
+    egress_allowed = endpoint_allows(group, policies, source, target, RuleDirection.EGRESS, flow)
+    ingress_allowed = endpoint_allows(group, policies, target, source, RuleDirection.INGRESS, flow)
     assert (egress_allowed and ingress_allowed) is (flow["verdict"] == "allow")
