@@ -112,6 +112,7 @@ def start_tls(sock: Any, target: dict[str, Any], certificates: list[bytes]) -> A
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
     context.set_alpn_protocols(target["protocols"])
+    # A private attribute of CPython 3.8 and later: no public API returns the chain of a failed handshake.
     context._msg_callback = on_message  # type: ignore[attr-defined]
     if target.get("certificate"):
         # ssl loads keys only from files; a memfd keeps the key off the disk.
