@@ -27,6 +27,8 @@ def heal(name: str | None, list_only: bool) -> None:
     healed = [line for journal in journals_of(name) for line in journal.heal()]
     healed += [line for journal in run_journals_of(name) for line in journal.heal_abandoned()]
     click.echo("\n".join(healed) or f"{name}: no outage was left behind")
+    for outage in open_outages():  # a mistyped name must not look like success
+        click.echo(f"warning: {outage}", err=True)
 
 
 def open_outages() -> list[str]:
