@@ -11,6 +11,7 @@ from reporting.errors import ReportError
 
 COMMANDS = {
     "Verify": {
+        "init": "Draft an environment file from running clusters.",
         "validate": "Check an environment file without contacting a cluster.",
         "rbac": "Print the RBAC manifest that an environment file needs.",
         "run": "Verify an environment and write the reports.",

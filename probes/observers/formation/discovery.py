@@ -9,7 +9,6 @@ from http import HTTPStatus
 from analysis.core.plan import DatabasePlan
 from analysis.facts import COCKROACHDB, POSTGRESQL
 from analysis.parsers.cockroach import StartCommand, try_parse_start
-from analysis.tls.secrets import secret_names
 from kube.cluster import Cluster, KubeObject
 from kube.database import (
     STATEFUL_SET,
@@ -22,13 +21,12 @@ from kube.database import (
 )
 from kube.errors import suppress_status
 from probes.observers.formation.workloads import account_of
-from probes.observers.tls.secrets import read_secrets
 
 
 def discover_databases(cluster: Cluster) -> Iterator[DatabasePlan]:
     """Yield a plan, for this region only, per headless Service of CockroachDB or Patroni pods. Raises ApiError.
 
-    What is not found keeps its default, as the Secrets do if they may not be listed. Sizes stay undeclared.
+    What is not found keeps its default. Secrets are not read, and sizes stay undeclared.
     """
     services, pods = cluster.items("/api/v1/services"), cluster.items("/api/v1/pods")
     for service in (each for each in services if each["spec"].get("clusterIP") == "None"):
@@ -46,18 +44,16 @@ def discover_databases(cluster: Cluster) -> Iterator[DatabasePlan]:
             certificate_folder=certificate_folder(container, plan),
             operator=_operator(pods, metadata["namespace"]) if _has_operator(cluster, members[0]) else None,
         )
-        with suppress_status(HTTPStatus.FORBIDDEN):
-            node, client = secret_names(plan, read_secrets(cluster, plan, ())[0], cluster.region)
-            plan = replace(plan, node_secret=node, client_secret=client)
         yield replace(plan, public_service=_public_service(services, members[0], plan))
 
 
 def _engine(container: KubeObject) -> str:
     if "patroni" in container["image"]:
         return POSTGRESQL
-    return (
-        COCKROACHDB if "cockroach" in " ".join((container["image"], container["name"], *command_of(container))) else ""
-    )
+    command = command_of(container)
+    # The container's name counts only with a start command: an idle placeholder can have it too.
+    names = (container["image"], *command, container["name"] if try_parse_start(command) else "")
+    return COCKROACHDB if "cockroach" in " ".join(names) else ""
 
 
 def _ports(container: KubeObject) -> tuple[int, ...]:

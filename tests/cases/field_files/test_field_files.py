@@ -201,6 +201,4 @@ def test_discovers_the_operators_database():
         ports=(26257, 8080, 26258),
         replicas=2,
         operator="operators/cockroach-operator",
-        node_secret="node-tls",
-        client_secret="root-tls",
     )

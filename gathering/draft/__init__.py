@@ -1,0 +1,1 @@
+"""Draft an environment file from running clusters (`meshproof init`), with GET requests only."""

@@ -1,0 +1,78 @@
+"""Values with their origin, and their rendering as commented YAML."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
+from textwrap import wrap
+from typing import Any, TypeAlias
+
+import yaml
+
+COMMENT_COLUMN = 40
+
+
+@dataclass(frozen=True)
+class Entry:
+    """A value of plain YAML types and its line comment. None stands for a value that the user must enter."""
+
+    value: Any
+    comment: str = ""
+
+
+Entries: TypeAlias = dict[str, Entry]
+
+MISSING = Entry(None, "TODO: could not be determined")
+
+
+def observed(value: object, source: str) -> Entry:
+    """Mark a value that was read from `source`."""
+    return Entry(value, f"observed: {source}")
+
+
+def estimated(value: object, basis: str) -> Entry:
+    """Mark a value that the API does not expose and that was inferred from `basis`."""
+    return Entry(value, f"estimated: {basis}")
+
+
+def assumed(value: object, reason: str) -> Entry:
+    """Mark a value that does not come from the clusters."""
+    return Entry(value, f"assumed: {reason}")
+
+
+def merge(by_context: Mapping[str, Entries]) -> Entries:
+    """Return each key's most common value among the clusters that have the key. Its comment lists any others."""
+    merged = {}
+    for key in dict.fromkeys(key for entries in by_context.values() for key in entries):
+        found = {context: entries[key] for context, entries in by_context.items() if key in entries}
+        values = [entry.value for entry in found.values()]
+        entry = list(found.values())[values.index(max(values, key=values.count))]
+        others = (f"; DIFFERS in {name}: {_flow(one.value)}" for name, one in found.items() if one.value != entry.value)
+        merged[key] = replace(entry, comment=entry.comment + "".join(others))
+    return merged
+
+
+def comment(text: str) -> list[str]:
+    """Wrap text as comment lines."""
+    return wrap(text, 120, initial_indent="# ", subsequent_indent="# ", break_on_hyphens=False, break_long_words=False)
+
+
+def render(node: Mapping[str, Any] | list[Any], indent: str = "") -> Iterator[str]:
+    """Yield the lines of nested mappings and lists whose leaves are entries. A string in a list is a comment."""
+    items = [("-", each) for each in node] if isinstance(node, list) else [(f"{key}:", node[key]) for key in node]
+    for prefix, child in items:
+        if isinstance(child, Entry):
+            line = f"{indent}{prefix} {'' if child.value is None else _flow(child.value)}"
+            yield f"{line:<{COMMENT_COLUMN}}  # {' '.join(child.comment.split())}" if child.comment else line
+        elif isinstance(child, str):
+            yield f"{indent}# {child}"
+        elif prefix == "-":
+            first, *rest = render(child, f"{indent}  ")
+            yield from (f"{indent}- {first.lstrip()}", *rest)
+        elif child:
+            yield from (f"{indent}{prefix}", *render(child, f"{indent}  "))
+
+
+def _flow(value: object) -> str:
+    return yaml.safe_dump([value], default_flow_style=True, sort_keys=False, width=sys.maxsize).strip()[1:-1]
