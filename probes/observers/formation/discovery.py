@@ -8,7 +8,7 @@ from http import HTTPStatus
 
 from analysis.core.plan import DatabasePlan
 from analysis.facts import COCKROACHDB, POSTGRESQL
-from analysis.parsers.cockroach import StartCommand, try_parse_start
+from analysis.parsers.cockroach import PROGRAM, STARTS, StartCommand, try_parse_start
 from kube.cluster import Cluster, KubeObject
 from kube.database import (
     STATEFUL_SET,
@@ -51,9 +51,9 @@ def _engine(container: KubeObject) -> str:
     if "patroni" in container["image"]:
         return POSTGRESQL
     command = command_of(container)
-    # The container's name counts only with a start command: an idle placeholder can have it too.
-    names = (container["image"], *command, container["name"] if try_parse_start(command) else "")
-    return COCKROACHDB if "cockroach" in " ".join(names) else ""
+    # Names and arguments do not suffice: clients and idle placeholders mention CockroachDB too.
+    starts = try_parse_start(command) and (command[0] not in STARTS or PROGRAM in container["name"])
+    return COCKROACHDB if starts or PROGRAM in container["image"].rpartition("/")[2] else ""
 
 
 def _ports(container: KubeObject) -> tuple[int, ...]:
