@@ -28,6 +28,7 @@ nav:
   - index.md
   - Guides:
       - guides/attach.md
+      - guides/init.md
       - guides/ci.md
       - guides/cronjob.md
       - guides/cloud-facts.md

@@ -18,18 +18,18 @@ def read_database(survey: Survey, wanted: Sequence[str]) -> None:
     """Fill in `database` and `members`. `wanted` has NAMESPACE or NAMESPACE/SERVICE, or is empty for any database.
 
     Raises:
-        ProvisionError: several databases match, or the cluster has only others.
+        ProvisionError: several databases match, or none matches `wanted`.
         ApiError: a request failed.
     """
     found = {f"{plan.namespace(survey.context)}/{plan.service}": plan for plan in discover_databases(survey.cluster)}
-    if not found:
+    if not found and not wanted:
         return
     matching = [name for name in found if not wanted or name in wanted or name.partition("/")[0] in wanted]
     if len(matching) != 1:
         raise ProvisionError(
             "the cluster has several databases" if matching else "no database matches --database",
             where=f"context {survey.context}",
-            observed=", ".join(found),
+            observed=", ".join(found) or "no database",
             remedy="select one with --database NAMESPACE[/SERVICE]; repeat the option if namespaces differ by cluster",
         )
     plan = found[matching[0]]

@@ -36,6 +36,9 @@ _HEADER = """\
 #   observed   read from the clusters
 #   estimated  not exposed by the Kubernetes API; replace it with the real value
 #   assumed    a default that does not come from the clusters"""
+_UNDERLAY = """\
+  # cloud_facts: aws                      # or azure, or a file: verifies VPC routes and security groups
+  # probe_traffic: false                  # with native routing, if firewalls allow only the database and DNS"""
 _ACCESS = """\
   # To enable the SQL checks, run `cockroach cert create-client root`, uncomment these lines and update `scope`.
   # access:
@@ -50,8 +53,9 @@ _POLICY = (
 _NO_POLICY = (
     "NETWORK POLICY IS NOT VERIFIED: no policy for the database's label was found that also applies to test pods. See "
     "docs/reference/areas/policy.md, then uncomment this section. If a policy in the database's namespace restricts "
-    "ingress, it must admit the probe pods."
+    "ingress, it must admit the probe pods (probes.labels)."
 )
+_SCOPE = "These requirements may remain unverified. Reports list them, and a violation still fails the run."
 _OPT_INS = """\
 # Each of these enables more checks. See docs/guides/attach.md.
 # ssh: {user: ubuntu, identity_file: ~/.ssh/mesh}
@@ -152,22 +156,16 @@ def _sections(regions: Mapping[str, Survey]) -> Iterator[list[str]]:
     surveys = list(regions.values())
     yield [*render({"cni": {"kind": MISSING} | merge({each.context: each.cni for each in surveys})})]
     yield [*render({"regions": [_region(each) for each in surveys]})]
-    underlay = _underlay(surveys)
-    yield [*render({"underlay": underlay}), "  # To verify routes and security groups, see docs/guides/cloud-facts.md."]
+    yield [*render({"underlay": _underlay(surveys)}), _UNDERLAY]
     yield [*render({"dns": merge({each.context: each.dns for each in surveys})})]
-    has_policy = False
-    if database := database_section(regions):
-        yield [*render({"database": database}), _ACCESS]
-        policy, has_policy = policy_section(regions, database)
-        lines = list(render({"policy": policy}))
-        yield comment(_POLICY) + (lines if has_policy else comment(_NO_POLICY) + [f"# {line}" for line in lines])
-    else:
+    if not (database := database_section(regions)):
         yield comment("No CockroachDB pods were found, so the database and its network policy are not verified.")
-    excluded = list(_exclusions(database=bool(database), policy=has_policy, ssh="open_ports" not in underlay))
-    yield [
-        *comment("These requirements may remain unverified. Reports list them, and a violation still fails the run."),
-        *render({"scope": {"exclude": excluded}}),
-    ]
+        return
+    yield [*render({"database": database}), _ACCESS]
+    policy, enabled = policy_section(regions, database)
+    lines = list(render({"policy": policy}))
+    yield comment(_POLICY) + (lines if enabled else comment(_NO_POLICY) + [f"# {line}" for line in lines])
+    yield [*comment(_SCOPE), *render({"scope": {"exclude": list(_exclusions())}})]
 
 
 def _region(survey: Survey) -> Entries:
@@ -189,17 +187,14 @@ def _underlay(surveys: Sequence[Survey]) -> Entries:
     return entries
 
 
-def _exclusions(*, database: bool, policy: bool, ssh: bool) -> Iterator[str | Entry]:
+def _exclusions() -> Iterator[str | Entry]:
     """Yield the requirements of the default scope that need access that only the user can give, under headings."""
     catalogue = load_catalogue()
-    opt_ins = {Capability.DISRUPTION} if policy else {Capability.DISRUPTION, Capability.POLICY}
-    sql = [each.id for each in catalogue.requirements if Capability.DATABASE in each.needs and not each.needs & opt_ins]
+    default = (each for each in catalogue.requirements if Capability.DISRUPTION not in each.needs)
     groups = {
-        "Needs a SQL login. Set database.access": sql if database else [],
-        "Needs a shell on the nodes. Add the ssh section": [*(["NET-UNDR-012"] if ssh else []), "NET-UNDR-017"],
-        "Needs `update` on policies. Apply `meshproof rbac --policy-dry-run`": ["NET-POL-022"] if policy else [],
+        "Needs a SQL login. Set database.access": [each.id for each in default if Capability.DATABASE in each.needs],
+        "Needs `update` on policies. Apply `meshproof rbac --policy-dry-run`": ["NET-POL-022"],
     }
     for step, identifiers in groups.items():
-        if identifiers:
-            yield f"{step}, then remove:"
-            yield from (Entry(identifier, catalogue.get(identifier).title) for identifier in identifiers)
+        yield f"{step}, then remove:"
+        yield from (Entry(identifier, catalogue.get(identifier).title) for identifier in identifiers)

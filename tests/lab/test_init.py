@@ -1,0 +1,86 @@
+"""`meshproof init` recovers a lab's design with the verifier's permissions, and a run accepts the draft."""
+
+import json
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+
+from analysis.core.fleet import ClusterHandle
+from analysis.facts import COCKROACHDB
+from kube.cluster import Cluster
+from kube.transport import Transport
+from lab.calico.resources import cluster_object
+from meshproof.cli import main
+from provision.environment.file import load_environment
+
+POLICIES = "/apis/crd.projectcalico.org/v1/globalnetworkpolicies"
+
+
+def init(lab, path, *options):
+    contexts = [f"--context={region}" for region in lab.state.api]
+    return main(["init", f"--kubeconfig={lab.folder.verifier_kubeconfig}", *contexts, f"--output={path}", *options])
+
+
+@pytest.fixture
+def idle_database(monkeypatch):
+    """Let the shared labs' placeholder pods count as the database."""
+    monkeypatch.setattr("probes.observers.formation.discovery._engine", lambda _container: COCKROACHDB)
+
+
+def assert_recovers_design(lab, path, *unknown):
+    assert init(lab, path) == 0
+    drafted, design = (load_environment(each).plan() for each in (path, lab.folder.environment))
+    for key in ("cni", "encapsulation", "bgp", "services_routed", "federation", "typha", "has_embedded_etcd", "dns"):
+        assert getattr(drafted, key) == getattr(design, key), key
+    for region in drafted.regions:
+        planned = design.region(region.name)
+        assert planned.node_cidr.subnet_of(region.node_cidr)
+        assert replace(region, **{key: getattr(planned, key) for key in unknown}) == planned
+    assert drafted.database is None
+    assert drafted.waivers == drafted.scope.exclude == ()
+
+
+def test_recovers_calico_design(lab, tmp_path):
+    assert_recovers_design(lab, tmp_path / "draft.yaml", "network")
+
+
+def test_recovers_cilium_design(cilium_lab, tmp_path):
+    assert_recovers_design(cilium_lab, tmp_path / "draft.yaml", "network", "node_cidr")
+
+
+def test_only_reads_and_requests_no_secret(lab, idle_database, tmp_path, monkeypatch):
+    requests, send = [], Transport.request
+
+    def record(self, method, path, *arguments, **options):
+        requests.append((method, path))
+        return send(self, method, path, *arguments, **options)
+
+    monkeypatch.setattr(Transport, "request", record)
+    monkeypatch.delattr("kube.cluster.ExecStream")
+    assert init(lab, tmp_path / "draft.yaml") == 0
+    assert {method for method, _ in requests} == {"GET"}
+    assert not [path for _, path in requests if "secrets" in path]
+
+
+def test_run_reports_policy_hole_that_predates_the_draft(lab, idle_database, meshproof, tmp_path):
+    path, region = tmp_path / "draft.yaml", next(iter(lab.state.api))
+    assert init(lab, path) == 0
+    healthy = path.read_text()
+    rule = {"action": "Allow", "protocol": "TCP", "destination": {"ports": [4444]}}
+    spec = {"order": 1, "selector": 'app == "cockroachdb"', "types": ["Ingress"], "ingress": [rule]}
+    with closing(Cluster(ClusterHandle(region, str(lab.folder.admin_kubeconfig), region))) as admin:
+        admin.create(POLICIES, cluster_object("GlobalNetworkPolicy", "debug-port", spec))
+        try:
+            assert init(lab, path, "--force") == 0
+            selection = ("--requirement=NET-POL-011", "--requirement=NET-ADDR-006", "--policy-sweep=none")
+            run = meshproof("run", str(path), "-n", "0", f"--reports={tmp_path / 'reports'}", *selection)
+        finally:
+            admin.delete(f"{POLICIES}/debug-port")
+
+    assert path.read_text() == healthy
+    assert run.returncode == 1, run.stdout + run.stderr
+    rows = json.loads((tmp_path / "reports/latest/compliance.json").read_text())["requirements"]
+    verdicts = {row["id"]: row["verdict"] for row in rows}
+    assert (verdicts["NET-ADDR-006"], verdicts["NET-POL-011"]) == ("met", "violated")
+    assert "debug-port" in run.stdout
