@@ -88,9 +88,9 @@ class Cluster:
             return True
         return False
 
-    def create(self, path: str, body: KubeObject) -> KubeObject:
+    def create(self, path: str, body: KubeObject, **query: str) -> KubeObject:
         """Create an object in that collection."""
-        return self._request("POST", path, {}, body)
+        return self._request("POST", path, query, body)
 
     def update(self, path: str, body: KubeObject, **query: str) -> KubeObject:
         """Replace the object at that path."""

@@ -38,6 +38,10 @@ class ApiTlsError(ApiError):
     """The TLS connection to the API server failed."""
 
 
+class AdmissionError(ProbeError):
+    """Admission control refused a pod. The message names the keys of the environment file to set."""
+
+
 class PodGone(ProbeError):  # noqa: N818
     """The pod of an exec was deleted or has terminated."""
 

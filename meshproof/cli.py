@@ -14,6 +14,7 @@ COMMANDS = {
         "init": "Draft an environment file from running clusters.",
         "validate": "Check an environment file without contacting a cluster.",
         "rbac": "Print the RBAC manifest that an environment file needs.",
+        "doctor": "Check access to the clusters, and show what a run would test.",
         "run": "Verify an environment and write the reports.",
         "replay": "Judge a recording again, without a cluster.",
         "report": "Rebuild the reports of a run, and build its Allure report.",

@@ -111,6 +111,7 @@ class PodChurn:
         Raises:
             ProbeError: the pod did not become ready.
         """
+        from kube.pods import explained_refusal
         from probes.runtime import deploy
 
         self._number += 1
@@ -120,7 +121,8 @@ class PodChurn:
         if address is not None:
             manifest["metadata"]["annotations"][IP_ADDRS_ANNOTATION] = json.dumps([str(address)])
         manifest["spec"] |= spec
-        self._mesh.cluster(region).create(f"/api/v1/namespaces/{pod.namespace}/pods", manifest)
+        with explained_refusal(manifest):
+            self._mesh.cluster(region).create(f"/api/v1/namespaces/{pod.namespace}/pods", manifest)
         probe_set = replace(self._probe_set, run=self.run, pods=(pod,), created_namespaces=(), gaps=())
         return deploy.wait_ready(self._mesh, probe_set).pods[0]
 

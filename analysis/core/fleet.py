@@ -220,6 +220,22 @@ class CloudAccount:
 
 
 @dataclass(frozen=True)
+class PodSettings:
+    """What a cluster requires of every pod that meshproof creates.
+
+    Attributes:
+        pull_secrets: names of Secrets in the pod's namespace.
+        requests: (resource, quantity). If it or `limits` is set, they replace the resources of every container.
+    """
+
+    pull_secrets: tuple[str, ...] = ()
+    priority_class: str | None = None
+    labels: tuple[tuple[str, str], ...] = ()
+    requests: tuple[tuple[str, str], ...] = ()
+    limits: tuple[tuple[str, str], ...] = ()
+
+
+@dataclass(frozen=True)
 class Fleet:
     """A running environment.
 
@@ -230,7 +246,6 @@ class Fleet:
         kubernetes: the API server versions; "" if Kubernetes is listed in `stand_ins`.
         state_dir: the state directory of a lab or provisioned environment.
         probe_image: any image with python3 >= 3.8.
-        probe_pull_secret: the name of an image pull Secret in `probe_namespace`.
         probes_per_node: the number of pod-network probe pods on each node.
         full_mesh_limit: above this many ordered pod pairs, only a sample is probed (`analysis.reachability.sampling`).
         database: None if no login is configured.
@@ -251,7 +266,7 @@ class Fleet:
     state_dir: str | None = None
     probe_image: str = "python:3.12-slim"
     probe_namespace: str = "meshproof"
-    probe_pull_secret: str | None = None
+    pod_settings: PodSettings = PodSettings()
     probes_per_node: int = 1
     full_mesh_limit: int = DEFAULT_FULL_MESH_LIMIT
     vantage_points: tuple[VantagePoint, ...] = ()

@@ -79,6 +79,7 @@ def _planned_fleet(file: Path, disruption: bool) -> Fleet:
         clusters=(),
         capabilities=capabilities(environment).union([Capability.DISRUPTION] if disruption else []),
         probe_namespace=environment.probes.namespace,
+        pod_settings=environment.probes.pod_settings(),
         outage_timer=environment.outage_timer,
         partition_image=environment.outages.partition_image,
     )

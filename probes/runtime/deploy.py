@@ -1,6 +1,6 @@
 """Create probe pods, start their listeners and delete them, including those left by a crashed run.
 
-Every object has the labels `meshproof/owned=true` and `meshproof/run`, and the annotation `meshproof/expires`. Pods
+Every pod has the labels `meshproof/owned=true` and `meshproof/run`, and the annotation `meshproof/expires`. Pods
 exit when they expire, and the next run deletes them. Pods without the ownership label are never deleted.
 """
 
@@ -29,8 +29,10 @@ from kube.labels import OWNED as OWNED
 from kube.labels import ROLE as ROLE
 from kube.labels import RUN as RUN
 from kube.nodes import is_leaving, is_new, list_nodes
+from kube.pods import explained_refusal, pull_failure, with_settings
 from probes.runtime.agent_client import Operation, run_agent
 from probes.runtime.mesh import Mesh
+from probes.runtime.namespace import ensure_namespace, release_namespace
 from probes.runtime.polling import poll
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 
@@ -46,6 +48,11 @@ GRACE_SECONDS = 1
 UNPRIVILEGED_USER = 65532
 TCP_PORT, UDP_PORT, SINK_PORT = 20257, 20257, 20258
 """Below the NodePort and ephemeral ranges. A port that is in use is replaced by a free one."""
+
+# A new namespace lacks its default ServiceAccount and its quota status; concurrent creates conflict over the latter.
+_TRANSIENT_REFUSAL = re.compile(
+    r'serviceaccount "[^"]*" not found|status unknown for quota|fulfilled on resourcequotas'
+)
 
 # PID 1 of the pod: reaps the agent's daemons, and exits on SIGTERM or at expiry. Only expiry exits with 0, which
 # prevents a restart.
@@ -79,7 +86,7 @@ def create_probe_pods(mesh: Mesh, per_node: int = 1) -> ProbeSet:
     gaps: list[Gap] = []
     planned: list[ProbePod] = []
     created_namespaces = []
-    for region, prepared in mesh.each_region(lambda cluster: _prepare(mesh.fleet, cluster, run, expires)):
+    for region, prepared in mesh.each_region(lambda cluster: _prepare(mesh.fleet, cluster)):
         if isinstance(prepared, ProbeError):
             gaps.append(Gap(region, "probe pods", str(prepared)))
             continue
@@ -131,7 +138,7 @@ def wait_ready(mesh: Mesh, probe_set: ProbeSet, within: timedelta = POD_READY_TI
                 gaps.append(Gap(region, f"probe pod {pod.name} on node {pod.node}", listening))
     if not ready:
         reason = gaps[-1].error if gaps else "none was created"
-        raise ProbeError(f"no probe pod became ready within {within.total_seconds():g} s: {reason}")
+        raise ProbeError(f"no probe pod became ready (timeout {within.total_seconds():g} s): {reason}")
     order = {pod.identity: index for index, pod in enumerate(probe_set.pods)}
     ready.sort(key=lambda pod: order[pod.identity])
     return replace(probe_set, pods=tuple(ready), gaps=tuple(gaps), retries=retries)
@@ -152,7 +159,7 @@ def restore(mesh: Mesh, probe_set: ProbeSet) -> ProbeSet:
 
 
 def remove(mesh: Mesh, probe_set: ProbeSet) -> None:
-    """Delete a run's pods in every cluster, and the namespace if the run created it.
+    """Delete a run's pods in every cluster, and a temporary namespace that no other pod uses.
 
     Raises:
         ProbeError: a deletion failed. The remaining pods exit when they expire.
@@ -165,7 +172,7 @@ def remove(mesh: Mesh, probe_set: ProbeSet) -> None:
             for pod in cluster.items(_pods_path(namespace), labelSelector=selector):
                 cluster.delete(_pod_path(namespace, pod["metadata"]["name"]), grace_seconds=GRACE_SECONDS)
         if cluster.region in probe_set.created_namespaces:
-            cluster.delete(f"/api/v1/namespaces/{probe_set.namespace}")
+            release_namespace(cluster, probe_set.namespace)
 
     failures = [error for _region, error in mesh.each_region(clear) if isinstance(error, ProbeError)]
     if failures:
@@ -173,12 +180,11 @@ def remove(mesh: Mesh, probe_set: ProbeSet) -> None:
 
 
 def delete_expired(mesh: Mesh) -> tuple[str, ...]:
-    """Delete the expired pods and namespaces of earlier runs; return them as "REGION/NAMESPACE[/POD]".
+    """Delete the expired pods of earlier runs; return them as "REGION/NAMESPACE/POD". Their namespace is reused.
 
     Raises:
         ProbeError: listing or deleting failed.
     """
-    namespace = mesh.fleet.probe_namespace
 
     def clear(cluster: Cluster) -> list[str]:
         removed = []
@@ -187,15 +193,6 @@ def delete_expired(mesh: Mesh) -> tuple[str, ...]:
                 if expired(pod):
                     cluster.delete(_pod_path(pod_namespace, pod["metadata"]["name"]), grace_seconds=0)
                     removed.append(f"{cluster.region}/{pod_namespace}/{pod['metadata']['name']}")
-        try:
-            resource = cluster.get(f"/api/v1/namespaces/{namespace}")
-        except ApiError as error:
-            if error.status == HTTPStatus.NOT_FOUND:
-                return removed
-            raise
-        if EXPIRES in (resource["metadata"].get("annotations") or {}) and expired(resource):
-            cluster.delete(f"/api/v1/namespaces/{namespace}")
-            removed.append(f"{cluster.region}/{namespace}")
         return removed
 
     deleted: list[str] = []
@@ -285,9 +282,7 @@ def pod_manifest(fleet: Fleet, pod: ProbePod, run: str, expires: str) -> KubeObj
             "sysctls": [{"name": "net.ipv4.ping_group_range", "value": "0 2147483647"}],
             **seccomp,
         }
-    if fleet.probe_pull_secret:
-        spec["imagePullSecrets"] = [{"name": fleet.probe_pull_secret}]
-    return {
+    manifest = {
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": {
@@ -299,6 +294,7 @@ def pod_manifest(fleet: Fleet, pod: ProbePod, run: str, expires: str) -> KubeObj
         },
         "spec": spec,
     }
+    return with_settings(manifest, fleet.pod_settings)
 
 
 def _client_labels(policy: PolicyPlan | None, region: str) -> dict[str, str]:
@@ -320,7 +316,7 @@ class _ReadyPod:
     retries: int
 
 
-def _prepare(fleet: Fleet, cluster: Cluster, run: str, expires: str) -> _PreparedCluster:
+def _prepare(fleet: Fleet, cluster: Cluster) -> _PreparedCluster:
     nodes: list[str] = []
     unready: list[str] = []
     region = fleet.plan.region(cluster.region)
@@ -328,24 +324,7 @@ def _prepare(fleet: Fleet, cluster: Cluster, run: str, expires: str) -> _Prepare
         if region.max_node_count and (is_leaving(node) or (is_new(node, datetime.now(UTC)) and not is_ready(node))):
             continue
         (nodes if is_ready(node) else unready).append(node["metadata"]["name"])
-    return _PreparedCluster(
-        tuple(sorted(nodes)), tuple(sorted(unready)), _ensure_namespace(fleet, cluster, run, expires)
-    )
-
-
-def _ensure_namespace(fleet: Fleet, cluster: Cluster, run: str, expires: str) -> bool:
-    """Create the probe namespace if it is missing; return whether it was created."""
-    if cluster.has_namespace(fleet.probe_namespace):
-        return False
-    host = Capability.NODE_PROBES in fleet.capabilities
-    labels = {
-        OWNED: "true",
-        RUN: run,
-        "pod-security.kubernetes.io/enforce": "privileged" if host else "restricted",
-    }
-    metadata = {"name": fleet.probe_namespace, "labels": labels, "annotations": {EXPIRES: expires}}
-    cluster.create("/api/v1/namespaces", {"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
-    return True
+    return _PreparedCluster(tuple(sorted(nodes)), tuple(sorted(unready)), ensure_namespace(fleet, cluster))
 
 
 def _pods_for(fleet: Fleet, region: str, node: str, run: str, per_node: int) -> Iterable[ProbePod]:
@@ -356,20 +335,20 @@ def _pods_for(fleet: Fleet, region: str, node: str, run: str, per_node: int) -> 
 
 
 def create(cluster: Cluster, pod: ProbePod, manifest: KubeObject) -> KubeObject:
-    """Create a pod idempotently and return the API object. Raises ApiError."""
+    """Create a pod idempotently and return the API object. Raises AdmissionError or ApiError."""
 
-    def account_missing(error: BaseException) -> bool:
-        # Until a new namespace has its default ServiceAccount, the API server returns 403 or 500.
-        return isinstance(error, ApiError) and "serviceaccount" in error.reason.lower()
+    def transient(error: BaseException) -> bool:
+        return isinstance(error, ApiError) and bool(_TRANSIENT_REFUSAL.search(error.reason))
 
     attempts = Retrying(
         stop=stop_after_delay(SERVICE_ACCOUNT_TIMEOUT.total_seconds()),
         wait=wait_fixed(0.2),
-        retry=retry_if_exception(account_missing),
+        retry=retry_if_exception(transient),
         reraise=True,
     )
     try:
-        return attempts(cluster.create, _pods_path(pod.namespace), manifest)
+        with explained_refusal(manifest):
+            return attempts(cluster.create, _pods_path(pod.namespace), manifest)
     except ApiError as error:
         # The name is unique to this run, so a conflict means that a retried request had already succeeded.
         if error.status != HTTPStatus.CONFLICT:
@@ -434,7 +413,9 @@ def start_when_ready(
                 if kind == "DELETED"
                 else pod_state(resource)
             )
-            states[name] = state
+            # Older kubelets omit the cause of a back-off, so keep the pull error that preceded it.
+            if "ImagePullBackOff" not in state.text or "ErrImagePull" not in states[name].text:
+                states[name] = state
             if state.address is not None:
                 pod = replace(waiting.pop(name), address=state.address, ipv6_address=ipv6_of(resource))
                 starting.append((pod, submit(pod)))
@@ -479,6 +460,8 @@ class PodState:
 
 def pod_state(resource: KubeObject) -> PodState:
     """Summarize a Pod's status."""
+    if failure := pull_failure(resource):
+        return PodState(failure, final=True)
     status = resource.get("status", {})
     phase = status.get("phase", "Pending")
     containers = status.get("containerStatuses") or []
@@ -498,6 +481,8 @@ def pod_state(resource: KubeObject) -> PodState:
         return PodState("ready", address=address) if address else PodState("the pod has no IPv4 address yet")
     if phase in ("Failed", "Succeeded"):
         reason = "; ".join(reasons) or status.get("message") or status.get("reason") or "no reason given"
+        if status.get("reason", "").startswith("OutOf"):  # the kubelet's admission: OutOfcpu, OutOfpods, ...
+            reason = f"{status.get('message')}; reduce probes.resources, or set regions[].exclude_nodes"
         return PodState(f"the pod terminated ({phase}): {reason}", final=True)
     return PodState(f"the pod is {phase}" + (f": {'; '.join(reasons)}" if reasons else ""))
 

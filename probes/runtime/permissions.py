@@ -133,12 +133,16 @@ class FeatureRole:
     Attributes:
         required: whether the preflight check refuses a run without it. Otherwise only its own checks are inconclusive.
         account: the ServiceAccount in the probe namespace to which it is bound.
+        enables: the requirement that is not tested without this optional role.
+        option: the option of `meshproof rbac` that includes it, if a run's own options do not imply it.
     """
 
     name: str
     rules: tuple[RbacRule, ...]
     required: bool = True
     account: str = "verifier"
+    enables: str = ""
+    option: str = ""
 
 
 def planned_cni_namespace(plan: Plan) -> str:
@@ -164,11 +168,15 @@ def roles(
         FeatureRole("verifier", cluster_rules(cni)),
         FeatureRole("dns-reader", dns_rules(fleet.plan.dns), required=False),
         FeatureRole("prober", probe_rules(fleet.probe_namespace)),
+        FeatureRole("quota-reader", quota_rules(fleet.probe_namespace), required=False),
         FeatureRole("agent-reader", agent_rules(cni, cni_namespace)),
         *_policy_roles(fleet, dry_run=policy_dry_run),
     ]
+    if fleet.pod_settings.labels:
+        needed.append(FeatureRole("selector-reader", selector_rules(fleet.probe_namespace)))
     if Capability.FEDERATION in enabled:
-        needed.append(FeatureRole("global-service", global_service_rules(cni, fleet.probe_namespace), required=False))
+        rules = global_service_rules(cni, fleet.probe_namespace)
+        needed.append(FeatureRole("global-service", rules, required=False, enables="MESH-CP-018"))
     if Capability.DATABASE_PODS in enabled:
         needed.append(FeatureRole("database-reader", database_rules(database)))
     if {Capability.DATABASE_PODS, Capability.DATABASE_WORKLOAD} <= enabled:
@@ -191,7 +199,13 @@ def _policy_roles(fleet: Fleet, *, dry_run: bool) -> Iterator[FeatureRole]:
     if Capability.DISRUPTION in fleet.capabilities:
         yield FeatureRole("temporary-policy", policy_disruption_rules(namespace))
     if dry_run:
-        yield FeatureRole("policy-dry-run", policy_admission_rules(fleet.plan.cni), required=False)
+        yield FeatureRole(
+            "policy-dry-run",
+            policy_admission_rules(fleet.plan.cni),
+            required=False,
+            enables="NET-POL-022",
+            option="--policy-dry-run",
+        )
 
 
 def _disruption_roles(fleet: Fleet, cni_namespace: str, region: str) -> Iterator[FeatureRole]:
@@ -377,6 +391,11 @@ def probe_rules(namespace: str) -> tuple[RbacRule, ...]:
         for verb in ("create", "delete", "get", "watch")
     )
     return pods + _exec_rules(namespace, "to run the agent in a probe pod")
+
+
+def quota_rules(namespace: str) -> tuple[RbacRule, ...]:
+    """Return the permission to read the ResourceQuotas that limit the probe pods."""
+    return (RbacRule("list", "", "resourcequotas", namespace, "to check that all probe pods fit (meshproof doctor)"),)
 
 
 def global_service_rules(cni: Cni, namespace: str) -> tuple[RbacRule, ...]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
+from dataclasses import replace
 from http import HTTPStatus
 
 from analysis.core.fleet import Capability
@@ -15,9 +16,11 @@ from probes.runtime.cilium_api import cilium_namespace
 from probes.runtime.deploy import namespaces
 from probes.runtime.errors import MissingPermissions
 from probes.runtime.mesh import Mesh
+from probes.runtime.namespace import is_owned, read_namespace
 from probes.runtime.permissions import (
     CALICO_GROUPS,
     CILIUM_NAMESPACE,
+    FeatureRole,
     RbacRule,
     cluster_rules,
     planned_cni_namespace,
@@ -33,30 +36,45 @@ def check(mesh: Mesh) -> None:
 
     Raises:
         MissingPermissions: lists the missing permissions and the remedy for each cluster.
-        ProbeError: a cluster is unreachable, its kubeconfig is unusable, or a user's object would select a test pod.
+        ProbeError: a cluster is unreachable, its kubeconfig is unusable, or see `check_namespaces`.
     """
-    problems = []
-    for region, missing in mesh.each_region(lambda cluster: _missing_permissions(mesh, cluster)):
-        if isinstance(missing, MissingPermissions):
-            problems += [f"{region}: {missing}", f"  remedy    {_remedy(mesh, region)}"]
-        elif isinstance(missing, ProbeError):
-            raise missing
-        elif missing:
-            problems += [
-                f"{region}: the verifier may not",
-                *(f"  {rule}, needed {rule.purpose}" for rule in missing),
-                f"  remedy    {_remedy(mesh, region)}",
-            ]
-    if problems:
-        raise MissingPermissions("\n".join(problems))
-    results = mesh.each_region(lambda cluster: _refuse_selected(mesh, cluster))
+    errors = [error for _, error in mesh.each_region(lambda cluster: require_permissions(mesh, cluster)) if error]
+    for error in errors:
+        if not isinstance(error, MissingPermissions):
+            raise error
+    if errors:
+        raise MissingPermissions("\n".join(map(str, errors)))
+    results = mesh.each_region(lambda cluster: check_namespaces(mesh, cluster))
     if conflicts := [str(error) for _, error in results if error]:
         raise ProbeError("\n".join(conflicts))
 
 
-def _remedy(mesh: Mesh, region: str) -> str:
+def require_permissions(mesh: Mesh, cluster: Cluster, file: str = "FILE") -> None:
+    """Raise MissingPermissions, with the remedy for this environment file, if a required permission is denied."""
+    try:
+        missing = _missing_permissions(mesh, cluster)
+        if not missing:
+            return
+        problem = "the verifier may not" + "".join(f"\n  {rule}, needed {rule.purpose}" for rule in missing)
+    except MissingPermissions as error:
+        problem = str(error)
+    raise MissingPermissions(f"{cluster.region}: {problem}\n  remedy    {grant_command(mesh, cluster.region, file)}")
+
+
+def denied_optional_roles(mesh: Mesh, cluster: Cluster) -> list[FeatureRole]:
+    """Return the verifier's incomplete optional roles, each with only its denied rules. Raises ProbeError."""
+    return [
+        replace(role, rules=tuple(denied))
+        for role in roles(mesh.fleet, cluster.region, policy_dry_run=True)
+        if not role.required
+        and role.account == FeatureRole.account
+        and (denied := denied_permissions(cluster, role.rules))
+    ]
+
+
+def grant_command(mesh: Mesh, region: str, file: str) -> str:
     """Return the command that grants this run's permissions."""
-    command = f"meshproof rbac FILE --region {region}"
+    command = f"meshproof rbac {file} --region {region}"
     if Capability.DISRUPTION in mesh.fleet.capabilities:
         command += " --disruption"
     with suppress(ApiError):
@@ -66,15 +84,25 @@ def _remedy(mesh: Mesh, region: str) -> str:
     return f"{command} | kubectl --context {mesh.fleet.cluster(region).context} apply -f -"
 
 
-def _refuse_selected(mesh: Mesh, cluster: Cluster) -> None:
-    """Raise ProbeError if an object of the user's would select the pods that get the labels of a policy role."""
+def check_namespaces(mesh: Mesh, cluster: Cluster) -> None:
+    """Raise ProbeError if a namespace cannot hold the pull Secrets, or has an object that would select a test pod."""
     fleet, policy = mesh.fleet, mesh.fleet.plan.policy
+    if secrets := fleet.pod_settings.pull_secrets:
+        metadata = read_namespace(cluster, fleet.probe_namespace)
+        if not metadata or is_owned(metadata):
+            raise ProbeError(
+                f"{cluster.region}: probes.pull_secret needs a permanent namespace {fleet.probe_namespace}, because "
+                f"a run does not copy Secrets; apply `meshproof rbac`, then create {', '.join(secrets)} there"
+            )
+    labels = dict(fleet.pod_settings.labels)
+    if labels:
+        pod_selectors(cluster, fleet.probe_namespace).refuse(labels)
     if policy is None or Capability.POLICY not in fleet.capabilities:
         return
     selectors = {namespace: pod_selectors(cluster, namespace) for namespace in namespaces(fleet)}
     for role in policy.roles:
         namespace = policy.namespace if policy.namespace and role.name != CLIENT else fleet.probe_namespace
-        selectors[namespace].refuse(policy.labels(role.name, cluster.region))
+        selectors[namespace].refuse(labels | policy.labels(role.name, cluster.region))
 
 
 def _missing_permissions(mesh: Mesh, cluster: Cluster) -> list[RbacRule]:
@@ -90,8 +118,9 @@ def _missing_permissions(mesh: Mesh, cluster: Cluster) -> list[RbacRule]:
         other_groups = set(CALICO_GROUPS) - {calico_group(cluster)}
         missing = [rule for rule in missing if rule.group not in other_groups]
     if not any(rule.resource == "namespaces" for rule in missing) and not cluster.has_namespace(namespace):
-        create = RbacRule("create", "", "namespaces", None, f"because namespace {namespace} does not exist yet")
-        missing += denied_permissions(cluster, [create])
+        purpose = f"because namespace {namespace} does not exist yet"
+        rules = (RbacRule(verb, "", "namespaces", None, purpose) for verb in ("create", "delete"))
+        missing += denied_permissions(cluster, rules)
     return missing
 
 

@@ -90,7 +90,7 @@ class ProbeSet:
         run: value of the run label.
         expires: when the pods exit (RFC 3339).
         pods: the ready pods; before `wait_ready`, the created ones.
-        created_namespaces: regions whose probe namespace did not exist before.
+        created_namespaces: regions whose probe namespace was created by a run, and is deleted by the last one.
         gaps: nodes that have no probe, and why.
         retries: the number of exec retries during startup.
     """

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from analysis.core.fleet import Capability, Fleet
+from kube.labels import OWNED
 from probes.runtime.permissions import RBAC_GROUP, FeatureRole, RbacRule
 
 
@@ -15,6 +16,7 @@ def probe_namespace(fleet: Fleet) -> dict[str, Any]:
     partitions = fleet.partition_image and Capability.DISRUPTION in fleet.capabilities
     privileged = partitions or Capability.NODE_PROBES in fleet.capabilities
     labels = {"pod-security.kubernetes.io/enforce": "privileged" if privileged else "restricted"}
+    labels[OWNED] = "false"  # applying the manifest makes a temporary namespace permanent
     return {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": fleet.probe_namespace, "labels": labels}}
 
 

@@ -10,7 +10,7 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any
 
-from analysis.core.fleet import ClusterHandle
+from analysis.core.fleet import ClusterHandle, PodSettings
 from analysis.core.plan import Plan, RegionPlan
 from kube.config import kubeconfig_flag
 from provision.addons.manifests import Manifest
@@ -49,6 +49,7 @@ class Installation:
         nodes: by region; control planes first, then by name.
         certs: the directory of the generated CAs, certificates and passwords.
         python_image: runs the network set controller.
+        pod_settings: for the Deployments that are not part of a chart.
     """
 
     plan: Plan
@@ -57,6 +58,7 @@ class Installation:
     nodes: Mapping[str, Sequence[ClusterNode]]
     certs: Path
     python_image: str
+    pod_settings: PodSettings
 
 
 @dataclass(frozen=True)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
+from analysis.core.fleet import PodSettings
 from analysis.core.plan import CLIENT, DATABASE, DatabasePlan, Plan, RegionPlan
 from analysis.formation.members import database_of
 from provision.addons.cluster import AddonCluster, Chart, ClusterNode
@@ -49,7 +51,7 @@ def install(cluster: AddonCluster) -> None:
     )
     cluster.install_chart(CHART, namespace, helm_values(cluster.plan, cluster.region))
     server = cluster.get("statefulset", database.service, "-n", namespace)["spec"]["template"]["spec"]
-    cluster.apply([_client(cluster.plan, cluster.region, server)])
+    cluster.apply([_client(cluster.plan, cluster.region, server, cluster.installation.pod_settings)])
 
 
 def initialize(cluster: AddonCluster) -> None:
@@ -119,7 +121,7 @@ def _secret_volume(name: str, secret_name: str) -> Manifest:
     return {"name": name, "secret": {"secretName": secret_name, "defaultMode": 0o400}}
 
 
-def _client(plan: Plan, region: RegionPlan, server_pod: Manifest) -> Manifest:
+def _client(plan: Plan, region: RegionPlan, server_pod: Manifest, settings: PodSettings) -> Manifest:
     """Build an idle Deployment with root's certificate, for `cockroach init`, DB-FORM-005 and a SQL shell."""
     database = database_of(plan)
     variables = {"COCKROACH_CERTS_DIR": "/certs", "COCKROACH_HOST": f"{database.public_service}:{database.sql_port}"}
@@ -139,4 +141,5 @@ def _client(plan: Plan, region: RegionPlan, server_pod: Manifest) -> Manifest:
         "volumes": [_secret_volume("certs", database.client_secret)],
     }
     labels = {role.key: role.value for role in (plan.policy.roles if plan.policy else ()) if role.name == CLIENT}
-    return deployment(f"{database.service}-client", database.namespace(region.name), pod, labels)
+    settings = replace(settings, requests=(), limits=())  # sized for Python, not for cockroach
+    return deployment(f"{database.service}-client", database.namespace(region.name), pod, settings, labels)

@@ -6,6 +6,9 @@ from base64 import b64encode
 from collections.abc import Mapping
 from typing import Any
 
+from analysis.core.fleet import PodSettings
+from kube.pods import with_settings
+
 Manifest = dict[str, Any]
 
 MANAGED = {"app.kubernetes.io/managed-by": "meshproof"}
@@ -23,16 +26,17 @@ def secret(name: str, namespace: str, data: Mapping[str, bytes]) -> Manifest:
     return manifest("v1", "Secret", name, namespace, data={key: b64encode(data[key]).decode() for key in data})
 
 
-def deployment(name: str, namespace: str, pod: Manifest, labels: Mapping[str, str] | None = None) -> Manifest:
+def deployment(
+    name: str, namespace: str, pod: Manifest, settings: PodSettings, labels: Mapping[str, str] | None = None
+) -> Manifest:
     """Return a Deployment of one pod with this spec, which has nothing to shut down gracefully."""
     selector = {"meshproof/addon": name}
     template = {
         "metadata": {"labels": {**selector, **(labels or {})}},
         "spec": pod | {"terminationGracePeriodSeconds": 1},
     }
-    return manifest(
-        "apps/v1", "Deployment", name, namespace, spec={"selector": {"matchLabels": selector}, "template": template}
-    )
+    spec = {"selector": {"matchLabels": selector}, "template": with_settings(template, settings)}
+    return manifest("apps/v1", "Deployment", name, namespace, spec=spec)
 
 
 def grant(name: str, namespace: str, account: tuple[str, str], rule: Manifest) -> list[Manifest]:

@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from analysis.core.plan import Plan, PolicyRole, RegionPlan
 from provision.addons import calico
-from provision.addons.cluster import AddonCluster
+from provision.addons.cluster import AddonCluster, Installation
 from provision.addons.manifests import Manifest, deployment, grant, manifest, secret
 from provision.incluster import python_container
 from provision.incluster.network_set_sync import READY_PORT
@@ -59,7 +59,7 @@ def install(cluster: AddonCluster) -> None:
                 }
             )
     cluster.apply(sets, served_by=calico.API_SERVER)
-    cluster.apply([secret(CONTROLLER, NAMESPACE, files), *_controller(cluster.installation.python_image, sources)])
+    cluster.apply([secret(CONTROLLER, NAMESPACE, files), *_controller(cluster.installation, sources)])
     cluster.wait_for_rollout(NAMESPACE, f"deployment/{CONTROLLER}")
 
 
@@ -75,14 +75,14 @@ def network_sets(plan: Plan, remote: RegionPlan) -> dict[PolicyRole, Manifest]:
     return sets
 
 
-def _controller(image: str, sources: list[Manifest]) -> list[Manifest]:
+def _controller(installation: Installation, sources: list[Manifest]) -> list[Manifest]:
     rule = {
         "apiGroups": ["projectcalico.org"],
         "resources": ["globalnetworksets"],
         "resourceNames": [source["name"] for source in sources],
         "verbs": ["patch"],
     }
-    container = python_container("sync", image, "network_set_sync", json.dumps(sources)) | {
+    container = python_container("sync", installation.python_image, "network_set_sync", json.dumps(sources)) | {
         "volumeMounts": [{"name": "remotes", "mountPath": "/remotes"}],
         "readinessProbe": {"tcpSocket": {"port": READY_PORT}, "periodSeconds": 2},
     }
@@ -94,5 +94,5 @@ def _controller(image: str, sources: list[Manifest]) -> list[Manifest]:
     return [
         manifest("v1", "ServiceAccount", CONTROLLER, NAMESPACE),
         *grant(f"meshproof-{CONTROLLER}", "", (NAMESPACE, CONTROLLER), rule),
-        deployment(CONTROLLER, NAMESPACE, pod),
+        deployment(CONTROLLER, NAMESPACE, pod, installation.pod_settings),
     ]

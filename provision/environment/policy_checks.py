@@ -17,6 +17,14 @@ def check_policy(environment: Environment) -> Iterator[Problem]:
         yield from _check_roles(environment.policy)
         yield from _check_flows(environment.policy)
         yield from _check_namespace(environment, environment.policy)
+        yield from _check_probe_labels(environment, environment.policy)
+
+
+def _check_probe_labels(environment: Environment, policy: PolicyIntent) -> Iterator[Problem]:
+    for key, value in environment.probes.labels.items():
+        if key == policy.region_label or f"{key}={value}" in policy.roles.values():
+            what = "would give every test pod a role or region of the policy section"
+            yield Problem(("probes", "labels", key), what, "a label that network policy does not select", value)
 
 
 def _check_roles(policy: PolicyIntent) -> Iterator[Problem]:

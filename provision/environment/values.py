@@ -32,6 +32,7 @@ _DNS_NAME = re.compile(r"^[a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?$")
 _DNS_DOMAIN = re.compile(r"^{0}(\.{0})*$".format(_DNS_LABEL.pattern.strip("^$")))
 _LABEL_SELECTOR = re.compile(r"^([A-Za-z0-9][-A-Za-z0-9_./]*)=([-A-Za-z0-9_.]*)$")
 _LABEL_KEY = re.compile(r"^([A-Za-z0-9][-A-Za-z0-9_./]*)?$")
+_LABEL_NAME = r"[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?"
 _PORT_RANGE = re.compile(r"^(\d{1,5})-(\d{1,5})$")
 _CPU = re.compile(r"^(\d+(?:\.\d{1,3})?)$|^(\d+)m$")
 _MEMORY = re.compile(r"^(\d+(?:\.\d+)?)([KMGT]i|[kMGT]|)$")
@@ -328,6 +329,15 @@ def _parse_date(value: Any) -> date:
         raise invalid_value("is not a date", "YYYY-MM-DD, like 2027-03-31") from None
 
 
+def _check_label_keys(labels: dict[str, str]) -> dict[str, str]:
+    for key in labels:
+        if not re.fullmatch(rf"({_DNS_DOMAIN.pattern.strip('^$')}/)?{_LABEL_NAME}", key):
+            raise invalid_value(f"has the invalid key {key!r}", "NAME or PREFIX/NAME, like example.com/team")
+        if key.startswith("meshproof/"):
+            raise invalid_value(f"has the reserved key {key}", "no key with the prefix meshproof/")
+    return labels
+
+
 Line = Annotated[str, BeforeValidator(_parse_line)]
 Day = Annotated[date, BeforeValidator(_parse_date)]
 Cidr = Annotated[IPv4Network, BeforeValidator(_parse_cidr)]
@@ -396,6 +406,15 @@ ClusterName = Annotated[
     ),
 ]
 DnsName = Annotated[str, _matching(_DNS_NAME, "a DNS name", "lowercase letters, digits, hyphens and dots, like node-1")]
+DnsNames = Annotated[
+    tuple[DnsName, ...],
+    BeforeValidator(lambda value: [value] if isinstance(value, str) else () if value is None else value),
+    WithJsonSchema({"type": ["string", "array"], "items": {"type": "string"}}),
+]
+LabelValue = Annotated[
+    str, _matching(re.compile(f"^({_LABEL_NAME})?$"), "a label value", "at most 63 letters, digits, -, _ and dots")
+]
+PodLabels = Annotated[dict[str, LabelValue], AfterValidator(_check_label_keys)]
 DnsDomain = Annotated[
     str, _matching(_DNS_DOMAIN, "a DNS domain", "lowercase labels without a final dot, like east.mesh")
 ]

@@ -9,7 +9,8 @@ from tenacity import Retrying, retry_if_result, stop_after_delay, wait_fixed
 
 from analysis.core.fleet import Fleet
 from kube.cluster import Cluster, KubeObject
-from kube.errors import ApiError
+from kube.errors import AdmissionError, ApiError
+from kube.pods import dry_run_pod, pull_failure, with_settings
 from provision.outages import OutageError
 
 LABEL = "meshproof/outage"
@@ -28,22 +29,28 @@ def jobs_path(namespace: str) -> str:
 
 
 def pod_template(fleet: Fleet, name: str, **spec: object) -> KubeObject:
-    """Return a template for Linux pods that `outage_pods` finds, with the probes' pull secret."""
-    defaults = {
-        "nodeSelector": {"kubernetes.io/os": "linux"},
-        "imagePullSecrets": [{"name": fleet.probe_pull_secret}] if fleet.probe_pull_secret else [],
-    }
-    return {"metadata": {"labels": {LABEL: name}}, "spec": defaults | spec}
+    """Return a template for Linux pods that `outage_pods` finds, with the settings of the `probes` section."""
+    template = {"metadata": {"labels": {LABEL: name}}, "spec": {"nodeSelector": {"kubernetes.io/os": "linux"}, **spec}}
+    return with_settings(template, fleet.pod_settings)
 
 
-def create_job(api: Cluster, namespace: str, name: str, **spec: object) -> None:
-    """Create a Job that is deleted, with all that it owns, as soon as it finishes. Raises ApiError."""
-    metadata = {"name": name, "labels": {LABEL: name}}
+def create_job(api: Cluster, namespace: str, name: str, template: KubeObject, **spec: object) -> None:
+    """Create a Job that is deleted, with all that it owns, as soon as it finishes.
+
+    Raises:
+        OutageError: admission would refuse its pods, which the Job controller reports only as an event.
+        ApiError: a request failed.
+    """
+    try:
+        dry_run_pod(api, namespace, template)
+    except AdmissionError as error:
+        raise OutageError(f"the outage was not injected: {error}", where=api.region) from None
+    metadata = {"name": name, "labels": template["metadata"]["labels"]}
     job = {
         "apiVersion": "batch/v1",
         "kind": "Job",
         "metadata": metadata,
-        "spec": {"ttlSecondsAfterFinished": 0, **spec},
+        "spec": {"ttlSecondsAfterFinished": 0, "template": template, **spec},
     }
     api.create(jobs_path(namespace), job)
 
@@ -73,27 +80,31 @@ def is_running(pod: KubeObject) -> bool:
     return any("running" in each["state"] for each in statuses) and not pod["metadata"].get("deletionTimestamp")
 
 
-def wait_for_pods(api: Cluster, namespace: str, name: str, count: int, *, remedy: str) -> list[KubeObject]:
-    """Return the pods once `count` of them run.
+def wait_for_pods(
+    api: Cluster, namespace: str, name: str, count: int, *, remedy: str, image_key: str = "probes.image"
+) -> list[KubeObject]:
+    """Return the pods once `count` of them run. `image_key` is the key that sets their image.
 
     Raises:
-        OutageError: a container failed, or they did not start within `START_TIMEOUT`.
+        OutageError: a container or an image pull failed, or they did not start within `START_TIMEOUT`.
     """
+
+    def failure(pod: KubeObject) -> str:
+        return _failure(pod) or pull_failure(pod, image_key)
+
     pods = Retrying(
         wait=wait_fixed(0.5),
         stop=stop_after_delay(START_TIMEOUT),
-        retry=retry_if_result(
-            lambda current: sum(map(is_running, current)) < count and not any(map(_failure, current))
-        ),
+        retry=retry_if_result(lambda current: sum(map(is_running, current)) < count and not any(map(failure, current))),
         retry_error_callback=lambda _: outage_pods(api, namespace, name),
     )(outage_pods, api, namespace, name)
     if (running := sum(map(is_running, pods))) < count:
-        reasons = {_failure(pod) or _waiting_for(pod) for pod in pods if not is_running(pod)}
+        reasons = {failure(pod) or _waiting_for(pod) for pod in pods if not is_running(pod)}
         raise OutageError(
             f"{running} of {count} pods of {name} started, so the outage was not injected",
             where=f"{api.region}: namespace {namespace}",
             observed="; ".join(sorted(reasons)) or f"pods were not created; see kubectl -n {namespace} events",
-            remedy=remedy,
+            remedy="" if any(map(pull_failure, pods)) else remedy,
         )
     return pods
 

@@ -105,7 +105,7 @@ def ruleset(plan: Plan, request: OutageRequest, table: str) -> str:
 
 def _deploy(fleet: Fleet, partition: NftPartition, lifetime: int) -> list[KubeObject]:
     """Start a pod on every node. A DaemonSet has no TTL, so a Job without pods owns it and expires in its place."""
-    name, namespace, template = partition.name, partition.namespace, _pod_template(fleet, partition.name)
+    name, namespace, template = partition.name, partition.namespace, partition_template(fleet, partition.name)
     unused = template | {"spec": template["spec"] | {"restartPolicy": "Never"}}
     with connected(partition.handle, OutageError) as api:
         jobs.create_job(api, namespace, name, parallelism=0, activeDeadlineSeconds=lifetime, template=unused)
@@ -114,16 +114,17 @@ def _deploy(fleet: Fleet, partition: NftPartition, lifetime: int) -> list[KubeOb
         daemon_set = {
             "apiVersion": "apps/v1",
             "kind": "DaemonSet",
-            "metadata": {"name": name, "labels": {jobs.LABEL: name}, "ownerReferences": [owner]},
+            "metadata": {"name": name, "labels": template["metadata"]["labels"], "ownerReferences": [owner]},
             "spec": {"selector": {"matchLabels": {jobs.LABEL: name}}, "template": template},
         }
         api.create(f"/apis/apps/v1/namespaces/{namespace}/daemonsets", daemon_set)
         nodes = list_nodes(api)
         remedy = "outages.partition_image needs sh, sleep and nft; the namespace must admit hostNetwork and NET_ADMIN"
-        return jobs.wait_for_pods(api, namespace, name, len(nodes), remedy=remedy)
+        return jobs.wait_for_pods(api, namespace, name, len(nodes), remedy=remedy, image_key="outages.partition_image")
 
 
-def _pod_template(fleet: Fleet, name: str) -> KubeObject:
+def partition_template(fleet: Fleet, name: str) -> KubeObject:
+    """Build the template of the pods that run nft on the nodes."""
     container = {
         "image": fleet.partition_image,
         "terminationMessagePolicy": "FallbackToLogsOnError",

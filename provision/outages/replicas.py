@@ -75,6 +75,20 @@ def with_timer(fleet: Fleet, workload: RestoreReplicas) -> RestoreReplicas:
     return replace(workload, timer=jobs.unique_name("timer"), timer_namespace=fleet.probe_namespace)
 
 
+def timer_template(fleet: Fleet, name: str, path: str, replicas: int, delay: timedelta) -> KubeObject:
+    """Build the template of the pod that scales the workload at an API path back after `delay`."""
+    program = (fleet.probe_image, "scale_timer", f"{path}/scale")
+    return jobs.pod_template(
+        fleet,
+        name,
+        serviceAccountName=TIMER_ACCOUNT,
+        restartPolicy="OnFailure",
+        terminationGracePeriodSeconds=1,
+        initContainers=[python_container("check", *program)],
+        containers=[python_container("timer", *program, str(replicas), str(delay.total_seconds()))],
+    )
+
+
 def start_timer(fleet: Fleet, workload: RestoreReplicas, delay: timedelta) -> None:
     """Start the Job that scales the workload back after `delay`; return once it has proved by a dry run that it can.
 
@@ -83,16 +97,7 @@ def start_timer(fleet: Fleet, workload: RestoreReplicas, delay: timedelta) -> No
     """
     if not workload.timer:
         return
-    program = (fleet.probe_image, "scale_timer", f"{workload.path}/scale")
-    template = jobs.pod_template(
-        fleet,
-        workload.timer,
-        serviceAccountName=TIMER_ACCOUNT,
-        restartPolicy="OnFailure",
-        terminationGracePeriodSeconds=1,
-        initContainers=[python_container("check", *program)],
-        containers=[python_container("timer", *program, str(workload.replicas), str(delay.total_seconds()))],
-    )
+    template = timer_template(fleet, workload.timer, workload.path, workload.replicas, delay)
     remedy = "apply the output of `meshproof rbac FILE --disruption`, or set outages.timer: false"
     with connected(fleet.cluster(workload.region), OutageError) as api:
         try:

@@ -63,17 +63,19 @@ class AttachProvider:
         progress: Progress,
         needs: frozenset[Capability] = frozenset(),
     ) -> Fleet:
-        """Verify that the clusters are reachable and distinct and run the planned CNI.
+        """End the cloud outages of a killed run, which could make a cluster unreachable, then `connect`."""
+        if environment.outages.cloud:
+            handles = _handles(environment)
+            heal_before_attaching(journal_of(Fleet(environment.plan(), self.name, handles, frozenset())), handles)
+        return self.connect(environment, progress)
+
+    def connect(self, environment: Environment, progress: Progress) -> Fleet:
+        """Verify that the clusters are reachable and distinct and run the planned CNI. Nothing is changed.
 
         Raises:
             ProvisionError: lists every unusable cluster.
         """
-        handles = tuple(
-            ClusterHandle(region.name, str(environment.kubeconfig_of(region)), environment.context_of(region))
-            for region in environment.regions
-        )
-        if environment.outages.cloud:
-            heal_before_attaching(journal_of(Fleet(environment.plan(), self.name, handles, frozenset())), handles)
+        handles = _handles(environment)
         progress.stage(f"connecting to {len(handles)} API servers")
         require_distinct_clusters(handles, identify(handles, environment.cni.kind))
         require_declared_federation(environment, handles)
@@ -85,7 +87,7 @@ class AttachProvider:
             capabilities=capabilities(environment),
             probe_image=environment.probes.image,
             probe_namespace=environment.probes.namespace,
-            probe_pull_secret=environment.probes.pull_secret,
+            pod_settings=environment.probes.pod_settings(),
             probes_per_node=environment.probes.per_node,
             full_mesh_limit=environment.probes.full_mesh_limit,
             vantage_points=(*external_vantage_points(environment), *node_vantage_points(environment, handles)),
@@ -138,6 +140,13 @@ class AttachProvider:
 
             return read_cloud_file(Path(fleet.cloud_facts), names)
         return CloudNetworks(networks=(), gaps=tuple(Gap(name, "VPC and subnets", reason) for name in names))
+
+
+def _handles(environment: Environment) -> tuple[ClusterHandle, ...]:
+    return tuple(
+        ClusterHandle(region.name, str(environment.kubeconfig_of(region)), environment.context_of(region))
+        for region in environment.regions
+    )
 
 
 def capabilities(environment: Environment) -> frozenset[Capability]:

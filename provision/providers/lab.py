@@ -90,7 +90,7 @@ class LabProvider:
             state_dir=str(lab.folder.path),
             probe_image=environment.probes.image,
             probe_namespace=environment.probes.namespace,
-            probe_pull_secret=environment.probes.pull_secret,
+            pod_settings=environment.probes.pod_settings(),
             probes_per_node=environment.probes.per_node,
             full_mesh_limit=environment.probes.full_mesh_limit,
             vantage_points=LabAccess(lab).vantage_points(),

@@ -10,9 +10,11 @@ from dataclasses import dataclass
 from enum import Enum
 
 from analysis.core.catalogue import load_catalogue
-from analysis.core.fleet import OutageMode
+from analysis.core.fleet import Fleet, OutageMode
 from analysis.core.plan import Plan
+from analysis.core.verdict import Verdict, not_tested
 from analysis.facts import Gap, Outage
+from provision.outages import PARTITION_MODES
 
 
 class TargetRegions(Enum):
@@ -92,6 +94,21 @@ def experiments_for(requirement: str, experiments: Iterable[Experiment]) -> tupl
         for experiment in experiments
         if experiment.mode in modes and (experiment.targets is TargetRegions.OTHERS) is entry.two_regions
     )
+
+
+def missing_outage_verdict(requirement: str, fleet: Fleet, *, all_outages: bool) -> Verdict | None:
+    """Return a not-tested verdict if the run has no experiment for the requirement, otherwise None."""
+
+    def covered(modes: Iterable[OutageMode], *, all_outages: bool) -> bool:
+        return bool(experiments_for(requirement, plan_experiments(fleet.plan, modes, all_outages=all_outages)))
+
+    if covered(fleet.outage_modes, all_outages=all_outages):
+        return None
+    if covered(fleet.outage_modes, all_outages=True):
+        return not_tested("", "needs --outages all", opt_in=True)
+    partitions = covered(PARTITION_MODES, all_outages=False)
+    step = "outages.partition_image" if partitions else "an outage mode that this environment lacks"
+    return not_tested("", f"needs {step} (docs/guides/outages.md)", opt_in=True)
 
 
 def failed_outage(experiment: Experiment, plan: Plan, version: str, reason: str) -> Outage:

@@ -25,6 +25,7 @@ def test_global_services_span_clusters(plan, facts, require):
 
 
 @pytest.mark.requirement("MESH-CP-018")
+@pytest.mark.tested_if("the clusters run Cilium, or Calico's federated Services controller")
 def test_connections_reach_all_clusters(plan, facts, require):
     require(judge_load_balancing(plan, facts.federation))
 

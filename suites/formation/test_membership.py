@@ -31,11 +31,13 @@ def test_localities_match_regions(plan, facts, require):
     require(judge_localities(plan, facts.database))
 
 
+@pytest.mark.tested_if("a CockroachDB pod or client pod has root's certificate")
 @pytest.mark.requirement("DB-FORM-005")
 def test_second_init_is_rejected(facts, require):
     require(judge_initialised_once(facts.database))
 
 
+@pytest.mark.tested_if("CockroachDB is not yet initialised")
 @pytest.mark.requirement("DB-FORM-006")
 def test_pods_wait_for_initialisation(facts, require):
     require(judge_before_init(facts.database, facts.workloads))

@@ -33,6 +33,7 @@ def test_failover_from_primary_region(plan, facts, outages, require):
     require(judge_primary_lost(plan, outages, facts.database))
 
 
+@pytest.mark.tested_if("the loss of two regions costs the test data its quorum")
 @pytest.mark.requirement("DB-SURV-006")
 def test_quorum_loss_stops_writes_without_data_loss(plan, facts, outages, require):
     require(judge_two_regions(plan, outages, facts.database))

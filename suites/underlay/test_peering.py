@@ -7,6 +7,7 @@ from analysis.underlay.nodes import judge_peering_lost
 
 
 @pytest.mark.disruptive
+@pytest.mark.tested_if("the provider can remove a peering, which only a lab can")
 @pytest.mark.requirement("NET-UNDR-008")
 def test_peering_loss_disconnects_only_its_pair(plan, peerings, evidence, require):
     if not peerings.is_supported:

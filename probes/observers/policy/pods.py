@@ -21,6 +21,7 @@ from analysis.core.plan import CLIENT, DATABASE, PolicyPlan
 from analysis.facts import Gap, PeerKind
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ApiError, ProbeError
+from kube.pods import with_settings
 from probes.observers.policy.node_ports import POD_NAME_LABEL, NodePorts, open_node_ports
 from probes.runtime import deploy
 from probes.runtime.listeners import start_port_listeners
@@ -213,6 +214,12 @@ def pick_nodes(probe_set: ProbeSet, region: str) -> list[str]:
     return [nodes[0], nodes[1 % len(nodes)]] if nodes else []
 
 
+def matrix_manifests(fleet: Fleet, policy: PolicyPlan, probe_set: ProbeSet) -> list[KubeObject]:
+    """Build the test pods of every role, without creating them."""
+    planned = _matrix_pods(fleet, policy, probe_set)
+    return [_manifest(fleet, policy, test_pod, probe_set.run, probe_set.expires) for test_pod in planned]
+
+
 def _matrix_pods(fleet: Fleet, policy: PolicyPlan, probe_set: ProbeSet) -> list[PolicyPod]:
     planned = []
     others = [role.name for role in policy.roles if role.name not in (DATABASE, CLIENT)]
@@ -289,7 +296,7 @@ def _start_all(
 
 
 def _create(cluster: Cluster, test_pod: PolicyPod, manifest: KubeObject) -> tuple[NodePorts, str]:
-    """Create the pod and its Service. Return (NodePorts, Service error); raise ApiError if the pod is rejected."""
+    """Create the pod and its Service. Return (NodePorts, Service error); raises as `deploy.create`."""
     created = deploy.create(cluster, test_pod.pod, manifest)
     try:
         return (
@@ -308,7 +315,7 @@ def _manifest(fleet: Fleet, policy: PolicyPlan, test_pod: PolicyPod, run: str, e
     manifest["spec"] |= {"readinessGates": [_NEVER_READY], "activeDeadlineSeconds": int(POD_TTL.total_seconds())}
     if test_pod.net_raw:
         deploy.grant_net_raw(manifest["spec"])
-    return manifest
+    return with_settings(manifest, fleet.pod_settings)
 
 
 def listen_in_new_pod(

@@ -6,18 +6,22 @@ from typing import Annotated
 
 from pydantic import Field, StrictBool
 
-from analysis.core.fleet import DEFAULT_FULL_MESH_LIMIT
+from analysis.core.fleet import DEFAULT_FULL_MESH_LIMIT, PodSettings
 from analysis.core.plan import DnsPlan
 from provision.environment.sections.section import Section
 from provision.environment.values import (
     Address,
     Command,
+    Cpu,
     DnsLabel,
     DnsName,
+    DnsNames,
     ExternalName,
     FilePath,
     IntRange,
     JumpHost,
+    Memory,
+    PodLabels,
     Port,
     UserName,
     Word,
@@ -72,6 +76,25 @@ class Egress(Section):
     port: Port = Field(description="its TCP port", examples=[80])
 
 
+class Quantities(Section):
+    """The requests or limits of a container."""
+
+    cpu: Cpu | None = Field(default=None, description="cores or millicores", examples=["100m"])
+    memory: Memory | None = Field(default=None, description="bytes", examples=["256Mi"])
+    ephemeral_storage: Memory | None = Field(default=None, alias="ephemeral-storage", description="bytes")
+
+    def pairs(self) -> tuple[tuple[str, str], ...]:
+        """Return (resource, quantity) in the notation of Kubernetes."""
+        return tuple((name, str(value)) for name, value in self.model_dump(by_alias=True, exclude_none=True).items())
+
+
+class Resources(Section):
+    """The resources of a container, as in a pod spec."""
+
+    requests: Quantities = Field(default=Quantities(), description="the requests")
+    limits: Quantities = Field(default=Quantities(), description="the limits")
+
+
 class Probes(Section):
     """The probe pods that are deployed in each cluster."""
 
@@ -85,7 +108,12 @@ class Probes(Section):
         default=False,
         description="whether hostNetwork probes and policy test pods get NET_RAW, to capture and craft packets",
     )
-    pull_secret: DnsName | None = Field(default=None, description="name of the image pull Secret in that namespace")
+    pull_secret: DnsNames = Field(default=(), description="an image pull Secret in that namespace, or a list of them")
+    resources: Resources | None = Field(default=None, description="replaces the resources of every container")
+    priority_class: DnsName | None = Field(default=None, description="the PriorityClass of every pod")
+    labels: PodLabels = Field(
+        default_factory=dict, description="additional labels of every pod", examples=[{"team": "network"}]
+    )
     per_node: Annotated[int, IntRange(1, 50)] = Field(
         default=1, description="probe pods in the pod network on each node"
     )
@@ -94,3 +122,9 @@ class Probes(Section):
         description="most ordered pod pairs to probe exhaustively; above it, a sample of about this size covers "
         "every ordered node pair",
     )
+
+    def pod_settings(self) -> PodSettings:
+        """Return the keys that apply to every pod."""
+        resources = self.resources or Resources()
+        requests, limits = resources.requests.pairs(), resources.limits.pairs()
+        return PodSettings(self.pull_secret, self.priority_class, tuple(self.labels.items()), requests, limits)

@@ -67,7 +67,10 @@ def test_a_minimal_file_gets_no_access_to_secrets_policies_or_another_cni(manife
     objects = manifest("minimal", probes={"host_network": False})
     assert not [each for each in grants(objects) if each.resource.endswith(("secrets", "policies", "ciliumnodes"))]
     assert {each.resource for each in writes(objects)} == {"pods"}
-    assert objects[0]["metadata"]["labels"] == {"pod-security.kubernetes.io/enforce": "restricted"}
+    assert objects[0]["metadata"]["labels"] == {
+        "pod-security.kubernetes.io/enforce": "restricted",
+        "meshproof/owned": "false",
+    }
     assert manifest("minimal", "--no-namespace") == objects[1:]
 
 

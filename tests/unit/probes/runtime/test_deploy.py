@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 import yaml
 
-from analysis.core.fleet import Capability
+from analysis.core.fleet import Capability, PodSettings
 from analysis.core.plan import Cni
 from kube.errors import ApiError, ProbeError
 from meshproof.cli import main
@@ -110,13 +110,38 @@ def test_cleans_up_when_no_pod_is_ready(mesh, cluster, monkeypatch):
     assert len(cluster.deleted) == 4
 
 
-def test_removes_created_namespace(make_mesh, make_cluster):
-    cluster = make_cluster("us-east-1", {"/api/v1/nodes": [node("east-1")]})
-    mesh = make_mesh(cluster)
+@pytest.mark.parametrize("existed", [False, True], ids=["created", "left by another run"])
+@pytest.mark.parametrize("user", [None, "concurrent run", "foreign pod", "made permanent"])
+def test_removes_only_unused_temporary_namespace(mesh, cluster, existed, user):
+    namespace = owned("meshproof")
+    cluster.collections[NAMESPACE] = namespace if existed else None
     probe_set = deploy.create_probe_pods(mesh)
-    assert probe_set.created_namespaces == ("us-east-1",)
+    cluster.collections[NAMESPACE] = namespace
+    for pod in cluster.collections[PODS]:
+        pod["metadata"]["deletionTimestamp"] = "2026-11-22T10:00:00Z"
+    others = {"concurrent run": [owned("other", hours=1)], "foreign pod": [{"metadata": {"name": "web"}}]}
+    cluster.collections[PODS] += others.get(user, [])
+    if user == "made permanent":
+        namespace["metadata"]["labels"][deploy.OWNED] = "false"
     deploy.remove(mesh, probe_set)
-    assert cluster.deleted[-1] == NAMESPACE
+    assert (NAMESPACE in cluster.deleted) is (user is None)
+
+
+@pytest.mark.parametrize(
+    ("errors", "final"),
+    [
+        ([("ErrImagePull", "401 Unauthorized")], True),
+        ([("ImagePullBackOff", 'Back-off pulling image "python"')], True),
+        ([("ErrImagePull", "pull QPS exceeded"), ("ImagePullBackOff", 'Back-off pulling image "python"')], False),
+    ],
+)
+def test_pull_failure_ends_the_wait_unless_transient(mesh, cluster, errors, final):
+    probe_set = deploy.create_probe_pods(mesh)
+    pod = cluster.collections[PODS][0]
+    statuses = [{"containerStatuses": [{"state": {"waiting": {"reason": r, "message": m}}}]} for r, m in errors]
+    cluster.watch = lambda *_, **__: (("MODIFIED", pod | {"status": each}) for each in (*statuses, pod["status"]))
+    [(_, result)] = deploy.start_when_ready(cluster, mesh, probe_set.pods[:1], "", timedelta(), lambda *_: "started")
+    assert ("probes.pull_secret to a Secret in namespace meshproof" if final else "started") in result
 
 
 def test_removes_only_pods_of_the_run(mesh, cluster):
@@ -146,10 +171,11 @@ def test_deletes_only_expired_owned_pods(mesh, cluster):
     assert cluster.deleted == [f"{PODS}/crashed", f"{PODS}/undated"]
 
 
-def test_deletes_expired_namespace(mesh, cluster):
+def test_keeps_expired_namespace_for_this_run(mesh, cluster):
     cluster.collections[PODS] = []
     cluster.collections[NAMESPACE] = owned("meshproof", hours=-1)
-    assert deploy.delete_expired(mesh) == ("us-east-1/meshproof",)
+    assert deploy.delete_expired(mesh) == ()
+    assert not cluster.deleted
 
 
 def test_pod_probe_meets_restricted_profile(mesh):
@@ -179,7 +205,7 @@ def test_host_probes_require_capability(make_mesh, cluster):
 
 
 def test_uses_configured_image_and_pull_secret(mesh):
-    fleet = replace(mesh.fleet, probe_image="registry.example/python:3.12", probe_pull_secret="pull")
+    fleet = replace(mesh.fleet, probe_image="registry.example/python:3.12", pod_settings=PodSettings(("pull",)))
     pod = ProbePod("us-east-1", "east-1", "meshproof", "p", on_host=False)
     spec = deploy.pod_manifest(fleet, pod, "run", "")["spec"]
     assert spec["containers"][0]["image"] == "registry.example/python:3.12"
@@ -254,6 +280,22 @@ def test_missing_namespace_requires_create(mesh, cluster, calico_pods):
     preflight.check(mesh)
     cluster.denied.add(("create", "namespaces"))
     with pytest.raises(MissingPermissions, match="namespace meshproof does not exist yet"):
+        preflight.check(mesh)
+
+
+@pytest.mark.parametrize("namespace", [None, owned("meshproof")])
+def test_pull_secret_requires_permanent_namespace(mesh, cluster, calico_pods, namespace):
+    mesh.fleet = replace(mesh.fleet, pod_settings=PodSettings(("pull",)))
+    preflight.check(mesh)
+    cluster.collections[NAMESPACE] = namespace
+    with pytest.raises(ProbeError, match="pull_secret needs a permanent namespace"):
+        preflight.check(mesh)
+
+
+def test_refuses_labels_that_a_service_selects(mesh, cluster, calico_pods):
+    mesh.fleet = replace(mesh.fleet, pod_settings=PodSettings(labels=(("a", "b"),)))
+    cluster.collections[f"{NAMESPACE}/services"] = [{"metadata": {"name": "web"}, "spec": {"selector": {"a": "b"}}}]
+    with pytest.raises(ProbeError, match="services/web"):
         preflight.check(mesh)
 
 

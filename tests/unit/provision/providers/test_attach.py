@@ -186,7 +186,7 @@ def test_builds_fleet(attach: Attach, tmp_path: Path) -> None:
     assert [(handle.region, handle.context) for handle in fleet.clusters] == [(name, name) for name in REGIONS]
     assert fleet.cluster("us-east-1").kubeconfig == str(tmp_path / "kubeconfig")
     assert (fleet.probe_image, fleet.probe_namespace) == ("registry.example/python:3.12", "probing")
-    assert fleet.probe_pull_secret == "registry"
+    assert fleet.pod_settings.pull_secrets == ("registry",)
     assert fleet.plan.name == "prod"
 
 

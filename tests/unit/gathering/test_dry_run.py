@@ -1,0 +1,100 @@
+"""Every kind of pod takes the `probes` settings, and refusals name the key to set."""
+
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+import yaml
+
+from analysis.core.fleet import Capability, ClusterHandle, Fleet
+from gathering.dry_run import check_admission, planned_pods
+from kube.errors import FORBIDDEN, AdmissionError, ApiError
+from meshproof import ROOT
+from probes.runtime import deploy
+from provision.environment.file import load_environment
+from provision.errors import ProvisionError
+from provision.outages import OutageError, jobs
+
+EAST = "us-east-1"
+REFUSALS = yaml.safe_load((ROOT / "tests/cases/discovery/admission-refusals.yaml").read_text())
+NODE = {"metadata": {"name": "a"}, "spec": {}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}
+
+
+@pytest.fixture
+def fleet_with(tmp_path):
+    def build(**probes):
+        document = yaml.safe_load((ROOT / "environments/aws-calico.yaml").read_text()) | {"probes": probes}
+        (tmp_path / "env.yaml").write_text(yaml.safe_dump(document))
+        environment = load_environment(tmp_path / "env.yaml", kubeconfigs=False)
+        options = {"pod_settings": environment.probes.pod_settings(), "outage_timer": True, "partition_image": "nft"}
+        return Fleet(environment.plan(), "attach", (ClusterHandle(EAST, "", ""),), frozenset(Capability), **options)
+
+    return build
+
+
+def cluster_with(create=lambda path, body, **_: body, quotas=()):
+    return Mock(
+        region=EAST, create=Mock(side_effect=create), items=lambda path, **_: [NODE] * 3 if "nodes" in path else quotas
+    )
+
+
+def test_every_pod_takes_the_settings(fleet_with):
+    resources = {"requests": {"cpu": "50m"}, "limits": {"memory": "1Gi", "ephemeral-storage": "8Mi"}}
+    fleet = fleet_with(pull_secret=["a", "b"], priority_class="low", labels={"team": "net"}, resources=resources)
+    pods = list(planned_pods(fleet, EAST, "a"))
+    assert list(dict(pods)) == ["probe", "hostNetwork probe", "policy test", "outage timer", "partition"]
+    for _, pod in pods:
+        metadata, spec = pod["metadata"], pod["spec"]
+        assert metadata["labels"].items() >= {"team": "net", "sidecar.istio.io/inject": "false"}.items()
+        assert metadata["annotations"]["linkerd.io/inject"] == "disabled"
+        assert (spec["imagePullSecrets"], spec["priorityClassName"]) == ([{"name": "a"}, {"name": "b"}], "low")
+        assert all(each["resources"] == resources for each in spec["containers"] + spec.get("initContainers", []))
+
+
+@pytest.mark.parametrize(
+    "labels", [{"meshproof/run": "x"}, {"app": "cockroachdb"}, {"a b": "c"}, {"a": 1}, {1: "a"}, ["a"]]
+)
+def test_rejects_invalid_and_reserved_labels(fleet_with, labels):
+    with pytest.raises(ProvisionError, match=r"probes\.labels"):
+        fleet_with(labels=labels)
+
+
+@pytest.mark.parametrize("resources", [{"limit": {}}, {"limits": {"gpu": 1}}, {"limits": {"ephemeral-storage": "x"}}])
+def test_rejects_invalid_resources(fleet_with, resources):
+    with pytest.raises(ProvisionError, match=r"probes\.resources"):
+        fleet_with(resources=resources)
+
+
+@pytest.mark.parametrize("case", REFUSALS.values(), ids=REFUSALS)
+def test_refusal_names_the_key_without_retries(fleet_with, case):
+    fleet, cluster = fleet_with(), cluster_with(ApiError(EAST, "POST", case["status"], case["message"]))
+    pod = dict(planned_pods(fleet, EAST, "a"))["hostNetwork probe"]
+    with pytest.raises(AdmissionError, match=case["right"]) as caught:
+        deploy.create(cluster, SimpleNamespace(namespace="meshproof"), pod)
+    assert FORBIDDEN not in str(caught.value)  # or the report would ask for an RBAC permission
+    with pytest.raises(OutageError, match=case["right"]):
+        jobs.create_job(cluster, "meshproof", "job", pod)
+    assert cluster.create.call_count == 2
+    assert {each.level for each in check_admission(fleet, cluster)} == {"error"}
+
+
+@pytest.mark.parametrize(
+    ("hard", "level"),
+    [({"pods": "7", "cpu": "120m"}, "ok"), ({"pods": "6"}, "error"), ({"limits.memory": "1Gi"}, "error")],
+)
+def test_quota_must_fit_the_pods_of_all_nodes(fleet_with, hard, level):
+    quota = {"metadata": {"name": "q"}, "spec": {"hard": hard}, "status": {"used": {"pods": "1"}}}
+    assert list(check_admission(fleet_with(), cluster_with(quotas=[quota])))[-1].level == level
+
+
+@pytest.mark.parametrize("exists", [True, False])
+def test_every_write_is_a_dry_run(fleet_with, exists):
+    cluster = cluster_with()
+    cluster.has_namespace.return_value = exists
+    assert [each.level for each in check_admission(fleet_with(), cluster)] == ["ok" if exists else "warning"]
+    assert {call.kwargs.get("dryRun") for call in cluster.create.call_args_list} == {"All"}
+
+
+def test_reports_injected_containers(fleet_with):
+    cluster = cluster_with(lambda _, pod, **__: pod | {"spec": pod["spec"] | {"initContainers": [{"name": "proxy"}]}})
+    assert "adds proxy to probe pods" in next(check_admission(fleet_with(), cluster)).text
