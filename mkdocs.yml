@@ -29,6 +29,7 @@ nav:
   - Guides:
       - guides/attach.md
       - guides/init.md
+      - guides/doctor.md
       - guides/ci.md
       - guides/cronjob.md
       - guides/cloud-facts.md
@@ -43,6 +44,7 @@ nav:
       - reference/cli.md
       - reference/commands.md  # generated
       - reference/environment.md
+      - reference/support.md
       - reference/gate.md
       - reference/reports.md
       - reference/html-report.md

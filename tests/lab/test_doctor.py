@@ -71,5 +71,3 @@ def test_names_missing_permissions(lab, capsys):
     with revoked(lab, "policy-tester"):
         assert main(["doctor", str(lab.folder.environment)]) == 4
     assert f"meshproof rbac {lab.folder.environment} --region {EAST}" in capsys.readouterr().out
-
-

@@ -313,6 +313,7 @@ def test_every_key_is_documented(section: str, key: str) -> None:
         "AttachSettings": "provider",
         "LabSettings": "provider",
         **dict.fromkeys(("AwsSettings", "AzureSettings", "SshSettings"), "provider"),
+        **dict.fromkeys(("Resources", "Quantities"), "probes.resources"),
         "SshHost": "provider.hosts[]",
         "CloudOutageSettings": "outages.cloud",
         "Region": "regions",
