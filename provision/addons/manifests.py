@@ -27,7 +27,11 @@ def secret(name: str, namespace: str, data: Mapping[str, bytes]) -> Manifest:
 
 
 def deployment(
-    name: str, namespace: str, pod: Manifest, settings: PodSettings, labels: Mapping[str, str] | None = None
+    name: str,
+    namespace: str,
+    pod: Manifest,
+    settings: PodSettings | None = None,
+    labels: Mapping[str, str] | None = None,
 ) -> Manifest:
     """Return a Deployment of one pod with this spec, which has nothing to shut down gracefully."""
     selector = {"meshproof/addon": name}
@@ -35,7 +39,10 @@ def deployment(
         "metadata": {"labels": {**selector, **(labels or {})}},
         "spec": pod | {"terminationGracePeriodSeconds": 1},
     }
-    spec = {"selector": {"matchLabels": selector}, "template": with_settings(template, settings)}
+    spec = {
+        "selector": {"matchLabels": selector},
+        "template": with_settings(template, settings) if settings else template,
+    }
     return manifest("apps/v1", "Deployment", name, namespace, spec=spec)
 
 

@@ -41,7 +41,8 @@ def test_node_subnets_route_to_internet(plan, facts, require):
 
 @pytest.mark.requirement("NET-UNDR-003")
 def test_vpcs_are_connected(plan, facts, require):
-    require(judge_peerings(plan, node_networks(plan, facts)))
+    # A global VPC has no peerings, so the verdict must not depend on the inventory.
+    require(judge_peerings(plan, facts.networks if plan.underlay.global_vpc else node_networks(plan, facts)))
 
 
 @pytest.mark.requirement("NET-UNDR-004")
