@@ -29,6 +29,11 @@ def node_networks(plan, facts):
     return scope_to_nodes(plan, facts.inventory, facts.networks)
 
 
+def peered_networks(plan, facts):
+    """As `node_networks`. A global VPC has no peerings, so its verdicts must not depend on the inventory."""
+    return facts.networks if plan.underlay.global_vpc else node_networks(plan, facts)
+
+
 @pytest.mark.requirement("NET-UNDR-001")
 def test_each_region_has_one_vpc(plan, facts, require):
     require(judge_vpc_count(plan, facts.networks))
@@ -41,13 +46,12 @@ def test_node_subnets_route_to_internet(plan, facts, require):
 
 @pytest.mark.requirement("NET-UNDR-003")
 def test_vpcs_are_connected(plan, facts, require):
-    # A global VPC has no peerings, so the verdict must not depend on the inventory.
-    require(judge_peerings(plan, facts.networks if plan.underlay.global_vpc else node_networks(plan, facts)))
+    require(judge_peerings(plan, peered_networks(plan, facts)))
 
 
 @pytest.mark.requirement("NET-UNDR-004")
 def test_routes_lead_to_remote_vpcs(plan, facts, require):
-    require(judge_routes_to_regions(plan, node_networks(plan, facts)))
+    require(judge_routes_to_regions(plan, peered_networks(plan, facts)))
 
 
 @pytest.mark.requirement("NET-UNDR-005")
