@@ -172,7 +172,7 @@ def _judge_rejections(plan: Plan, tls: Tls, attempts: tuple[LoginKind, ...], *, 
         expected=expected,
         examined=len(logins),
         what="unauthorized login attempts",
-        measured="all rejected; all control logins succeeded",
+        measured=format_values(map(_describe_client, logins), "control logins succeeded; rejected"),
         violations=violations.values(),
         gaps=[*gaps, *_control_gaps(tls, logins), *_coverage_gaps(plan, tls, {login.region for login in logins})],
     )

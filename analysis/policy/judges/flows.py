@@ -127,7 +127,7 @@ def judge_denied(
         expected=expected,
         examined=len(passed) + len(denied),
         what=what,
-        measured="all denied, all positive controls passed",
+        measured=format_counts((flow.port_label for flow in denied), "positive controls passed; denied"),
         violations=[*(not_denied_finding(group, predictor) for group in group_by_peers(passed).values()), *violations],
         gaps=[
             *gaps,
