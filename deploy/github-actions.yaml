@@ -27,6 +27,10 @@ jobs:
         with:
           python-version: "3.13"
 
+      - uses: actions/setup-node@v6 # for Allure
+        with:
+          node-version: "22"
+
       - name: Install
         run: pip install -c vendor/meshproof/requirements.txt './vendor/meshproof[aws,capture]'
 
@@ -36,7 +40,7 @@ jobs:
           role-to-assume: ${{ vars.AWS_ROLE_ARN }}
           aws-region: ${{ vars.AWS_REGION }}
 
-      - name: Restore earlier runs, for drift
+      - name: Restore earlier runs, for drift and Allure's history
         uses: actions/cache/restore@v4
         with:
           path: reports/2*
@@ -47,6 +51,7 @@ jobs:
         env:
           KUBECONFIG_DATA: ${{ secrets.MESHPROOF_KUBECONFIG }}
           SIGNING_KEY_DATA: ${{ secrets.SIGNING_KEY }}
+          MESHPROOF_ALLURE: "true"
           MESHPROOF_S3: ${{ vars.MESHPROOF_S3 }}
           MESHPROOF_PUSHGATEWAY: ${{ vars.MESHPROOF_PUSHGATEWAY }}
         run: |
@@ -58,7 +63,7 @@ jobs:
             printenv SIGNING_KEY_DATA >"$MESHPROOF_SIGNING_KEY"
           fi
           unset KUBECONFIG_DATA SIGNING_KEY_DATA
-          exec meshproof nightly prod.yaml --retain 2
+          exec meshproof nightly prod.yaml --retain 14
 
       - name: Summarize
         id: summary

@@ -1,18 +1,20 @@
 # Include in .gitlab-ci.yml of a PRIVATE project that has prod.yaml, and meshproof as the submodule vendor/meshproof.
 # Then add a pipeline schedule. See docs/guides/ci.md for the variables.
 meshproof:
-  image: python:3.13 # not slim, which lacks ssh-keygen
+  image: python:3.13-trixie # not slim, which lacks ssh-keygen
   rules:
     - if: $CI_PIPELINE_SOURCE == "schedule" || $CI_PIPELINE_SOURCE == "web"
   resource_group: meshproof-prod
   timeout: 1h
   variables:
     GIT_SUBMODULE_STRATEGY: normal
-  cache: # earlier runs, for drift
+    MESHPROOF_ALLURE: "true"
+  cache: # earlier runs, for drift and Allure's history
     key: meshproof-prod
     paths: ["reports/2*"]
     when: always
   before_script:
+    - apt-get update && apt-get install -y --no-install-recommends nodejs npm # for Allure
     - pip install -c vendor/meshproof/requirements.txt './vendor/meshproof[aws,capture]'
   script:
     - |
@@ -21,7 +23,7 @@ meshproof:
         echo >>"$SIGNING_KEY" # OpenSSH requires a final newline
         export MESHPROOF_SIGNING_KEY="$SIGNING_KEY"
       fi
-    - KUBECONFIG="$MESHPROOF_KUBECONFIG" meshproof nightly prod.yaml --retain 2
+    - KUBECONFIG="$MESHPROOF_KUBECONFIG" meshproof nightly prod.yaml --retain 14
   after_script:
     - cp -RH reports/latest meshproof-run
   artifacts:

@@ -27,7 +27,7 @@ from provision.progress import Progress
 from provision.provider import Provider, allow_disruption, provider_for
 from storage.facts import facts_file, read_facts
 from storage.files import write_json, write_text
-from storage.run_folder import Run
+from storage.run_folder import ENVIRONMENT, Run
 from storage.selection import read_selection
 from storage.serialization import from_json, to_json
 
@@ -75,7 +75,7 @@ class LiveSource:
         """Set up the environment, and deploy the probe pods while waiting for it to become ready."""
         from probes.runtime.identity import identify_clusters
 
-        folder = run.folder / "environment"
+        folder = run.folder / ENVIRONMENT
         folder.mkdir(mode=0o700, exist_ok=True)
         executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="readiness")
         try:

@@ -60,18 +60,28 @@ def _node(text: str, region: str, plan: Plan, inventory: Inventory) -> Node | No
     return max(nodes.values(), key=lambda node: is_reflector(plan.region(region), node), default=None)
 
 
+def _kubectl(fleet: Fleet, region: str) -> list[str]:
+    """Name the kubeconfig if the regions have their own: their contexts can have the same name."""
+    cluster, words = fleet.cluster(region), ["kubectl"]
+    if cluster.kubeconfig and len({each.kubeconfig for each in fleet.clusters}) > 1:
+        words = ["env", f"KUBECONFIG={cluster.kubeconfig}", *words]  # unlike --kubeconfig, it can be a list
+    return [*words, "--context", cluster.context] if cluster.context else words
+
+
 def _placeholders(
     fleet: Fleet, inventory: Inventory, region: str, node: Node | None, peer: Node | None
 ) -> Iterator[tuple[str, list[str]]]:
     plan = fleet.plan
-    context = fleet.cluster(region).context
-    kubectl = ["kubectl", "--context", context] if context else ["kubectl"]
+    kubectl = _kubectl(fleet, region)
     yield "kubectl", kubectl
     yield "kubectl_dns", [*kubectl, "-n", plan.dns.namespace]
     yield "dns_config_maps", list(plan.dns.config_maps)
     yield "ping_size", [str(plan.underlay.path_mtu - _ICMP_HEADERS)]
     if plan.cni is not Cni.NATIVE:
         yield "kubectl_calico" if plan.cni is Cni.CALICO_BGP else "kubectl_cilium", kubectl
+    agents = (pod for pod in inventory.pods if pod.host_network and ("k8s-app", "cilium") in pod.labels)
+    observed = next((pod.namespace for pod in agents if pod.region == region), "kube-system")
+    yield "cilium_namespace", [plan.cni_namespace or observed]
     if plan.database:
         yield "kubectl_database", [*kubectl, "-n", plan.database.namespace(region)]
     if plan.underlay.cloud == "aws":
@@ -85,5 +95,5 @@ def _placeholders(
         yield "ssh", ["ssh", str(address)]
     for pod in (pod for pod in inventory.pods if (pod.region, pod.node, pod.phase) == (region, node.name, "Running")):
         for name, (label, container) in _AGENTS.items():
-            if ("k8s-app", label) in pod.labels:
+            if ("k8s-app", label) in pod.labels and pod.host_network:  # any tenant can copy the label
                 yield name, [*kubectl, "-n", pod.namespace, "exec", pod.name, "-c", container, "--"]

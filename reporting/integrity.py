@@ -6,39 +6,54 @@ import hashlib
 import os
 import re
 import subprocess
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from analysis.core.formatting import format_list
 from reporting.errors import ReportError
 from storage.files import write_files
+from storage.run_folder import ENVIRONMENT, has_environment_state
 
 CHECKSUMS = "SHA256SUMS"
 SIGNATURE = "SHA256SUMS.sig"
 NAMESPACE = "meshproof"
 """Prevents the reuse of a signature that the same key made for another purpose."""
 
-ALLURE_REPORT = "allure"
-"""`meshproof report` builds this directory after the run, so it is not covered."""
+ALLURE_PAGE = "allure/index.html"
+"""`meshproof report` builds this page after the run, so it is not covered."""
 
 
 def render_checksums(folder: Path, pending: Mapping[Path, bytes]) -> bytes:
-    """Return SHA256SUMS for the folder as it will be once the `pending` files are written. Raises OSError."""
-    digests = _digests(folder)
+    """Return SHA256SUMS for the folder as it will be once the `pending` files are written. Raises OSError.
+
+    The files of an environment that is still up are left out: they change, and its keys must not be uploaded.
+    """
+    digests = _digests(folder, environment=not has_environment_state(folder))
     for path, content in pending.items():
         if not (name := os.path.relpath(path.resolve(), folder.resolve())).startswith("../"):
             digests[name] = hashlib.sha256(content).hexdigest()
     return os.fsencode("".join(f"{digest}  {name}\n" for name, digest in sorted(digests.items()) if digest))
 
 
-def verify_checksums(folder: Path) -> list[str]:
-    """Return the relative paths of the listed files. Raises ReportError if one was modified, removed or added."""
+def listed_digests(folder: Path) -> dict[str, str]:
+    """Return the hex digests in SHA256SUMS by relative path. Raises ReportError if it is missing or malformed."""
     entries = [re.fullmatch(rb"([0-9a-f]{64})  (.+)", line) for line in _read_checksums(folder).splitlines()]
     listed = {os.fsdecode(entry[2]): entry[1].decode() for entry in entries if entry}
     if not listed or len(listed) != len(entries):
         raise ReportError(f"{folder / CHECKSUMS} is malformed; restore an unmodified copy")
+    return listed
+
+
+def covers_environment(names: Iterable[str]) -> bool:
+    """Return whether the paths listed in SHA256SUMS include the provider's directory."""
+    return any(name.startswith(f"{ENVIRONMENT}/") for name in names)
+
+
+def verify_checksums(folder: Path) -> list[str]:
+    """Return the relative paths of the listed files. Raises ReportError if one was modified, removed or added."""
+    listed = listed_digests(folder)
     try:
-        found = _digests(folder)
+        found = _digests(folder, environment=covers_environment(listed))
     except OSError as error:
         raise ReportError(f"cannot read {error.filename}: {error.strerror}") from None
     problems = {
@@ -77,16 +92,16 @@ def _read_checksums(folder: Path) -> bytes:
         raise ReportError(f"{folder / CHECKSUMS}: {error.strerror}; name the folder of a finished run") from None
 
 
-def _digests(folder: Path) -> dict[str, str | None]:
+def _digests(folder: Path, *, environment: bool) -> dict[str, str | None]:
     """Return digests by relative path. Symlinks and special files are never read, and have None."""
     digests: dict[str, str | None] = {}
     for path in sorted(folder.rglob("*")):
         name = path.relative_to(folder).as_posix()
-        if name in (CHECKSUMS, SIGNATURE) or name.startswith(f"{ALLURE_REPORT}/"):
+        if not environment and name.startswith(f"{ENVIRONMENT}/"):
             continue
         if path.is_symlink() or not (path.is_file() or path.is_dir()):
             digests[name] = None
-        elif path.is_file():
+        elif path.is_file() and name not in (CHECKSUMS, SIGNATURE, ALLURE_PAGE):
             with path.open("rb") as file:
                 digests[name] = hashlib.file_digest(file, "sha256").hexdigest()
     return digests

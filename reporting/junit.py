@@ -7,7 +7,14 @@ from collections.abc import Mapping
 from xml.etree.ElementTree import Element, SubElement, indent, tostring
 
 from reporting.model import Compliance, RequirementEntry
-from reporting.status import GATE_CASE, gate_error, requirement_details, requirement_status, run_properties
+from reporting.status import (
+    GATE_CASE,
+    gate_error,
+    requirement_details,
+    requirement_status,
+    run_properties,
+    status_message,
+)
 
 _ELEMENTS = {"failed": "failure", "broken": "error", "skipped": "skipped"}
 _TOTALS = {"tests": "testcase", "failures": "failure", "errors": "error", "skipped": "skipped"}
@@ -40,7 +47,7 @@ def _case(compliance: Compliance, row: RequirementEntry) -> Element:
         lines += [f"{check.nodeid}: {check.verdict.value}", *check.traceback.splitlines()]
         lines += [f"  {each.subject}: expected {each.expected}; observed {each.observed}" for each in check.findings]
     tag = _ELEMENTS.get(requirement_status(compliance, row))
-    body = SubElement(case, tag, message=f"{verdict}: {row.reason}") if tag else SubElement(case, "system-out")
+    body = SubElement(case, tag, message=status_message(compliance, row)) if tag else SubElement(case, "system-out")
     body.text = "\n".join(lines)
     return case
 

@@ -12,14 +12,17 @@ from pydantic import ValidationError
 
 from analysis.core.fleet import Fleet
 from reporting.errors import ReportError
+from reporting.integrity import listed_digests
 from reporting.model import Compliance
-from storage.evidence import EvidenceRecord
 from storage.facts import facts_file, read_facts
 from storage.manifest import MANIFEST, verify_manifest
 
 F = TypeVar("F")
 
 COMPLIANCE_JSON = "compliance.json"
+
+_INPUTS = (COMPLIANCE_JSON, MANIFEST, "fleet.json", "facts/", "survival/")
+"""Prefixes of the paths that reports are rendered from, besides the evidence."""
 
 
 @dataclass(frozen=True)
@@ -48,7 +51,7 @@ def read_optional(path: Path, kind: type[F]) -> F | None:
 
 
 def load_run(folder: Path) -> FinishedRun:
-    """Read compliance.json and verify the SHA-256 digests of the plan, the facts and the evidence.
+    """Read compliance.json and verify its SHA-256 digest and those of the plan, the facts and the evidence.
 
     Raises:
         ReportError: the run did not finish, or a file is missing, malformed or modified.
@@ -58,9 +61,14 @@ def load_run(folder: Path) -> FinishedRun:
     try:
         run = FinishedRun(folder.resolve(), Compliance.model_validate_json((folder / COMPLIANCE_JSON).read_bytes()))
         for record in dict.fromkeys(record for row in run.compliance.requirements for record in row.evidence):
-            _verify(run.folder, record)
+            _verify(run.folder, record.path, record.sha256)
         if (folder / MANIFEST).exists():  # absent after a failed setup, and in the replay of an unverified recording
             verify_manifest(folder)
+        for name, digest in ({COMPLIANCE_JSON: ""} | listed_digests(folder)).items():
+            if name.startswith(_INPUTS):
+                _verify(run.folder, name, digest)
+        if link := next((path for path in folder.iterdir() if path.is_symlink()), None):
+            raise ValueError(f"{link.name} is a symbolic link")  # reports would be written through it
     except ValidationError as error:
         first = error.errors()[0]
         problem = ": ".join(filter(None, (".".join(map(str, first["loc"])), first["msg"])))
@@ -73,11 +81,11 @@ def load_run(folder: Path) -> FinishedRun:
     return run
 
 
-def _verify(folder: Path, record: EvidenceRecord) -> None:
-    path = folder / record.path
+def _verify(folder: Path, name: str, digest: str) -> None:
+    path = folder / name
     if not path.is_file():
-        raise ValueError(f"{record.path} is missing")
+        raise ValueError(f"{name} is missing")
     if not path.resolve().is_relative_to(folder):  # reports embed the evidence
-        raise ValueError(f"{record.path} is outside the run folder")
-    if hashlib.sha256(path.read_bytes()).hexdigest() != record.sha256:
-        raise ValueError(f"checksum mismatch for {record.path}")
+        raise ValueError(f"{name} is outside the run folder")
+    if hashlib.sha256(path.read_bytes()).hexdigest() != digest:
+        raise ValueError(f"checksum mismatch for {name}")

@@ -57,10 +57,10 @@ def _links(records: Iterable[EvidenceRecord]) -> str:
 
 
 def _literal(text: object) -> str:
-    """Escape as `_cell` does, and disable links, images and emphasis."""
+    """Escape as `_cell` does, and disable code spans and emphasis."""
     return _cell(re.sub(r"[\\`*_\[\]]", r"\\\g<0>", str(text)))
 
 
 def _cell(text: object) -> str:
-    """Escape text for a Markdown table cell."""
-    return " ".join(str(text).split()).replace("|", "\\|").replace("<", "&lt;")
+    """Escape text for a table cell or a list item: one line, without HTML, inline links or images."""
+    return " ".join(str(text).split()).replace("|", "\\|").replace("<", "&lt;").replace("](", "]\\(")

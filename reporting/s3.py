@@ -9,7 +9,7 @@ from pathlib import Path
 
 from kube.redaction import redact
 from reporting.errors import ReportError
-from reporting.integrity import CHECKSUMS, SIGNATURE, verify_checksums
+from reporting.integrity import ALLURE_PAGE, CHECKSUMS, SIGNATURE, verify_checksums
 from reporting.loader import load_run
 from storage.evidence import MEDIA_TYPES
 
@@ -28,7 +28,7 @@ def upload_run(folder: Path, url: str) -> str:
 
     if not (match := re.fullmatch(r"s3://([\w.-]+)(/.*)?", url)):
         raise ReportError(redact(f"{url}: expected s3://BUCKET or s3://BUCKET/PREFIX"))
-    names = verify_checksums(folder) + ([SIGNATURE] if (folder / SIGNATURE).is_file() else [])
+    names = verify_checksums(folder) + [name for name in (SIGNATURE, ALLURE_PAGE) if (folder / name).is_file()]
     bucket, prefix = match[1], f"{(match[2] or '').strip('/')}/{load_run(folder).compliance.run.id}/".lstrip("/")
 
     def put(name: str) -> None:

@@ -23,8 +23,16 @@ def verdict_status(verdict: Outcome) -> Status:
 
 
 def requirement_status(compliance: Compliance, row: RequirementEntry) -> Status:
-    """Return the status of a requirement. One that fails the gate is never skipped."""
-    return _STATUSES.get(row.verdict, "broken" if row.id in compliance.gate.blocking else "skipped")
+    """Return the status of a requirement. It is failed or broken if and only if the requirement fails the gate."""
+    if row.id in compliance.gate.blocking:
+        return _STATUSES.get(row.verdict, "broken")
+    return "passed" if row.verdict is Outcome.MET else "skipped"
+
+
+def status_message(compliance: Compliance, row: RequirementEntry) -> str:
+    """Return "VERDICT: reason", with a note if a violated or inconclusive requirement is reported as skipped."""
+    tolerated = row.verdict in (Outcome.VIOLATED, Outcome.INCONCLUSIVE) and row.id not in compliance.gate.blocking
+    return f"{row.verdict.value}: {row.reason}" + (" (does not fail the gate)" if tolerated else "")
 
 
 def gate_error(compliance: Compliance) -> str | None:
@@ -54,6 +62,7 @@ def requirement_details(row: RequirementEntry) -> list[tuple[str, str]]:
         ("Observed", row.reason),
         ("Likely cause", row.cause),
         ("Follows from", ", ".join(row.follows_from)),
+        *(("Confirm", f"`{line}`") for line in row.confirm.splitlines()),
         ("Remedy", row.remedy),
         *(("Remark", remark) for remark in row.remarks),
         ("Method", row.method.observation if row.method else ""),

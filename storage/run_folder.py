@@ -15,6 +15,9 @@ from pathlib import Path
 MIN_FREE_BYTES = 5_000_000
 """About the size of the smallest complete run."""
 
+ENVIRONMENT = "environment"
+"""The provider's directory in a run folder. Only logs remain in it after teardown."""
+
 
 @dataclass(frozen=True)
 class Run:
@@ -89,6 +92,11 @@ def list_runs(reports: Path, environment: str) -> list[Path]:
     pattern = re.compile(rf"\d{{8}}T\d{{6}}Z-{re.escape(environment)}-[0-9a-f]{{6}}")
     folders = [path for path in reports.glob("*") if pattern.fullmatch(path.name) and not path.is_symlink()]
     return sorted(folders, key=lambda path: (path.name.partition("-")[0], path.stat().st_mtime_ns), reverse=True)
+
+
+def has_environment_state(folder: Path) -> bool:
+    """Return whether a run folder holds the state and private keys of an environment that was not torn down."""
+    return any(path.name != "logs" for path in (folder / ENVIRONMENT).glob("*"))
 
 
 def point_latest_at(folder: Path) -> None:

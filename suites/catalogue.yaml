@@ -79,13 +79,13 @@ commands:
     - "{ssh} ip -d link show"
   ip-pools:
     - "{kubectl_calico} get ippools.crd.projectcalico.org -o yaml"
-    - "{kubectl_cilium} -n kube-system describe configmap cilium-config"
+    - "{kubectl_cilium} -n {cilium_namespace} describe configmap cilium-config"
   ipam-blocks:
     - "{kubectl_calico} get blockaffinities.crd.projectcalico.org -o yaml"
     - "{kubectl_cilium} get ciliumnodes -o yaml"
   mesh-settings:
     - "{kubectl_calico} get bgpconfigurations.crd.projectcalico.org -o yaml"
-    - "{kubectl_cilium} -n kube-system describe configmap cilium-config"
+    - "{kubectl_cilium} -n {cilium_namespace} describe configmap cilium-config"
   peers:
     - "{kubectl_calico} get bgppeers.crd.projectcalico.org -o yaml"
     - "{cilium} cilium-dbg troubleshoot clustermesh"

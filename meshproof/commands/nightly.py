@@ -3,6 +3,7 @@
 import shutil
 import signal
 import subprocess
+import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -15,11 +16,13 @@ from meshproof.commands.upload import upload
 from meshproof.pytest_runner import PASS_THROUGH, pytest_command
 from provision.errors import ProvisionError
 from provision.provider import resolve_environment
+from reporting.allure.page import build_allure
 from reporting.errors import ReportError
-from reporting.loader import FinishedRun, load_run
+from reporting.loader import COMPLIANCE_JSON, FinishedRun, load_run
 from reporting.metrics import push_metrics
-from storage.run_folder import list_runs
+from storage.run_folder import has_environment_state, list_runs
 
+_MAX_RUN_S = 24 * 3600
 _PATH = click.Path(path_type=Path, readable=False)
 _option = partial(click.option, show_envvar=True)
 
@@ -28,6 +31,7 @@ _option = partial(click.option, show_envvar=True)
 @click.argument("file")
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED, metavar="[RUN_OPTION]...")
 @_option("--reports", type=_PATH, default="reports", help="Where to write reports. Keep it between jobs, for drift.")
+@_option("--allure", is_flag=True, envvar="MESHPROOF_ALLURE", help="Build the Allure report. Needs Node.js and npm.")
 @_option("--signing-key", type=_PATH, envvar="MESHPROOF_SIGNING_KEY", help="Sign the run with this SSH key.")
 @_option("--s3", metavar="URL", envvar="MESHPROOF_S3", help="Upload the run to s3://BUCKET/PREFIX.")
 @_option("--pushgateway", metavar="URL", envvar="MESHPROOF_PUSHGATEWAY", help="Push the metrics to this Pushgateway.")
@@ -60,9 +64,16 @@ def _run(command: list[str]) -> int:
 
 
 def _publish(
-    run: FinishedRun, retain: int | None, signing_key: Path | None, s3: str | None, pushgateway: str | None
+    run: FinishedRun,
+    retain: int | None,
+    allure: bool,
+    signing_key: Path | None,
+    s3: str | None,
+    pushgateway: str | None,
 ) -> None:
     invoke = click.get_current_context().invoke
+    if allure:  # it can be built later from any copy of the run, so its failure does not fail the job
+        _attempt(lambda: click.echo(f"Allure report: {build_allure(run)}"))
     succeeded = [
         not signing_key or _attempt(partial(invoke, sign, run=run.folder, key=signing_key)),
         not s3 or _attempt(partial(invoke, upload, run=run.folder, url=s3)),
@@ -72,8 +83,14 @@ def _publish(
         raise ReportError(f"publishing failed; the results are in {run.folder}, and no earlier run was deleted")
     needed = (run.folder.name, run.compliance.drift and run.compliance.drift.baseline)
     for folder in list_runs(run.folder.parent, run.compliance.environment.name)[retain:] if retain else ():
-        if folder.name not in needed:
+        if folder.name not in needed and not _in_use(folder):
             shutil.rmtree(folder)
+
+
+def _in_use(folder: Path) -> bool:
+    """Return whether the run may still be in progress, or its environment may still be up."""
+    running = not (folder / COMPLIANCE_JSON).exists() and time.time() - folder.stat().st_mtime < _MAX_RUN_S
+    return running or has_environment_state(folder)
 
 
 def _attempt(step: Callable[[], object]) -> bool:

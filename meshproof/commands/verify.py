@@ -4,7 +4,15 @@ from pathlib import Path
 
 import click
 
-from reporting.integrity import ALLURE_REPORT, CHECKSUMS, SIGNATURE, verify_checksums, verify_signature
+from reporting.integrity import (
+    ALLURE_PAGE,
+    CHECKSUMS,
+    SIGNATURE,
+    covers_environment,
+    verify_checksums,
+    verify_signature,
+)
+from storage.run_folder import ENVIRONMENT
 
 
 @click.command()
@@ -22,6 +30,9 @@ def verify(run: Path, allowed_signers: Path | None) -> None:
     signer = "The signature was NOT checked: pass --allowed-signers." if (run / SIGNATURE).exists() else "Not signed."
     if allowed_signers:
         signer = verify_signature(run, allowed_signers)
-    click.echo(f"{len(verify_checksums(run))} files match {CHECKSUMS}.\n{signer}")
-    if (run / ALLURE_REPORT).exists():
-        click.echo(f"{ALLURE_REPORT}/ is not covered; `meshproof report` rebuilds it.")
+    names = verify_checksums(run)
+    click.echo(f"{len(names)} files match {CHECKSUMS}.\n{signer}")
+    if (run / ALLURE_PAGE).exists():
+        click.echo(f"{ALLURE_PAGE} is not covered; `meshproof report` rebuilds it.")
+    if any((run / ENVIRONMENT).glob("*")) and not covers_environment(names):
+        click.echo(f"{ENVIRONMENT}/ is not covered, and can contain private keys.")

@@ -12,11 +12,10 @@ from reporting.allure.history import render_history
 from reporting.allure.program import run_allure
 from reporting.allure.results import CATEGORIES, render_results
 from reporting.errors import ReportError, write_errors
+from reporting.integrity import ALLURE_PAGE
 from reporting.loader import FinishedRun
 from reporting.model import Compliance
 from storage.files import write_files
-
-PAGE = "allure/index.html"
 
 _ANALYTICS = re.compile(r'<script async src="https://www\.googletagmanager\.com/.*?</script>.*?</script>', re.DOTALL)
 """Allure 3.18 has no working option to leave this out."""
@@ -25,8 +24,8 @@ _POLICY = """<meta http-equiv="Content-Security-Policy" content="default-src dat
 
 
 def build_allure(run: FinishedRun) -> Path:
-    """Write `PAGE` in the run folder and return its path. On a ReportError, an earlier page is unchanged."""
-    target = run.folder / PAGE
+    """Write `ALLURE_PAGE` in the run folder and return its path. On a ReportError, an earlier page is unchanged."""
+    target = run.folder / ALLURE_PAGE
     # A new directory every time: in a used one, Allure leaves the previous report on top.
     with write_errors(target), TemporaryDirectory(prefix="meshproof-allure-") as scratch:
         work = Path(scratch)
@@ -43,9 +42,11 @@ def build_allure(run: FinishedRun) -> Path:
 
 def _configuration(compliance: Compliance) -> dict[str, Any]:
     replay = " (replay)" if compliance.run.replay_of else ""
+    gate = compliance.gate  # in the title, because Allure shows 100% however many requirements are skipped
+    result = f"{gate.result}, {gate.verified} of {gate.applicable} verified, {compliance.counts['violated']} violated"
     options = {"singleFile": True, "reportLanguage": "en", "groupBy": ["epic"], "defaultSortBy": "order,asc"}
     return {
-        "name": f"{compliance.environment.name}{replay}: {compliance.gate.result}",
+        "name": f"{compliance.environment.name}{replay}: {result}",
         "output": "report",
         "historyPath": "history.jsonl",
         "hideLabels": ["suite"],

@@ -23,6 +23,7 @@ from reporting.status import (
     requirement_details,
     requirement_status,
     run_properties,
+    status_message,
     verdict_status,
 )
 
@@ -97,7 +98,7 @@ def _requirement_test(compliance: Compliance, area: str, row: RequirementEntry) 
     return _test(compliance, row.id, sum(check.seconds for check in row.tests), labels) | {
         "name": f"{row.id} {row.title}",
         "status": requirement_status(compliance, row),
-        "statusDetails": {} if row.verdict is Outcome.MET else {"message": f"{row.verdict.value}: {row.reason}"},
+        "statusDetails": {} if row.verdict is Outcome.MET else {"message": status_message(compliance, row)},
         "descriptionHtml": re.sub(r"`([^`<]+)`", r"<code>\1</code>", details),
         "steps": [_step(check) | _interval(compliance, check.seconds) for check in row.tests],
     }

@@ -10,8 +10,10 @@ import pytest
 
 from meshproof.cli import main
 from reporting.allure.history import render_history
+from reporting.integrity import render_checksums
 from reporting.loader import load_run
 from reporting.model import SCHEMA_FILE, schema_text
+from reporting.writer import RENDERERS
 from tests.browser import chromium
 from tests.nodejs import path_with_node
 
@@ -60,6 +62,30 @@ def move_outside(path):
     path.symlink_to(path.rename(path.parents[1] / path.name))
 
 
+def make_green(data):
+    data["run"].update(exit=0)
+    data["gate"].update(result="PASSED", blocking=[])
+    for row in data["requirements"]:
+        row["level"] = "should"
+
+
+def test_another_version_keeps_the_checksums_valid(run, monkeypatch, capsys):
+    monkeypatch.setitem(RENDERERS, "summary.md", lambda _: "another layout")
+    monkeypatch.setitem(RENDERERS, "new.md", lambda _: "another report")
+    assert main(["report", str(run), "--no-allure"]) == 1
+    assert main(["verify", str(run)]) == 0
+    (run / "summary.md").write_text("PASSED")
+    assert main(["report", str(run), "--no-allure"]) == 4
+    assert "renders it differently" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("name", ["compliance.html", "compliance.md", "summary.md", "junit.xml"])
+def test_report_has_confirm_command_and_no_injected_markup(original, name):
+    text = (original / name).read_text()
+    assert "get pods -A -o wide" in text
+    assert MARKUP not in text
+
+
 def test_published_schema_is_current():
     assert SCHEMA_FILE.read_text() == schema_text(), "run make schema"
 
@@ -83,6 +109,9 @@ def test_rebuilds_identical_reports_and_keeps_exit_code(run):
         ("compliance.json", lambda path: edit(path, lambda data: data["run"].update(exit=0)), "contradict"),
         ("compliance.json", lambda path: edit(path, lambda data: data["requirements"].pop()), "counts do not match"),
         ("facts/inventory.json", lambda path: path.write_text("{}"), "checksum mismatch for facts/inventory.json"),
+        ("compliance.json", lambda path: edit(path, make_green), "checksum mismatch for compliance.json"),
+        ("SHA256SUMS", lambda path: path.unlink(), "SHA256SUMS: No such file"),
+        ("allure", lambda path: path.symlink_to("facts"), "allure is a symbolic link"),
         ("evidence", shutil.rmtree, "verdict.json is missing"),
         ("fleet.json", move_outside, "outside the run folder"),
         ("manifest.json", lambda path: path.write_text("[]"), "manifest.json is malformed"),
@@ -144,6 +173,7 @@ def test_allure_page_is_complete_and_offline(run, tmp_path, monkeypatch):
     (run / "figure.svg").write_bytes(FIGURE)
     shared = {"path": "figure.svg", "sha256": hashlib.sha256(FIGURE).hexdigest(), "media_type": "image/svg+xml"}
     edit(run / "compliance.json", lambda data: [row["evidence"].append(shared) for row in data["requirements"]])
+    (run / "SHA256SUMS").write_bytes(render_checksums(run, {}))
     page = run / "allure/index.html"
     page.parent.mkdir()
     page.write_text("an earlier build")

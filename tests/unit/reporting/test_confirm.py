@@ -55,3 +55,18 @@ def test_unknown_values_give_no_command():
 def test_values_are_quoted():
     fleet = replace(CALICO[0], clusters=(ClusterHandle("us-east-1", "", "it's $(id)"),))
     assert shlex.split(confirm_command(["{kubectl}"], "us-east-1", fleet, CALICO[1]))[2:] == ["it's $(id)"]
+
+
+def test_names_the_kubeconfig_if_regions_have_their_own():
+    clusters = tuple(ClusterHandle(each.region, f"/{each.region}", "default") for each in CALICO[0].clusters)
+    command = confirm_command(["{kubectl}"], "us-east-2", replace(CALICO[0], clusters=clusters), CALICO[1])
+    assert command == "env KUBECONFIG=/us-east-2 kubectl --context default"
+
+
+@pytest.mark.parametrize("requirement", ["NET-ADDR-003", "NET-ROUTE-008"])
+def test_uses_the_agents_namespace_and_ignores_copies_of_their_label(requirement):
+    fleet, inventory = CILIUM
+    copies = [replace(pod, namespace="tenant", host_network=False) for pod in inventory.pods]
+    pods = (*copies, *(replace(pod, namespace="cni") for pod in inventory.pods), *copies)
+    command = confirm_command(load_catalogue().get(requirement).confirm, "", fleet, replace(inventory, pods=pods))
+    assert command.count(" -n cni ") == len(fleet.plan.regions)
