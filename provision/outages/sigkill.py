@@ -23,8 +23,8 @@ EXEC_TIMEOUT = timedelta(seconds=10)
 
 READY = "ready"
 
-SCRIPT = f"echo {READY}; read -r go; kill -s KILL -- -1; kill -s ABRT 1"
-"""Kills every process in the container.
+SCRIPT = f"echo {READY}; read -r go || exit; kill -s KILL -- -1; kill -s ABRT 1"
+"""Kills every process in the container, unless the stream is closed first because the outage was aborted.
 
 Within its PID namespace, PID 1 receives only signals that it handles, so not SIGKILL. The Go runtime handles SIGABRT by
 exiting immediately.
