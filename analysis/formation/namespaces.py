@@ -41,7 +41,7 @@ def judge_namespaces(plan: Plan, workloads: Workloads) -> Verdict:
         warnings=[
             f"the namespace of {region} is {namespace}: DNS zones and join lists must use that name"
             for region, namespace in planned.items()
-            if region != namespace
+            if region != namespace and not (database.domains or database.clusterset_ids)  # else those name the region
         ],
     )
 

@@ -122,8 +122,8 @@ requirements:
       inconclusive: >-
         Pods could not be listed, a command in a database pod or a probe failed, or a region was not queried.
     remedy: >-
-      If the name fails in its own cluster, check the headless Service and the StatefulSet's `serviceName`. Otherwise
-      check the zone's `forward` and `cache` in the querying cluster.
+      If the name fails in its own cluster, check the headless Service and the pod's `hostname` and `subdomain` (a
+      StatefulSet's `serviceName`). Otherwise check the zone's `forward` and `cache` in the querying cluster.
     layer: dns
     symptom_of: [pod-records-missing, remote-dns-unreachable]
     causes: [dns-failure, NET-POD-008]
@@ -378,7 +378,7 @@ requirements:
       inconclusive: There are no database pods, or the command could not run or printed nothing.
     remedy: >-
       Check `database.service` in the environment file. If the file is correct, set the StatefulSet's `serviceName` to
-      the headless Service.
+      the headless Service. A pod without a StatefulSet needs it as `subdomain`, and its own name as `hostname`.
     layer: dns
     symptom_of: [pod-records-missing]
     causes: [dns-failure, NET-POD-008]

@@ -97,7 +97,7 @@ requirements:
       inconclusive: A port presented no certificate, or a region was not probed.
     remedy: >-
       Check `database.namespaces` and `database.service` in the environment file. If the file is correct, reissue the
-      region's node certificate with the SAN `*.SERVICE.NAMESPACE.svc.cluster.local`.
+      region's node certificate with the SAN `*.SERVICE.NAMESPACE.svc.DOMAIN`.
     layer: tls
     symptom_of: [database-listener-down, SEC-TLS-004]
     causes: [database-outage]

@@ -251,6 +251,14 @@ def test_custom_namespace_is_a_warning(plan, objects):
     assert (verdict.outcome, len(verdict.warnings)) == (MET, 1)
 
 
+def test_shared_namespace_with_cluster_domains_is_no_warning(plan, objects):
+    shared = ((A, "crdb"), (B, "crdb"), (C, "crdb"))
+    regions = tuple(replace(region, cluster_domain=f"cluster.{region.name}") for region in plan.regions)
+    named = replace(plan, regions=regions, database=replace(plan.database, namespaces=shared))
+    verdict = judge_namespaces(named, replace(objects, namespaces=shared))
+    assert (verdict.outcome, len(verdict.warnings)) == (MET, 0)
+
+
 def test_reports_subject_in_other_namespace(plan, objects):
     other = (BindingSubject("ServiceAccount", "default", "cockroachdb"),)
     broken = change(objects, "bindings", lambda binding: replace(binding, subjects=other), at(B))
