@@ -176,6 +176,7 @@ _CONNECTION_ERRORS = {
     "connect timeout": re.compile(r"no connection within|timeout expired|timed out", re.I),
     "database starting or stopping": re.compile(r"database system is|not accepting clients"),
     "name not resolved": re.compile(r"resolve|name resolution|name or service|getaddrinfo", re.I),
+    "host unreachable": re.compile(r"no route to host|unreachable", re.I),
     "certificate not trusted": re.compile(r"certificate|verify"),
 }
 """Connection errors in order of precedence: a multi-host connection attempt reports one error per host."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 from analysis.core.fleet import OutageMode
 from analysis.core.formatting import format_list, pluralize
@@ -121,7 +121,8 @@ def judge_pod_loss_per_region(plan: Plan, outages: Sequence[Outage], database: D
         gaps += unknown
         if unknown or not database.placement:
             continue
-        inquorate = _without_quorum(outage, database)
+        inquorate = _without_quorum(outage, database, all)
+        undetermined = not inquorate and _without_quorum(outage, database, any)
         budget = plan.budgets.rejoin if inquorate else plan.budgets.rto
         limit = budget.total_seconds()
         measurements = measure_regions(outage, [region.name for region in plan.regions], until=Milestone.ENDED)
@@ -135,7 +136,8 @@ def judge_pod_loss_per_region(plan: Plan, outages: Sequence[Outage], database: D
             if not availability.resumed and availability.downtime < limit:
                 gaps.append(finding)
             elif availability.downtime > limit:
-                violations.append(finding)
+                may_be_met = undetermined and availability.downtime <= plan.budgets.rejoin.total_seconds()
+                (gaps if may_be_met else violations).append(finding)
             else:
                 gaps += sample_size_gaps(outage, availability)
         longest = max((availability.downtime for availability in measurements), default=0.0)
@@ -144,6 +146,8 @@ def judge_pod_loss_per_region(plan: Plan, outages: Sequence[Outage], database: D
             if inquorate
             else "no replication group lost quorum"
         )
+        if undetermined:
+            quorum_note = "quorum loss is unknown, because pods were renamed"
         remarks.append(f"{outage.name}: RTO {longest:.1f} s (budget {limit:g} s); {quorum_note}")
         anomalies, undecided = history_findings([outage])
         violations += anomalies
@@ -253,14 +257,22 @@ def _check_writes_resume(outage: Outage, region: str, limit: float) -> tuple[lis
     return [], []
 
 
-def _without_quorum(outage: Outage, database: Database) -> list[str]:
-    """Return the replication groups that lost their quorum with the killed pods."""
+def _without_quorum(outage: Outage, database: Database, quantifier: Callable[[Iterable[bool]], bool]) -> list[str]:
+    """Return the replication groups that lost their quorum with the killed pods.
+
+    An operator may have renamed a node's pod in another outage. That node counts as killed if `all` (certainly) or
+    `any` (possibly) of its region's renamed pods were.
+    """
     remaining = {(pod.region, pod.name, pod.uid) for pod in outage.after}
     killed = {(end.region, end.pod) for end in outage.ends}
     killed |= {(pod.region, pod.name) for pod in outage.before if (pod.region, pod.name, pod.uid) not in remaining}
-    nodes = {
-        node.name for node in database.nodes if (node.region, node.advertised.partition(":")[0].split(".")[0]) in killed
-    }
+    before = {(pod.region, pod.name) for pod in outage.before}
+    pods = {node.name: (node.region, node.advertised.partition(":")[0].split(".")[0]) for node in database.nodes}
+    renamed, nodes = before - set(pods.values()), set()
+    for name, pod in pods.items():
+        candidates = [each for each in renamed if each[0] == pod[0] and pod not in before] or [pod]
+        if quantifier(each in killed for each in candidates):
+            nodes.add(name)
     return [f"{group.unit} of {group.owner}" for group in database.placement if not _keeps_quorum(group, nodes=nodes)]
 
 

@@ -152,7 +152,8 @@ requirements:
       violated: Downtime exceeds that budget, or the history has an anomaly.
       inconclusive: >-
         An outage could not be run or its record is incomplete, replica placement is unknown, a phase has fewer than 5
-        acknowledgements, observation ended before the budget expired, or a history check is undecided.
+        acknowledgements, observation ended before the budget expired, or a history check is undecided. Also if downtime
+        is between the two budgets and renamed pods leave open which one applies.
     remedy: >-
       Check `budgets.rto` and `budgets.rejoin` in the environment file. Verify that replacement pods are scheduled,
       reattach their volumes, and have DNS records before they are ready (`publishNotReadyAddresses`).

@@ -233,6 +233,7 @@ def test_precondition_failures_are_not_errors():
             "database starting or stopping",
         ),
         ("", "a: Temporary failure in name resolution", "name not resolved"),
+        ("", "a: No route to host", "host unreachable"),
         ("", "unrecognized driver error text is truncated", "unrecognized driver error text"),
     ],
 )
@@ -459,6 +460,15 @@ class TestPodOfEachRegion:
         assert verdict.outcome is MET
         assert "range 1 of system" in verdict.observed
         assert judge_pod_loss_per_region(with_budgets(rejoin=5), [EACH], lost).outcome is VIOLATED
+
+    def test_pods_renamed_by_earlier_outage(self):
+        plan = with_budgets(rto=5, rejoin=15)
+        killed, kept = (tuple(replace(pod(region), name=name) for region in REGIONS) for name in ("db-b7k", "db-m4z"))
+        assert judge_pod_loss_per_region(plan, [replace(EACH, before=killed, ends=())], DATABASE).outcome is MET
+
+        ambiguous = [replace(EACH, before=killed + kept, after=kept, ends=())]
+        assert judge_pod_loss_per_region(plan, ambiguous, self.NINE).outcome is INCONCLUSIVE
+        assert judge_pod_loss_per_region(with_budgets(rto=5, rejoin=6), ambiguous, self.NINE).outcome is VIOLATED
 
     def test_unknown_placement(self):
         assert judge_pod_loss_per_region(PLAN, [EACH], replace(DATABASE, placement=())).outcome is INCONCLUSIVE
