@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from analysis.core.plan import DatabasePlan
 from analysis.formation.members import has_ordinal
-from analysis.parsers.cockroach import try_parse_start
+from analysis.parsers.cockroach import NO_VOLUME, locate_stores, try_parse_start
 from kube.cluster import Cluster, KubeObject
 
 STATEFUL_SET = "StatefulSet"
@@ -31,7 +31,11 @@ def select_database_pods(cluster: Cluster, database: DatabasePlan, pods: list[Ku
             candidates.append(pod)
     for service in cluster.items(f"/api/v1/namespaces/{namespace}/services") if candidates else ():
         if service["metadata"]["name"] == database.service:
-            members += (pod for pod in candidates if service_selects(service, pod) and not pod["spec"].get("subdomain"))
+            selected = (pod for pod in candidates if service_selects(service, pod) and not pod["spec"].get("subdomain"))
+            # Outages kill these pods, so labels alone must not make a backup workflow or a client a member.
+            members += (
+                pod for pod in selected if any(_database_traits(database_container(pod["spec"], database), database))
+            )
     return sorted(members, key=lambda pod: (len(pod["metadata"]["name"]), pod["metadata"]["name"]))
 
 
@@ -62,14 +66,24 @@ def controller_of(obj: KubeObject) -> tuple[str, str]:
 def database_container(pod_spec: KubeObject, database: DatabasePlan) -> KubeObject:
     """Return the container that runs `cockroach start`, else declares the SQL port, else has a usual name."""
     containers: list[KubeObject] = pod_spec["containers"]
-    return max(
-        containers,
-        key=lambda container: (
-            try_parse_start(command_of(container)) is not None,
-            any(port["containerPort"] == database.sql_port for port in container.get("ports") or ()),
-            container["name"] in (database.service, "cockroachdb", "db"),
-        ),
+    return max(containers, key=lambda container: _database_traits(container, database))
+
+
+def _database_traits(container: KubeObject, database: DatabasePlan) -> tuple[bool, ...]:
+    return (
+        try_parse_start(command_of(container)) is not None,
+        any(port["containerPort"] == database.sql_port for port in container.get("ports") or ()),
+        container["name"] in (database.service, "cockroachdb", "db"),
     )
+
+
+def has_ephemeral_store(pod: KubeObject, database: DatabasePlan) -> bool:
+    """Return whether a store of `cockroach start` is known to be lost when the pod is deleted."""
+    container = database_container(pod["spec"], database)
+    mounts = [(mount["name"], mount["mountPath"]) for mount in container.get("volumeMounts") or ()]
+    volumes = pod["spec"].get("volumes") or ()
+    ephemeral = {volume["name"] for volume in volumes if volume.keys() & {"emptyDir", "ephemeral"}}
+    return not {NO_VOLUME, *ephemeral}.isdisjoint(locate_stores(command_of(container), mounts))
 
 
 def command_of(container: KubeObject) -> tuple[str, ...]:

@@ -337,7 +337,8 @@ def judge_block_ownership(plan: Plan, addressing: Addressing) -> Verdict:
 
 def judge_block_sizes(plan: Plan, addressing: Addressing) -> Verdict:
     """Verify that IPAM blocks and enabled IP pools have the planned block size (NET-ADDR-011)."""
-    sizes = {region.name: region.block_size for region in plan.regions}
+    valid = {region.name: region.block_sizes for region in plan.regions}
+    sizes = {name: " or /".join(map(str, lengths)) for name, lengths in valid.items()}
     additional = {block.cidr for block in addressing.blocks if block.pool not in ("", "default")}
     blocks = [block for block in addressing.blocks if block.region in sizes and block.cidr not in additional]
     return conclude(
@@ -349,7 +350,7 @@ def judge_block_sizes(plan: Plan, addressing: Addressing) -> Verdict:
             *(
                 Finding(f"pool {pool.name} of {pool.region}", f"blocks of /{sizes[pool.region]}", f"/{pool.block_size}")
                 for pool in _enabled_pools(plan, addressing)
-                if pool.block_size != sizes[pool.region] and pool.cidr not in additional
+                if pool.block_size not in valid[pool.region] and pool.cidr not in additional
             ),
             *(
                 Finding(
@@ -358,7 +359,7 @@ def judge_block_sizes(plan: Plan, addressing: Addressing) -> Verdict:
                     f"a /{block.cidr.prefixlen}",
                 )
                 for block in blocks
-                if block.cidr.prefixlen != sizes[block.region]
+                if block.cidr.prefixlen not in valid[block.region]
             ),
         ],
         gaps=gap_findings(addressing.gaps) + _block_gaps(plan, addressing),
@@ -416,8 +417,20 @@ def judge_node_count(plan: Plan, inventory: Inventory) -> Verdict:
             )
         ],
         violations=violations,
-        gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory),
+        gaps=gap_findings(inventory.gaps) + _node_gaps(plan, inventory) + _excluded_database_nodes(inventory),
     )
+
+
+def _excluded_database_nodes(inventory: Inventory) -> list[Finding]:
+    return [
+        Finding(
+            f"node {qualify_name((each.node.region, each.node.name))}",
+            "to be verified",
+            f"runs a database pod, but is excluded ({each.reason})",
+        )
+        for each in inventory.excluded_nodes
+        if each.runs_database
+    ]
 
 
 def _planned_nodes(region: RegionPlan) -> str:

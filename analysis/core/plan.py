@@ -153,6 +153,12 @@ class RegionPlan:
     secondary_networks: tuple[IPv4Network, ...] = ()
     max_node_count: int | None = None
     exclude_nodes: tuple[str, ...] = ()
+    other_block_sizes: tuple[int, ...] = ()
+
+    @property
+    def block_sizes(self) -> tuple[int, ...]:
+        """The valid prefix lengths of IPAM blocks, which may differ between node pools or IP pools."""
+        return self.block_size, *self.other_block_sizes
 
     @property
     def node_cidrs(self) -> tuple[IPv4Network, ...]:
@@ -453,6 +459,7 @@ class Plan:
         bgp: Calico's BGP topology; meaningless with other CNIs.
         cni_namespace: the namespace of the CNI's agents, if declared.
         custom_wireguard_port: the UDP port of WireGuard, if it is not the CNI's default.
+        tunnel_port: the UDP port of VXLAN or Geneve, if it is not the CNI's default.
         custom_overhead: replaces the computed `overhead`.
         embedded_etcd: the clusters are k3s with embedded etcd; None means the profile's default.
         scope: the requirements that a run must verify to pass the gate.
@@ -479,6 +486,7 @@ class Plan:
     cni_namespace: str | None = None
     encryption: Encryption = Encryption.NONE
     custom_wireguard_port: int | None = None
+    tunnel_port: int | None = None
     custom_overhead: int | None = None
     embedded_etcd: bool | None = None
     scope: GateScope = GateScope()

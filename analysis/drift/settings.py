@@ -66,7 +66,7 @@ class Context:
         is_host = prefix.prefixlen == prefix.max_prefixlen
         if (is_host and not unicast) or (not is_host and prefix in self.stable_blocks):
             return False
-        regions = (region for region in self.plan.regions if is_host or prefix.prefixlen == region.block_size)
+        regions = (region for region in self.plan.regions if is_host or prefix.prefixlen in region.block_sizes)
         return any(prefix.subnet_of(cidr) for region in regions for cidr in region.pod_cidrs)
 
 

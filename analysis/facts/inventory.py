@@ -44,6 +44,7 @@ class ExcludedNode:
 
     node: Node
     reason: str
+    runs_database: bool = False
 
 
 @dataclass(frozen=True)

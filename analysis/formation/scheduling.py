@@ -6,7 +6,6 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import replace
 from math import ceil
-from pathlib import PurePosixPath
 from typing import Protocol, TypeVar
 
 from analysis.core.formatting import format_list, pluralize
@@ -22,11 +21,10 @@ from analysis.formation.members import (
     describe_replicas,
     expected_members,
 )
-from analysis.parsers.cockroach import STORE, try_parse_start
+from analysis.parsers.cockroach import locate_stores
 
 BOUND = "Bound"
 GIB = 1 << 30
-WORKING_DIRECTORY, DEFAULT_STORE = PurePosixPath("/cockroach"), "cockroach-data"
 
 
 def judge_pods_ready(plan: Plan, workloads: Workloads) -> Verdict:
@@ -110,6 +108,11 @@ def judge_volumes(plan: Plan, workloads: Workloads) -> Verdict:
             warnings.append(
                 f"cluster {region.name} has {len(defaults)} default StorageClasses: {format_list(defaults)}"
             )
+    gaps += (
+        Finding(f"{pod.region}/{pod.name}", "a volume for its store", "the --store path matches no volume mount")
+        for pod in workloads.pods
+        if pod.mounts and None in locate_stores(pod.command, pod.mounts)
+    )
     for member in expected_members(plan, workloads):
         pod_claims, stores = _claims_of(member, workloads)
         if not stores and (member.region, "claims") not in unobserved:
@@ -150,21 +153,15 @@ def _claims_of(member: PlannedMember, workloads: Workloads) -> tuple[list[Volume
         volumes = {claim.name: claim.name.removesuffix(suffix) for claim in claims if claim.name.endswith(suffix)}
         stores = {volume for each in stateful_sets for volume in store_volumes(each)}
     own = [claim for claim in claims if claim.name in volumes]
+    if pod and pod.mounts and not set(locate_stores(pod.command, pod.mounts)) <= {None, *volumes.values()}:
+        return own, []  # a claim for logs or for another store does not make this store persistent
     return own, [claim for claim in own if not stores or volumes[claim.name] in stores]
 
 
 def store_volumes(source: StatefulSet | DatabasePod) -> set[str]:
     """Return the names of the volumes that hold the node's stores (--store); empty unless all are known."""
-    start = try_parse_start(source.command)
-    volumes = set()
-    for store in start.values(STORE) or [DEFAULT_STORE] if start else ():
-        fields = (field.removeprefix("path=") for field in store.split(","))
-        path = WORKING_DIRECTORY / next((field for field in fields if "=" not in field), "/")
-        mounts = [(len(mount), name) for name, mount in source.mounts if path.is_relative_to(mount)]
-        if not mounts:
-            return set()
-        volumes.add(max(mounts)[1])
-    return volumes
+    volumes = set(locate_stores(source.command, source.mounts))
+    return set(filter(None, volumes)) if all(volumes) else set()
 
 
 def _claim_findings(claims: Iterable[VolumeClaim], planned: int | None) -> list[Finding]:

@@ -22,6 +22,7 @@ from analysis.facts import (
     CapturedPacket,
     CraftedTunnelPacket,
     EncapsulationFacts,
+    Instance,
     Inventory,
     PacketOrigin,
     ProbeEndpoint,
@@ -154,7 +155,9 @@ def judge_no_pod_address_leak(plan: Plan, addressing: Addressing, facts: Encapsu
     )
 
 
-def judge_external_tunnel_packets(plan: Plan, facts: EncapsulationFacts, underlay: Underlay) -> Verdict:
+def judge_external_tunnel_packets(
+    plan: Plan, facts: EncapsulationFacts, underlay: Underlay, instances: Iterable[Instance] = ()
+) -> Verdict:
     """Verify that tunnel packets from an external host reach no pod (NET-MTU-009)."""
     expected = "tunnel packets from hosts that are not nodes of the mesh are dropped"
     if plan.encapsulation is Encapsulation.NONE:
@@ -177,6 +180,10 @@ def judge_external_tunnel_packets(plan: Plan, facts: EncapsulationFacts, underla
             gaps.append(Finding(f"{packet.from_host} -> {node}", "a delivery result", packet.detail or "unknown"))
         elif not any(control.arrived for control in controls.get((packet.region, packet.node), ())):
             gaps.append(Finding(f"{packet.from_host} -> {node}", "control packets from nodes", "none arrived"))
+    unexposed = {str(instance.address) for instance in instances if instance.public_address is None}
+    private = {node for node, addresses in probed.items() if addresses <= unexposed}
+    if private and private == controls.keys() and not violations:
+        return not_tested(expected, "needs a node with a public address", opt_in=True)
     gaps += [
         Finding(
             f"outside -> {qualify_name(node)}",
@@ -184,7 +191,7 @@ def judge_external_tunnel_packets(plan: Plan, facts: EncapsulationFacts, underla
             f"no control response from {format_list(sorted(probed[node]))}" if probed[node] else "no packet was sent",
         )
         for node in controls
-        if not probed[node] & public
+        if not probed[node] & public and node not in private
     ]
     return conclude(
         expected=expected,

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from pathlib import PurePosixPath
 
 from analysis.parsers.shell import split_commands
 
@@ -13,6 +14,9 @@ STARTS = ("start", "start-single-node")
 JOIN, STORE = "--join", "--store"
 SHORT_FLAGS = {"-j": JOIN, "-s": STORE}
 CLUSTER_NAME = "--cluster-name"
+WORKING_DIRECTORY, DEFAULT_STORE = PurePosixPath("/cockroach"), "cockroach-data"
+NO_VOLUME = ""
+"""The location of a store in memory or in the container's own file system."""
 
 _REFERENCE = re.compile(r"\$\((\w+)\)|\$\{(\w+)\}|\$(\w+)")
 """A variable as Kubernetes expands it (group 1), or as a shell does."""
@@ -94,6 +98,18 @@ def expanded_start(command: Sequence[str], variables: Mapping[str, str]) -> Star
     return replace(
         start, flags=tuple((name, expand_variables(value, variables, shell=shell)) for name, value in start.flags)
     )
+
+
+def locate_stores(command: Sequence[str], mounts: Sequence[tuple[str, str]]) -> Iterator[str | None]:
+    """Yield for each --store its volume among the (name, path) mounts, `NO_VOLUME`, or None if that is unknown."""
+    start = try_parse_start(command)
+    for store in start.values(STORE) or [DEFAULT_STORE] if start else ():
+        fields = (field.removeprefix("path=") for field in store.split(","))
+        path = next((field for field in fields if "=" not in field), "/")
+        if matches := [(len(at), name) for name, at in mounts if (WORKING_DIRECTORY / path).is_relative_to(at)]:
+            yield max(matches)[1]
+        else:  # a relative path may have another working directory
+            yield NO_VOLUME if path.startswith("/") and "$" not in path else None
 
 
 def _parse_flags(words: Sequence[str]) -> list[tuple[str, str]]:

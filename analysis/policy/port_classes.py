@@ -10,19 +10,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import pairwise
 from typing import Any, TypeAlias
 
-from analysis.policy.model import Endpoint, World
+from analysis.policy.model import World
 
 PortInterval: TypeAlias = tuple[int, int]
 """Inclusive (first, last)."""
 
 ALL_PORTS: PortInterval = (1, 65535)
-_DNS_LABEL = "k8s-app"
 _PORT_KEYS = {"port", "endPort", "ports", "notPorts", "number", "start", "end", "portNumber", "destinationPort"}
-
-
-def is_dns(endpoint: Endpoint) -> bool:
-    """Return whether the pod is a cluster DNS server."""
-    return endpoint.labels.get(_DNS_LABEL) == "kube-dns"
 
 
 def partition_ports(world: World, extra_ports: Iterable[int] = ()) -> tuple[PortInterval, ...]:

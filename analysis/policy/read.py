@@ -14,6 +14,7 @@ from typing import Any
 
 from analysis.core.plan import Cni, Plan
 from analysis.facts import Policies, PolicyEndpoint, PolicyService
+from analysis.policy.calico.effects import DNS_LABEL, DNS_PORT
 from analysis.policy.kubernetes.support import CILIUM_FLAG, unsupported_by_calico, why_ignored
 from analysis.policy.model import (
     TIERED_KINDS,
@@ -237,13 +238,14 @@ def _network_set(resource: ApiObject) -> NetworkSet:
 
 
 def _services(policies: Policies) -> Iterator[Service]:
-    """Yield the Services, with backends, of the clusters in which a rule refers to a Service."""
+    """Yield the Services, with backends, of the clusters in which a rule refers to one, and those for `dns_labels`."""
     regions = {each.region for each in policies.objects if any(key in each.document for key in _SERVICE_KEYS)}
     pods: defaultdict[tuple[str, str], list[PolicyEndpoint]] = defaultdict(list)
     for pod in policies.endpoints:
         pods[pod.region, pod.namespace].append(pod)
     for each in policies.services:
-        if each.region in regions:
+        serves_dns = any(port == DNS_PORT for _, port, _ in each.ports)
+        if each.region in regions or (serves_dns and each.selector and DNS_LABEL not in each.selector):
             yield Service(
                 each.region,
                 each.namespace,

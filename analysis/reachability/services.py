@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from analysis.core.cidr import find_overlaps
 from analysis.core.formatting import format_list, group_by_location, missing_region_gaps
 from analysis.core.measurements import format_groups
 from analysis.core.plan import Plan
-from analysis.core.verdict import Finding, Verdict, conclude
+from analysis.core.verdict import Finding, Outcome, Verdict, conclude, not_tested
 from analysis.facts import Paths, ProbeOutcome
 from analysis.facts.findings import OUTCOME_TEXT, describe_endpoint, gap_findings
 
@@ -13,7 +14,11 @@ from analysis.facts.findings import OUTCOME_TEXT, describe_endpoint, gap_finding
 def judge_remote_services(plan: Plan, paths: Paths) -> Verdict:
     """Verify that kube-dns ClusterIPs work across clusters if routed, and stay local otherwise (NET-POD-008)."""
     if not plan.services_routed:
-        return _judge_unrouted_services(plan, paths)
+        verdict = _judge_unrouted_services(plan, paths)
+        if verdict.outcome is Outcome.INCONCLUSIVE and _is_unattributable(plan, paths):
+            reason = "kube-dns with overlapping service CIDRs is not supported: no record identifies the cluster"
+            return not_tested(verdict.expected, reason, opt_in=True)
+        return verdict
     expected = "pods reach the kube-dns ClusterIP of every other cluster, over TCP and UDP"
     conclusive = [probe for probe in paths.services if probe.outcome is not ProbeOutcome.INCONCLUSIVE]
     probed = {(probe.source.region, probe.target_region) for probe in paths.services}
@@ -72,6 +77,17 @@ def judge_remote_services(plan: Plan, paths: Paths) -> Verdict:
                 if (a.name, b.name) not in probed
             ),
         ],
+    )
+
+
+def _is_unattributable(plan: Plan, paths: Paths) -> bool:
+    """Return whether every cluster's DNS responded, but the design makes the responses indistinguishable."""
+    local = [probe for probe in paths.services if probe.source.region == probe.target_region]
+    return (
+        plan.dns.deployment == "kube-dns"
+        and bool(find_overlaps((region.service_cidr, region) for region in plan.regions))
+        and len({probe.target_region for probe in local}) == len(plan.regions)
+        and all(probe.outcome is ProbeOutcome.OPEN for probe in local)
     )
 
 

@@ -187,7 +187,7 @@ def judge_tunnel_sources(
     plan: Plan, inventory: Inventory, configuration: MeshConfiguration, forwarding: Forwarding
 ) -> Verdict:
     """Verify that Felix accepts tunnel packets from exactly the planned node subnets (NET-ROUTE-015)."""
-    requirement = "tunnel packets are accepted from all remote node subnets and from no unplanned source"
+    requirement = "tunnel packets are accepted from all remote nodes and from no unplanned source"
     if plan.encapsulation is Encapsulation.NONE:
         return not_applicable(requirement, "cni.encapsulation is none")
     planned = {region.name: region for region in plan.regions}
@@ -198,10 +198,7 @@ def judge_tunnel_sources(
             continue
         observed_regions.add(identity.region)
         accepted = identity.accepted_tunnel_sources
-        subnets = {cidr: other.name for other in plan.others(identity.region) for cidr in other.node_cidrs}
-        violations += _source_deviations(
-            f"cluster {identity.region}", accepted, subnets, local_cidrs=planned[identity.region].node_cidrs
-        )
+        violations += _source_deviations(f"cluster {identity.region}", accepted, plan, inventory, identity.region)
     observed_nodes: set[NodeKey] = set()
     names = TUNNEL_SOURCE_SETS.get(plan.encapsulation, frozenset())
     by_deviation: defaultdict[tuple[str, str, str | None], list[NodeKey]] = defaultdict(list)
@@ -211,10 +208,8 @@ def judge_tunnel_sources(
         if ip_set.name not in (*names, CALICO_BPF_HOSTS) or ip_set.region not in planned:
             continue
         observed_nodes.add((ip_set.region, ip_set.node))
-        subnets = {cidr: other.name for other in plan.others(ip_set.region) for cidr in other.node_cidrs}
-        local_cidrs = planned[ip_set.region].node_cidrs
         members = tuple(each for each in ip_set.members if ip_set.name != CALICO_BPF_HOSTS or each not in public)
-        for finding in _source_deviations("", members, subnets, local_cidrs=local_cidrs):
+        for finding in _source_deviations("", members, plan, inventory, ip_set.region):
             by_deviation[finding.expected, finding.observed, finding.cause].append((ip_set.region, ip_set.node))
     violations += [
         Finding(f"the packet filter of {format_list(sorted(map(qualify_name, nodes)))}", expected, observed, cause)
@@ -272,12 +267,10 @@ def _encapsulation(plan: Plan, region: RegionPlan, addressing: Addressing) -> tu
 
 
 def _source_deviations(
-    subject: str,
-    accepted: tuple[IPv4Network, ...],
-    remote_cidrs: dict[IPv4Network, str],
-    *,
-    local_cidrs: tuple[IPv4Network, ...],
+    subject: str, accepted: tuple[IPv4Network, ...], plan: Plan, inventory: Inventory, region: str
 ) -> list[Finding]:
+    others = (other for other in plan.others(region) if not _lists_every_node(accepted, other, inventory))
+    remote_cidrs = {cidr: other.name for other in others for cidr in other.node_cidrs}
     missing = [
         Finding(
             subject,
@@ -296,9 +289,17 @@ def _source_deviations(
             "hosts outside the mesh can inject packets into the pod network",
         )
         for source in accepted
-        if not covers(collapse_addresses((*remote_cidrs, *local_cidrs)), source)
+        if not covers(collapse_addresses(plan.node_cidrs), source)
     ]
     return missing + excess
+
+
+def _lists_every_node(accepted: tuple[IPv4Network, ...], region: RegionPlan, inventory: Inventory) -> bool:
+    """Return whether a /32 per node replaces the region's subnets. That cannot work with autoscaling."""
+    listed = {source.network_address for source in accepted if source.num_addresses == 1}
+    if region.max_node_count or not any(covers(region.node_cidrs, address) for address in listed):
+        return False
+    return all(node.internal_ip in listed for node in inventory.nodes if node.region == region.name)
 
 
 def _pool_gaps(plan: Plan, addressing: Addressing) -> list[Finding]:

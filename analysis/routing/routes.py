@@ -500,7 +500,7 @@ class _Fib:
         }
         cidrs = {
             region.name: PrefixTable(
-                (cidr, other.block_size) for other in self.plan.others(region.name) for cidr in other.pod_cidrs
+                (cidr, min(other.block_sizes)) for other in self.plan.others(region.name) for cidr in other.pod_cidrs
             )
             for region in self.plan.regions
         }
@@ -694,7 +694,7 @@ class _PlannedPrefixes:
         if not covers(region.pod_cidrs, prefix):
             return False
         if not is_host:
-            return prefix.prefixlen < region.block_size and not self._owned.longest(prefix)
+            return prefix.prefixlen < min(region.block_sizes) and not self._owned.longest(prefix)
         owners = {self._nodes.get((block.region, block.node or "")) for block in self._owned.longest(prefix)}
         hosts = self._address_hosts.get(prefix) or owners
         return bool(hosts) and (route.next_hop is None or route.next_hop in hosts)

@@ -29,6 +29,7 @@ from analysis.facts import (
     Inventory,
     KernelSetting,
     MeshConfiguration,
+    Node,
     Pod,
     PortRole,
     ProbeOutcome,
@@ -41,7 +42,7 @@ from analysis.facts import (
 )
 from analysis.facts.findings import OUTCOME_TEXT, describe_nodes, gap_findings, node_gap
 from analysis.routing.expected import list_border_nodes, planned_nodes
-from analysis.underlay.ports import PORTS, PortProbeSpec, plan_port_probes
+from analysis.underlay.ports import PORTS, PortProbeSpec, plan_port_probes, skip_mesh_ports
 
 IP_FORWARD = "net.ipv4.ip_forward"
 BRIDGE_FILTER = "net.bridge.bridge-nf-call-iptables"
@@ -58,6 +59,13 @@ UNFILTERED = frozenset({ProbeOutcome.OPEN, ProbeOutcome.REFUSED})
 
 PROBE_LABEL = ("meshproof/owned", "true")
 MEBIBYTE = 1 << 20
+NODE_POOL_LABELS = (
+    "eks.amazonaws.com/nodegroup",
+    "alpha.eksctl.io/nodegroup-name",
+    "cloud.google.com/gke-nodepool",
+    "kubernetes.azure.com/agentpool",
+    "node.kubernetes.io/instance-type",
+)
 
 
 def judge_node_pings(plan: Plan, inventory: Inventory, matrix: ReachabilityMatrix) -> Verdict:
@@ -198,14 +206,15 @@ def judge_reflector_ports(
 
 def judge_mesh_ports(plan: Plan, inventory: Inventory, underlay: Underlay) -> Verdict:
     """Verify that the mesh control plane port of remote regions is unfiltered for every node (NET-UNDR-011)."""
-    return _judge_port_probes(
+    port_plan = plan_port_probes(plan, inventory)
+    return skip_mesh_ports(plan, port_plan) or _judge_port_probes(
         plan,
         inventory,
         underlay,
         lambda spec: spec.role is PortRole.MESH_CONTROL_PLANE,
         expected="the mesh's control-plane port is not filtered between any node and the other regions",
         what="connections to remote mesh control planes",
-        extra_gaps=plan_port_probes(plan, inventory).gaps,
+        extra_gaps=port_plan.gaps,
     )
 
 
@@ -489,7 +498,9 @@ def _sysctl_deviations(forward: KernelSetting, bridge: KernelSetting | None) -> 
 
 def judge_allocatable_resources(plan: Plan, inventory: Inventory) -> Verdict:
     """Verify that every schedulable node has allocatable capacity for a database pod (NET-UNDR-019)."""
-    expected = "every schedulable node has enough unrequested CPU and memory for a database pod"
+    expected = (
+        "every schedulable node of the database's node pools has enough unrequested CPU and memory for a database pod"
+    )
     database = plan.database
     if database is None or (database.cpu is None and database.memory is None):
         return not_tested(expected, "needs database.cpu or database.memory", opt_in=True)
@@ -500,9 +511,7 @@ def judge_allocatable_resources(plan: Plan, inventory: Inventory) -> Verdict:
     violations: list[tuple[NodeKey, tuple[str, str]]] = []
     gaps = gap_findings(inventory.gaps)
     free_cpu, free_memory = [], []
-    for node in planned_nodes(plan, inventory):
-        if not node.schedulable:
-            continue
+    for node in _database_nodes(planned_nodes(plan, inventory), inventory, database):
         if node.cpu is None or node.memory is None:
             gaps.append(node_gap(node, "its allocatable resources", inventory.gaps))
             continue
@@ -529,6 +538,24 @@ def judge_allocatable_resources(plan: Plan, inventory: Inventory) -> Verdict:
         ],
         gaps=gaps,
     )
+
+
+def _database_nodes(nodes: Sequence[Node], inventory: Inventory, database: DatabasePlan) -> Iterator[Node]:
+    """Yield the schedulable nodes or, where the database runs in labeled node pools, only the nodes of those pools."""
+    hosts = {(pod.region, pod.node) for pod in inventory.pods if _is_database(pod, database)}
+    pools: defaultdict[str, set[str]] = defaultdict(set)
+    for node in nodes:
+        if (node.region, node.name) in hosts:
+            pools[node.region].add(_node_pool(node))
+    for node in nodes:
+        pool, used = _node_pool(node), pools[node.region]
+        tolerated = pool and (node.region, node.name) in hosts  # dedicated pools have a taint
+        if tolerated or (node.schedulable and (pool in used or not used)):
+            yield node
+
+
+def _node_pool(node: Node) -> str:
+    return next(filter(None, map(node.label, NODE_POOL_LABELS)), "")
 
 
 def _is_database(pod: Pod, database: DatabasePlan) -> bool:

@@ -8,13 +8,14 @@ from ipaddress import IPv4Address
 
 from analysis.core.fleet import VantageKind
 from analysis.core.plan import Cni, Plan
-from analysis.core.verdict import Finding
+from analysis.core.verdict import Finding, Verdict, not_applicable, not_tested
 from analysis.facts import Inventory, Node, PortRole, ProbeEndpoint, Service
 from analysis.routing.expected import list_border_nodes
 
 CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 TYPHA_LABEL = ("k8s-app", "calico-typha")
 CLUSTERMESH_SERVICE = "clustermesh-apiserver"
+MANAGED = "managed control planes are not supported: the API server runs on no node"
 
 PORTS = {
     PortRole.SSH: (22,),
@@ -53,6 +54,7 @@ class PortPlan:
         mesh_node_ports: NodePorts of clustermesh-apiserver in all regions.
         unexposed_regions: Cilium regions where that Service has no known NodePort or load balancer.
         database: the database's ports.
+        managed_regions: Calico regions whose API server runs on none of their nodes.
     """
 
     endpoints: tuple[ProbeEndpoint, ...]
@@ -61,6 +63,7 @@ class PortPlan:
     mesh_node_ports: tuple[int, ...]
     unexposed_regions: tuple[str, ...]
     database: tuple[int, ...]
+    managed_regions: tuple[str, ...] = ()
 
     @property
     def gaps(self) -> list[Finding]:
@@ -72,7 +75,7 @@ class PortPlan:
                 f"no NodePort or load balancer found for Service {CLUSTERMESH_SERVICE}",
             )
             for region in self.unexposed_regions
-        ]
+        ] + [Finding(f"cluster {region}", "a control plane node", MANAGED) for region in self.managed_regions]
 
     def external_ports(self, vantage: VantageKind, node: IPv4Address) -> Iterator[tuple[PortRole, int]]:
         """Yield the ports of a node that must be open to administrators, or closed to any other vantage point."""
@@ -155,7 +158,20 @@ def plan_port_probes(plan: Plan, inventory: Inventory) -> PortPlan:
         mesh_node_ports=tuple(sorted({port for service in mesh_services.values() for port in service.node_ports})),
         unexposed_regions=tuple(region.name for region in plan.regions if cilium and region.name not in mesh_services),
         database=plan.database.ports if plan.database else (),
+        managed_regions=tuple(
+            sorted({each.region for each in endpoints if calico} - {each.region for each in servers})
+        ),
     )
+
+
+def skip_mesh_ports(plan: Plan, port_plan: PortPlan) -> Verdict | None:
+    """Return the verdict for NET-UNDR-011 if there is no mesh control plane port on any node, else None."""
+    expected = "the mesh's control-plane port is not filtered between regions"
+    if plan.cni is Cni.CALICO_BGP and not plan.federation:
+        return not_applicable(expected, "cni.federation is off: no node connects to a remote API server")
+    if len(port_plan.managed_regions) == len(plan.regions):
+        return not_tested(expected, MANAGED, opt_in=True)
+    return None
 
 
 def _probe_specs(

@@ -11,6 +11,7 @@ from math import ceil
 from analysis.core.plan import RegionPlan
 from analysis.facts import ExcludedNode, Gap, Inventory, Node, Pod, Service
 from kube.cluster import Cluster, KubeObject
+from kube.database import is_member
 from kube.errors import ProbeError
 from kube.nodes import excluding_label, is_leaving, is_new
 from probes.observers.load_balancers import balancer_addresses
@@ -46,8 +47,10 @@ def observe_inventory(mesh: Mesh, probe_set: ProbeSet) -> Inventory:
         objects[region, collection] = response
     pods = [(pod, read_pod(region, pod)) for region in mesh.regions for pod in objects[region, "pods"]]
     nodes = [(item, read_node(region, item)) for region in mesh.regions for item in objects[region, "nodes"]]
+    database = mesh.fleet.plan.database
+    hosts = {(pod.region, pod.node) for item, pod in pods if database and is_member(item, database, pod.region)}
     excluded = {
-        (node.region, node.name): ExcludedNode(node, reason)
+        (node.region, node.name): ExcludedNode(node, reason, (node.region, node.name) in hosts)
         for item, node in nodes
         if (reason := exclusion_reason(mesh.fleet.plan.region(node.region), item, probe_set))
     }

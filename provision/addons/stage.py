@@ -193,6 +193,8 @@ def _unsupported(environment: Environment) -> Iterator[tuple[Addon, str, str]]:
         yield "cni", "regions[].as_number", "a different ASN in each region"
     if plan.encrypted:
         yield "cni", "cni.encryption", "none"
+    if plan.tunnel_port:
+        yield "cni", "cni.tunnel_port", "the default"
     if plan.cross_subnet:
         yield "cni", "cni.cross_subnet", "false"
     if plan.cni_namespace:

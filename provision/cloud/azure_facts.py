@@ -243,14 +243,32 @@ def _route_tables(region: _AzureRegion) -> Iterator[RouteTable]:
                 region.name,
                 table["name"],
                 tuple(cidr for subnet in served for cidr in _prefixes(subnet)),
-                tuple(_routes(vnet, table["routes"])),
+                tuple(_routes(vnet, _learned_routes(region, table), table["routes"])),
             )
 
 
-def _routes(vnet: Json, user_routes: Iterable[Json]) -> Iterable[CloudRoute]:
+def _learned_routes(region: _AzureRegion, table: Json) -> Iterator[CloudRoute]:
+    """Yield the routes to unpeered regions that a gateway may propagate. Judges treat their next hop as unknown."""
+    if table.get("disableBgpRoutePropagation") or not _has_gateway(region):
+        return
+    peered = {_id(peering["remoteVirtualNetwork"]) for peering in region.peerings}
+    for vnet, other in region.vnet_regions.items():
+        if other.name != region.name and vnet not in peered:
+            for cidr in (*other.underlay_cidrs, *other.pod_cidrs, other.service_cidr):
+                yield CloudRoute(cidr, RouteTarget.GATEWAY, "(Virtual WAN, VPN or ExpressRoute, if propagated)")
+
+
+def _has_gateway(region: _AzureRegion) -> bool:
+    """A connection to a Virtual WAN hub appears as a peering that uses remote gateways."""
+    local = any(subnet["name"] == GATEWAY_SUBNET for subnet in region.subnets.values())
+    return local or any(peering.get("useRemoteGateways") for peering in region.peerings)
+
+
+def _routes(vnet: Json, learned: Iterable[CloudRoute], user_routes: Iterable[Json]) -> Iterable[CloudRoute]:
     """Compute the effective routes; a later route overrides an earlier one to the same destination."""
     routes = [CloudRoute(ANYWHERE, RouteTarget.INTERNET)]
     routes += [CloudRoute(cidr, RouteTarget.BLACKHOLE) for cidr in AZURE_DEFAULT_BLACKHOLES]
+    routes += learned
     routes += [CloudRoute(cidr, RouteTarget.LOCAL) for cidr in _prefixes(vnet["addressSpace"])]
     routes += [
         CloudRoute(cidr, RouteTarget.PEERING, peering["name"])
@@ -404,13 +422,11 @@ def _rule_gaps(region: _AzureRegion) -> Iterator[Gap]:
 
 def _route_gaps(region: _AzureRegion) -> Iterator[Gap]:
     """Report that a gateway may propagate a default route, unless the route table overrides or disables it."""
-    gateways = any(subnet["name"] == GATEWAY_SUBNET for subnet in region.subnets.values())
-    remote_gateways = any(peering.get("useRemoteGateways") for peering in region.peerings)
     overridden = all(
         table.get("disableBgpRoutePropagation") or any(ANYWHERE in _prefixes(route) for route in table["routes"])
         for table in region.node_tables
     )
-    if (gateways or remote_gateways) and not overridden:
+    if _has_gateway(region) and not overridden:
         yield Gap(
             region.name,
             "the default route",

@@ -58,6 +58,8 @@ def _check_encryption(environment: Environment) -> Iterator[Problem]:
     if cni.encryption not in ENCRYPTIONS[cni.kind]:
         supported = " or ".join(known.value for known in ENCRYPTIONS[cni.kind])
         yield Problem(("cni", "encryption"), f"is not supported by {cni.kind.value}", supported, cni.encryption.value)
+    if cni.tunnel_port and environment.encapsulation not in (Encapsulation.VXLAN, Encapsulation.GENEVE):
+        yield Problem(("cni", "tunnel_port"), "has no effect", "encapsulation: vxlan or geneve, or no tunnel_port")
     if cni.wireguard_port and cni.encryption is not Encryption.WIREGUARD:
         yield Problem(("cni", "wireguard_port"), "has no effect", "encryption: wireguard, or no wireguard_port")
 

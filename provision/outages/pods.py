@@ -16,12 +16,13 @@ from kube.cluster import KubeObject
 from kube.database import (
     controller_of,
     database_container,
+    has_ephemeral_store,
     select_database_pods,
 )
 from kube.errors import suppress_status
 from provision.connection import connected
 from provision.outages import OutageError
-from provision.outages.replicas import list_pods, pods_path
+from provision.outages.replicas import has_stopped, list_pods, pods_path
 
 DELETION_MARGIN = timedelta(seconds=60)
 """Time beyond the grace period for the kubelet and the API server to remove a pod."""
@@ -74,7 +75,7 @@ def find_database_pods(handle: ClusterHandle, database: DatabasePlan, limit: int
     """Return a region's database pods, or the first `limit`.
 
     Raises:
-        OutageError: there is none, one has no controller to recreate it, or an API request failed.
+        OutageError: there is none, one has no controller or an ephemeral store, or an API request failed.
     """
     namespace = database.namespace(handle.region)
     with connected(handle, OutageError) as api:
@@ -86,6 +87,9 @@ def find_database_pods(handle: ClusterHandle, database: DatabasePlan, limit: int
     if orphans := [pod["metadata"]["name"] for pod in targets if not controller_of(pod)[0]]:
         what = "database pods without a controller would not be recreated; none was deleted"
         raise OutageError(what, where=where, expected="a controller in ownerReferences", observed=", ".join(orphans))
+    if ephemeral := [pod["metadata"]["name"] for pod in targets if has_ephemeral_store(pod, database)]:
+        what = "database pods with an ephemeral store would lose their data; none was deleted"
+        raise OutageError(what, where=where, expected="persistent volumes", observed=", ".join(ephemeral))
     return TargetPods(handle, namespace, "", targets, version, time.monotonic(), database)
 
 
@@ -140,7 +144,7 @@ def _watch_termination(targets: TargetPods) -> list[PodTermination]:
                     if not pending:
                         return terminations
             existing, version = list_pods(api, namespace, selector)  # the watch expired and may have missed deletions
-            for uid in pending.keys() - {pod["metadata"]["uid"] for pod in existing}:
+            for uid in pending.keys() - {pod["metadata"]["uid"] for pod in existing if not _awaits_finalizer(pod)}:
                 terminations.append(_termination(targets, pending.pop(uid), None))
     return terminations
 
@@ -155,8 +159,8 @@ def _termination(targets: TargetPods, pod: KubeObject, seconds: float | None) ->
 
 def _awaits_finalizer(pod: KubeObject) -> bool:
     """Return whether a deleted pod has stopped and has a finalizer, which a paused operator does not remove."""
-    metadata, stopped = pod["metadata"], pod.get("status", {}).get("phase") in ("Succeeded", "Failed")
-    return bool(stopped and metadata.get("deletionTimestamp") and metadata.get("finalizers"))
+    metadata = pod["metadata"]
+    return bool(has_stopped(pod) and metadata.get("deletionTimestamp") and metadata.get("finalizers"))
 
 
 def _grace_period(pod: KubeObject) -> float:

@@ -154,10 +154,10 @@ def deployment_scaled_to_zero(fleet: Fleet, region: str, namespace: str, name: s
 
 
 def scale_to_zero(handle: ClusterHandle, workload: RestoreReplicas) -> None:
-    """Scale a journaled workload to zero and wait until its pods are gone. Raises OutageError."""
+    """Scale a journaled workload to zero and wait until its pods have stopped. Raises OutageError."""
     with connected(handle, OutageError) as api:
         scale(api, workload.path, 0)
-    _wait(handle, workload, "deleted", lambda pods: not pods, SCALE_DOWN_TIMEOUT)
+    _wait(handle, workload, "deleted", lambda pods: all(map(has_stopped, pods)), SCALE_DOWN_TIMEOUT)
 
 
 def _wait(
@@ -184,6 +184,11 @@ def _wait(
             expected=f"{state} within {timeout.total_seconds():g} s",
             observed=f"{len(pods)} pods, {sum(map(_is_ready, pods))} of them ready",
         ) from None
+
+
+def has_stopped(pod: KubeObject) -> bool:
+    """Return whether a pod is in a terminal phase. Scaling down does not delete evicted pods."""
+    return pod.get("status", {}).get("phase") in ("Succeeded", "Failed")
 
 
 def _is_ready(pod: KubeObject) -> bool:

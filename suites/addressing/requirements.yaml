@@ -180,7 +180,7 @@ requirements:
     causes: [route-loss, NET-ROUTE-013]
 
   NET-ADDR-011:
-    title: IPAM blocks and enabled IP pools, except Cilium's additional pools, have the planned block size.
+    title: IPAM blocks and enabled IP pools, except Cilium's additional pools, have a planned block size.
     severity: normal
     confirm: ipam-blocks
     method:
@@ -188,12 +188,12 @@ requirements:
         Reads the blocks of every cluster: Calico's IPAMBlocks and BlockAffinities, the pod CIDRs of CiliumNodes or,
         with native routing, each node's `spec.podCIDRs` (each pod's address if `block_size` is 32). Also reads the
         block size of every enabled IP pool. With Cilium multi-pool IPAM, only the pool `default` is compared.
-      met: The prefix length of every block and the block size of every enabled pool equal `regions[].block_size`.
+      met: The size of every block and enabled pool is `regions[].block_size` or in `other_block_sizes`.
       violated: A block or an enabled pool has another block size.
       inconclusive: A cluster's pools or blocks could not be read, or it has no block.
     remedy: >-
       Check `regions[].block_size` in the environment file. If the file is correct, migrate to a pool with that block
-      size.
+      size. If pools differ by design, set `other_block_sizes`.
     layer: addressing
     affects_service: false
     # Blocks of another size do not match the routes that other clusters have learned.
@@ -225,7 +225,9 @@ requirements:
         counted; a remark lists them.
       met: Every cluster has `regions[].node_count` nodes, or up to `max_node_count`, and all are Ready.
       violated: A cluster has more or fewer nodes, or a node is not Ready.
-      inconclusive: A cluster's nodes, pods or Services could not be listed, or it has no nodes.
+      inconclusive: >-
+        A cluster's nodes, pods or Services could not be listed, or it has no nodes. Also if an excluded node runs a
+        database pod.
     remedy: >-
       Check `regions[].node_count` in the environment file. If the file is correct, add or remove nodes, and inspect
       those that are not Ready with `kubectl describe node`.

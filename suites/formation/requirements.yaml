@@ -319,7 +319,9 @@ requirements:
         no class. If `database.storage` is set, store claims request exactly that size and have at least that capacity.
       violated: >-
         A needed default StorageClass or a store claim is missing, a claim is not Bound, or a store has the wrong size.
-      inconclusive: StorageClasses, StatefulSets, pods or claims could not be listed.
+      inconclusive: >-
+        StorageClasses, StatefulSets, pods or claims could not be listed. Also if a relative or computed `--store` path
+        matches no volume mount.
     remedy: >-
       Check `database.storage` in the environment file. If the file is correct, mark one StorageClass as the default and
       read the provisioner's events with `kubectl describe pvc`.

@@ -43,6 +43,8 @@ requirements:
       observation: >-
         Searches for the PMTU with DF set, from a probe pod on every node to up to 24 pods of each other region. With
         cloud facts, the security groups are also evaluated for ICMP type 3 code 4 (RFC 1191) from remote node CIDRs.
+        That evaluation is skipped without encapsulation and encryption, where the probes observe the message
+        themselves.
       met: >-
         Packets of the pod MTU pass, larger ones fail with EMSGSIZE or ICMP Fragmentation Needed, and no evaluated
         security group denies that message. Fragmentation of outer packets produces a remark. Without encapsulation, a
@@ -195,7 +197,8 @@ requirements:
       observation: >-
         Sends crafted tunnel packets for a probe pod from the `outside` host to each node's public and private address.
         As a control, nodes send equivalent packets before and after. IP-in-IP needs `probes.capture`. Not tested with
-        `cni.encryption`.
+        `cni.encryption`. Nodes that have no public address according to the cloud facts need no response to the
+        administrator; if all are private, the requirement is not tested.
       met: >-
         No external packet is delivered, control packets are, and at least one public address of each node responds to
         the administrator.

@@ -31,4 +31,4 @@ def test_no_pod_address_in_outer_headers(plan, facts, require):
 @pytest.mark.requirement("NET-MTU-009")
 @pytest.mark.needs("node-probes", "outside")
 def test_external_tunnel_packets_reach_no_pod(plan, facts, require):
-    require(judge_external_tunnel_packets(plan, facts.encapsulation, facts.underlay))
+    require(judge_external_tunnel_packets(plan, facts.encapsulation, facts.underlay, facts.networks.instances))

@@ -157,7 +157,8 @@ requirements:
     method:
       observation: >-
         One probe pod per region queries every `regions[].dns_address` over UDP and TCP, for a name that identifies the
-        responding cluster.
+        responding cluster. With `dns.deployment: kube-dns` and overlapping service CIDRs there is no such name, so the
+        requirement is not tested unless a query fails.
       met: >-
         With `cni.services_routed`, every query gets a response. Without it, addresses in the local service CIDR respond
         from the local cluster, and a reachable remote ClusterIP produces a remark.

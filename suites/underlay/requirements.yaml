@@ -218,7 +218,8 @@ requirements:
     remedy: >-
       Allow the tunnel protocol from all node CIDRs in security groups and host firewalls. The defaults are IP protocol
       4 for IP-in-IP, UDP 4789 (Calico) or 8472 (Cilium) for VXLAN, and UDP 6081 for Geneve. WireGuard uses UDP 51820
-      (Calico) or 51871 (Cilium), and IPsec IP protocol 50.
+      (Calico) or 51871 (Cilium), and IPsec IP protocol 50. Declare other ports as `cni.tunnel_port` or
+      `cni.wireguard_port`.
     layer: underlay
     symptom_of: [underlay-outage]
     causes: [session-loss]
@@ -233,7 +234,8 @@ requirements:
       observation: >-
         Connects from every node to TCP 6443 of the remote control plane nodes (Calico), or to the NodePorts and load
         balancers of the remote `clustermesh-apiserver` Services (Cilium). With cloud facts, the security groups are
-        also evaluated for these ports on nodes.
+        also evaluated for these ports on nodes. With Calico, not applicable without `cni.federation`, and not tested if
+        all control planes are managed.
       met: >-
         Every connection is accepted or refused, and no evaluated security group denies it. A refusal produces a remark.
       violated: A connection times out or is prohibited, or a security group denies it.
@@ -324,7 +326,9 @@ requirements:
         Both ports are allowed only from `underlay.administrators`, the planned VPC, pod and service CIDRs, and Azure's
         platform address 168.63.129.16.
       violated: A rule allows another source. If `underlay.administrators` is not set, only sources wider than /8 count.
-      inconclusive: An instance or security group is missing, or `underlay.administrators` is not set.
+      inconclusive: >-
+        An instance or security group is missing, or a rule allows a source outside the mesh and
+        `underlay.administrators` is not set.
     remedy: >-
       Check `underlay.administrators` in the environment file. If the file is correct, restrict the rule's source to
       those CIDRs.
@@ -392,13 +396,15 @@ requirements:
     causes: [underlay-outage]
 
   NET-UNDR-019:
-    title: Every schedulable node has allocatable capacity for a database pod in addition to its other pods.
+    title: Every schedulable node of the database's node pools has capacity for a database pod beside its other pods.
     severity: critical
     confirm: node
     method:
       observation: >-
         Subtracts the pods' resource requests from the allocatable CPU and memory of each schedulable node. Database and
-        probe pods are ignored. Needs `database.cpu` or `database.memory`.
+        probe pods are ignored. Needs `database.cpu` or `database.memory`. Once a database pod of a region is scheduled,
+        node pools without one are skipped. Pools are identified by the labels of EKS, GKE and AKS, or else by instance
+        type.
       met: The remainder is at least `database.cpu` and `database.memory` on every such node.
       violated: A node has too little CPU or memory left.
       inconclusive: >-

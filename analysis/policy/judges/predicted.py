@@ -13,6 +13,7 @@ from analysis.core.plan import DATABASE, Plan
 from analysis.facts import Participant, PeerKind, Policies, ProbeMode
 from analysis.formation.members import database_of
 from analysis.policy.calico.evaluation import SPECIAL_PORTS
+from analysis.policy.cluster_dns import dns_pods
 from analysis.policy.decide import Evaluator
 from analysis.policy.identity import API_SERVER
 from analysis.policy.judges.intent import intent_of
@@ -20,7 +21,7 @@ from analysis.policy.judges.labels import database_pods
 from analysis.policy.judges.network_sets import with_probes_listed
 from analysis.policy.judges.observed import FlowResult, ObservedFlow, role_of
 from analysis.policy.model import Decision, DirectionDecision, Endpoint, EndpointKind, Flow, Protocol, World
-from analysis.policy.port_classes import is_dns, partition_ports
+from analysis.policy.port_classes import partition_ports
 from analysis.policy.read import world_of
 
 _KINDS = {
@@ -106,7 +107,7 @@ class PolicyPredictor:
     @cached_property
     def _dns(self) -> dict[str, Endpoint]:
         """A pod of each cluster's DNS."""
-        return {endpoint.cluster: endpoint for endpoint in self._world.endpoints if is_dns(endpoint)}
+        return dns_pods(self._world, self.plan.dns.namespace)
 
     @cached_property
     def _unread(self) -> frozenset[str]:

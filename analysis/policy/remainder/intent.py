@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from ipaddress import IPv4Address
 
 from analysis.core.plan import DATABASE, Plan, PolicyPlan
-from analysis.policy.calico.effects import DNS_LABEL, DNS_PORT
+from analysis.policy.calico.effects import DNS_PORT
+from analysis.policy.cluster_dns import dns_labels
 from analysis.policy.identity import Identities, same_node
 from analysis.policy.model import Direction, Endpoint, EndpointKind, Protocol, World
 from analysis.policy.remainder import flows
@@ -25,7 +26,7 @@ def intended_flows(plan: Plan, intent: PolicyPlan, world: World, pod: Endpoint, 
     names = {region.name: Identities(world).cluster_name(region.name) for region in plan.regions}
     clusters: dict[str, Selector] = {region: Equal(flows.CLUSTER, name) for region, name in names.items()}
     clusters[""] = NotIn(flows.CLUSTER, frozenset(names.values()))
-    implied = _own_node(world, pod) if direction is Direction.INGRESS else _dns(plan.region(pod.cluster).dns_address)
+    implied = _own_node(world, pod) if direction is Direction.INGRESS else _dns(plan, world, pod.cluster)
     return any_of(*_declared(intent, clusters, pod.cluster, direction), implied)
 
 
@@ -51,8 +52,10 @@ def _own_node(world: World, pod: Endpoint) -> Selector:
     return any_of(Equal(flows.KIND, flows.HOST), among(ADDRESS, (ip for each in on_node for ip in each.addresses)))
 
 
-def _dns(service: IPv4Address) -> Selector:
-    servers = any_of(with_labels(dict([DNS_LABEL])), among(ADDRESS, (service, NODE_LOCAL_DNS)))
+def _dns(plan: Plan, world: World, cluster: str) -> Selector:
+    region = plan.region(cluster)
+    addresses = region.dns_address, region.node_local_dns or NODE_LOCAL_DNS
+    servers = any_of(with_labels(dns_labels(world, cluster, plan.dns.namespace)), among(ADDRESS, addresses))
     return all_of(
         servers, any_of(all_of(with_protocol(Protocol.UDP, Protocol.TCP), among(PORT, [DNS_PORT])), _NAMED_PORT)
     )

@@ -197,6 +197,8 @@ def tunnel_ingress(plan: Plan) -> list[RequiredIngress]:
             purpose, protocol, port = "VXLAN", UDP, (number, number)
         case Encapsulation.GENEVE:
             purpose, protocol, port = "Geneve", UDP, (GENEVE_PORT, GENEVE_PORT)
+    if plan.tunnel_port:
+        port = (plan.tunnel_port, plan.tunnel_port)
     nodes = plan.node_cidrs
     return [
         RequiredIngress(region.name, f"the tunnel ({purpose})", flows(nodes, protocol, port)) for region in plan.regions
@@ -318,16 +320,17 @@ def internet_flows(plan: Plan) -> FlowSet:
     return flows([ANYWHERE]) - flows(known)
 
 
-def forbidden_flows(port_plan: PortPlan) -> list[tuple[str, FlowSet]]:
+def forbidden_flows(plan: Plan, port_plan: PortPlan) -> list[tuple[str, FlowSet]]:
     """Return (purpose, flows) for the traffic that must be denied from the internet."""
     ports = [
         *((role, port) for role in INTERNAL_PORT_ROLES for port in PORTS[role]),
         *((PortRole.MESH_CONTROL_PLANE, port) for port in port_plan.mesh_node_ports),
         *((PortRole.DATABASE, port) for port in port_plan.database),
     ]
+    tunnel_ports = dict.fromkeys(filter(None, (*TUNNEL_PORTS, plan.tunnel_port)))
     return [
         ("the tunnel", flows([ANYWHERE], IPIP)),
-        *(("the tunnel", flows([ANYWHERE], UDP, (port, port))) for port in TUNNEL_PORTS),
+        *(("the tunnel", flows([ANYWHERE], UDP, (port, port))) for port in tunnel_ports),
         *((_ROLE_NAMES[role], flows([ANYWHERE], TCP, (port, port))) for role, port in ports),
     ]
 
@@ -348,7 +351,7 @@ def exposed_flows(plan: Plan, attachments: Sequence[AttachedGroups], port_plan: 
         if all(instance.public_address is None for instance in attached.instances):
             continue
         exposed: dict[SecurityRule, list[str]] = {}
-        for purpose, kind in forbidden_flows(port_plan):
+        for purpose, kind in forbidden_flows(plan, port_plan):
             for decision in attached.decide(kind):
                 if (
                     decision.allowed

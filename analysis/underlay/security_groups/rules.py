@@ -15,7 +15,7 @@ from analysis.core.verdict import Finding, Verdict, conclude, not_applicable, no
 from analysis.facts import CloudNetworks, Inventory, PortRole, SecurityRule
 from analysis.facts.findings import gap_findings
 from analysis.routing.expected import natively_routed_cidrs
-from analysis.underlay.ports import PORTS, plan_port_probes
+from analysis.underlay.ports import PORTS, plan_port_probes, skip_mesh_ports
 from analysis.underlay.security_groups.evaluation import (
     AZURE_PLATFORM_CIDR,
     ECHO_REQUEST,
@@ -70,6 +70,8 @@ def judge_mesh_control_plane_rules(plan: Plan, inventory: Inventory, networks: C
     """Verify that security groups allow remote nodes to reach the mesh control plane (NET-UNDR-011)."""
     traffic = "connections to the mesh control plane from other regions"
     port_plan = plan_port_probes(plan, inventory)
+    if skipped := skip_mesh_ports(plan, port_plan):
+        return skipped
     required = port_ingress(plan, port_plan, [PortRole.MESH_CONTROL_PLANE], cross_region=True)
     if (
         any(spec.via_load_balancer for spec in port_plan.probe_specs)
@@ -98,6 +100,9 @@ def judge_intra_cluster_rules(plan: Plan, inventory: Inventory, networks: CloudN
 
 def judge_pmtud_rules(plan: Plan, networks: CloudNetworks) -> Verdict:
     """Verify that security groups allow ICMP type 3 code 4 for PMTU discovery (NET-MTU-002, RFC 1191)."""
+    if plan.encapsulation is Encapsulation.NONE and not plan.encrypted:
+        reason = "security groups are stateful, and without a tunnel the pods' probes observe this message directly"
+        return not_applicable("security groups allow ICMP Fragmentation Needed", reason)
     required = icmp_ingress(plan, "ICMP Fragmentation Needed", FRAGMENTATION_NEEDED)
     return _judge_ingress(plan, networks, required, "ICMP Fragmentation Needed from the other regions")
 
@@ -203,6 +208,9 @@ def judge_admin_sources(plan: Plan, networks: CloudNetworks) -> Verdict:
     attachments, gaps = group_attachments(plan, networks)
     admins = plan.underlay.administrators
     authorized = flows([*mesh_cidrs(plan), AZURE_PLATFORM_CIDR, *admins])
+    external = union(flows([ANYWHERE], TCP, (port, port)) for ports in ADMIN_PORTS.values() for port in ports)
+    if any(decision.allowed for attached in attachments for decision in attached.decide(external - authorized)):
+        gaps += _administrator_gaps(plan)
     violations: list[Finding] = []
     sources: set[IPv4Network] = set()
     for attached in attachments:
@@ -233,7 +241,7 @@ def judge_admin_sources(plan: Plan, networks: CloudNetworks) -> Verdict:
         what="SSH and API ports of security group sets",
         measured=format_values(sources, "allowed from"),
         violations=violations,
-        gaps=[*gaps, *_administrator_gaps(plan)],
+        gaps=gaps,
     )
 
 

@@ -24,6 +24,8 @@ SNAP_BYTES = 256
 """Snapshot length. It covers an encapsulated probe and the headers of any other packet."""
 
 GENEVE_PORT = 6081
+GENEVE_PREFIX = bytes.fromhex("00006558")
+"""Version 0, no options and an Ethernet payload (RFC 8926). No VXLAN header starts this way."""
 ESP = 50
 WIREGUARD_DATA = 0x04000000
 """The first word of a WireGuard transport data message: type 4 and three reserved bytes."""
@@ -193,11 +195,11 @@ def dissect(data: bytes) -> CapturedPacket:
 
 
 def _parse_tunnel(port: int, payload: bytes) -> Any:
-    """Parse Geneve on its standard port and VXLAN on any other. Return None without an inner IP packet."""
+    """Parse Geneve, recognized by its port or header, or else VXLAN. Return None without an inner IP packet."""
     from scapy.layers.inet import IP
     from scapy.layers.vxlan import VXLAN
 
-    if port == GENEVE_PORT:
+    if port == GENEVE_PORT or payload.startswith(GENEVE_PREFIX):
         from scapy.contrib.geneve import GENEVE
 
         header: Any = GENEVE(payload)

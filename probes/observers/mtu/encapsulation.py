@@ -339,7 +339,9 @@ class _EncapsulationObserver:
                 error = response if isinstance(response, ProbeError) else response[0]["error"]
                 self._add_gap(host, "tunnel devices", error, "tunnels", "crafted")
                 continue
-            devices[host] = parse_tunnel_devices(host.region, host.node, response[0]["links"], self.encapsulation)
+            devices[host] = parse_tunnel_devices(
+                host.region, host.node, response[0]["links"], self.encapsulation, self.mesh.fleet.plan.tunnel_port
+            )
             if not devices[host]:
                 kind = TUNNEL_KINDS[self.encapsulation]
                 self._add_gap(host, "tunnel device", f"no {kind} device is up", "tunnels", "crafted")
@@ -608,10 +610,10 @@ def split_crafted(token: str, packets: Iterable[tuple[float, bytes]]) -> tuple[l
 
 
 def parse_tunnel_devices(
-    region: str, node: str, links: Iterable[Mapping[str, Any]], encapsulation: Encapsulation
+    region: str, node: str, links: Iterable[Mapping[str, Any]], encapsulation: Encapsulation, port: int | None = None
 ) -> list[TunnelInterface]:
     """Return the devices of this encapsulation that are up, the CNI's first. VNI 0 means any and becomes None."""
-    kind, port = TUNNEL_KINDS[encapsulation], DEFAULT_PORTS[encapsulation]
+    kind, port = TUNNEL_KINDS[encapsulation], port or DEFAULT_PORTS[encapsulation]
     devices = [
         TunnelInterface(
             region, node, link["name"], kind, link.get("port") or port, link.get("vni") or None, link["mac"]

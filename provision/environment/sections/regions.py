@@ -103,6 +103,9 @@ class Region(Section):
         description="prefix length of the block of pod addresses that a node owns; "
         "by default 26 with Calico and 24 otherwise; 32 where each pod gets an address from the VPC",
     )
+    other_block_sizes: tuple[Annotated[int, IntRange(8, 32)], ...] = Field(
+        default=(), description="the block sizes of node pools or IP pools that differ from block_size"
+    )
     as_number: Annotated[int, IntRange(1, 4294967294)] | None = Field(
         default=None, description="the cluster's ASN, which clusters may share (calico-bgp)", examples=[64512]
     )
@@ -157,6 +160,9 @@ class CniSettings(Section):
     )
     encryption: Encryption = Field(
         default=Encryption.NONE, description="the CNI's encryption of pod traffic between clusters"
+    )
+    tunnel_port: Annotated[int, IntRange(1, 65535)] | None = Field(
+        default=None, description="the UDP port of VXLAN or Geneve, if it is not the CNI's default"
     )
     wireguard_port: Annotated[int, IntRange(1, 65535)] | None = Field(
         default=None, description="the UDP port of WireGuard; by default 51820 (Calico) or 51871 (Cilium)"

@@ -37,6 +37,9 @@ objects:
   Pod <ns>/cockroachdb-init-abcde:
     metadata: {labels: {app: cockroachdb}, ownerReferences: [{kind: Job, name: cockroachdb-init, controller: true}]}
     spec: {containers: []}
+  Pod <ns>/backup-abcde:
+    metadata: {labels: {app: cockroachdb}, ownerReferences: [{kind: Workflow, name: backup, controller: true}]}
+    spec: {containers: [{name: main, image: cockroachdb/cockroach, args: [sql]}]}
   CrdbNode <ns>/cockroachdb-b7kq2: &node
     spec:
       dataStore:

@@ -17,6 +17,7 @@ from analysis.facts import (
     CraftedTunnelPacket,
     EncapsulationFacts,
     Gap,
+    Instance,
     Inventory,
     Node,
     PacketOrigin,
@@ -400,3 +401,18 @@ def test_one_confirmed_address_per_node_suffices():
 def test_external_sender_gap_does_not_affect_node_pairs():
     gap = Gap("", "the internet: crafted packets", "python3 not found", ("external_hosts",))
     assert inconclusive(build_facts(gaps=(gap,))) == {"NET-MTU-009"}
+
+
+@pytest.mark.parametrize(
+    ("count", "arrived", "outcome"), [(1, False, "met"), (None, False, "not-tested"), (None, True, "violated")]
+)
+def test_private_nodes_need_no_public_control(count, arrived, outcome):
+    private = {node.name: Instance(node.region, node.name, node.address) for node in LAB.nodes[:count]}
+    crafted = tuple(
+        replace(packet, address=private[packet.node].address, arrived=packet.arrived or arrived)
+        if packet.node in private
+        else packet
+        for packet in build_facts().crafted
+    )
+    facts = build_facts(crafted=crafted)
+    assert judge_external_tunnel_packets(LAB.plan, facts, admin_ssh_control(LAB), private.values()).outcome == outcome

@@ -394,3 +394,18 @@ def test_command_rejects_unsupported_cloud(run_cli):
     assert code == 4
     assert "underlay.cloud to be aws or azure" in err
     assert "write the file by hand" in err
+
+
+@pytest.mark.parametrize("hub", [True, False])
+def test_virtual_wan_is_named_and_not_violated(load_world, resources, hub):
+    for name in NAMES:
+        peerings = resources.vnet(name)["virtualNetworkPeerings"]
+        del peerings[1:]
+        peerings[0] |= {
+            "useRemoteGateways": hub,
+            "remoteVirtualNetwork": reference("virtualNetworks", "HV_hub"),
+            "remoteAddressSpace": {"addressPrefixes": ["10.250.0.0/23"]},
+        }
+    world = load_world()
+    assert violated(world) == (set() if hub else {"NET-UNDR-003", "NET-UNDR-004"})
+    assert ("Virtual WAN" in verdicts(world)["NET-UNDR-004"].observed) is hub

@@ -1,5 +1,6 @@
 """Pod outages use SIGKILL, except for the graceful shutdown mode."""
 
+import subprocess
 from dataclasses import replace
 
 import pytest
@@ -62,7 +63,10 @@ class FakeApi:
         if path == OPERATOR:
             return {"metadata": {}, "spec": {"replicas": self.operators}, "status": {"selector": "app=operator"}}
         if path == "/api/v1/namespaces/operators/pods":
-            return {"items": [], "metadata": {"resourceVersion": "1"}}
+            return {
+                "items": [{"status": {"phase": "Failed", "reason": "Evicted"}}],
+                "metadata": {"resourceVersion": "1"},
+            }
         if path == self.scale:
             spec = {"replicas": self.replicas} if self.replicas else {}
             return {"metadata": {}, "spec": spec, "status": {"selector": SELECTOR}}
@@ -170,3 +174,26 @@ def test_refuses_undeclared_operator_and_unowned_pods(api, outages, owners, mess
     with pytest.raises(OutageError, match=message):
         outages.begin(OutageRequest(OutageMode.PODS, (EAST,)))
     assert api.log == []
+
+
+@pytest.mark.parametrize(("line", "signals"), [("go\n", 2), ("", 0)])
+def test_closing_the_stream_kills_nothing(line, signals):
+    script = sigkill.SCRIPT.replace("kill", "echo signal")
+    result = subprocess.run(["sh", "-c", script], input=line, capture_output=True, text=True, check=False)
+    assert result.stdout.count("signal") == signals
+
+
+@pytest.mark.parametrize("store", ["/scratch/1", "/unmounted", "type=mem,size=1GiB"])
+def test_refuses_ephemeral_store(api, outages, store):
+    mounts = [{"name": name, "mountPath": f"/{name}"} for name in ("data", "scratch")]
+    args = ["start", "--store=/data", f"--store={store}"]
+    api.spec = {
+        "containers": [{"name": "db", "args": args, "volumeMounts": mounts}],
+        "volumes": [{"name": "data", "persistentVolumeClaim": {}}, {"name": "scratch", "emptyDir": {}}],
+    }
+    with pytest.raises(OutageError, match="would lose their data"):
+        outages.begin(OutageRequest(OutageMode.PODS, (EAST,)))
+    assert api.log == []
+    args.pop()
+    outages.begin(OutageRequest(OutageMode.PODS, (EAST,)))
+    assert api.replicas == 0

@@ -1,0 +1,112 @@
+"""Valid designs that differ from the labs, each with a faulty counterpart."""
+
+from dataclasses import replace
+from ipaddress import IPv4Network
+from types import SimpleNamespace
+
+import pytest
+
+from analysis import facts
+from analysis.core.plan import DatabasePlan, Encapsulation
+from analysis.policy import model
+from analysis.policy.cluster_dns import dns_pods
+from analysis.routing.ip_pools import judge_tunnel_sources
+from tests.cases import test_managed_clusters as managed
+from tests.cases.harness import judge
+from tests.unit.analysis.underlay.cloud_world import ANY_SOURCE, JUDGES, aws, violated
+from tests.unit.analysis.world import address, healthy_world
+
+
+def with_plan(world, **fields):
+    return replace(world, plan=replace(world.plan, **fields))
+
+
+def with_only_rules(world, *rules):
+    return world.edit("security_groups", lambda group: replace(group, rules=rules))
+
+
+def test_tunnel_port_is_required_and_must_not_be_public():
+    world = with_plan(aws(), encapsulation=Encapsulation.VXLAN)
+    world = with_only_rules(world, facts.SecurityRule("vxlan", True, 17, (ANY_SOURCE,), (4790, 4790)))
+    both = {"NET-UNDR-010", "NET-UNDR-014"}
+    assert violated(world) & both == {"NET-UNDR-010"}
+    assert violated(with_plan(world, tunnel_port=4790)) & both == {"NET-UNDR-014"}
+
+
+@pytest.mark.parametrize(
+    ("requirement", "design"),
+    [("NET-UNDR-011", {"federation": False}), ("NET-MTU-002", {"encapsulation": Encapsulation.NONE})],
+)
+def test_rule_that_the_design_does_not_need(requirement, design):
+    closed = with_only_rules(aws())
+    assert JUDGES[requirement](closed).outcome == "violated"
+    assert JUDGES[requirement](with_plan(closed, **design)).outcome == "not-applicable"
+
+
+@pytest.mark.parametrize(("count", "outcome"), [(1, "inconclusive"), (3, "not-tested")])
+def test_managed_control_planes_are_named(count, outcome):
+    regions = {region.name for region in aws().plan.regions[:count]}
+    nodes = tuple(replace(node, labels=()) if node.region in regions else node for node in aws().inventory.nodes)
+    verdict = JUDGES["NET-UNDR-011"](replace(aws(), inventory=replace(aws().inventory, nodes=nodes)))
+    assert verdict.outcome == outcome
+    assert "managed control planes" in verdict.observed
+
+
+def test_closed_nodes_need_no_administrators():
+    world = aws().with_underlay(administrators=())
+    assert JUDGES["NET-UNDR-015"](world).outcome == "inconclusive"
+    assert JUDGES["NET-UNDR-015"](with_only_rules(world)).outcome == "met"
+
+
+@pytest.mark.parametrize(
+    ("omitted", "maximum", "outcome"), [(0, None, "met"), (1, None, "violated"), (0, 9, "violated")]
+)
+def test_tunnel_sources_per_node(omitted, maximum, outcome):
+    world = healthy_world()
+    hosts = tuple(IPv4Network(node.internal_ip) for node in world.inventory.nodes[omitted:])
+    world = world.edit("configuration", "identities", lambda each: replace(each, accepted_tunnel_sources=hosts))
+    plan = replace(world.plan, regions=tuple(replace(each, max_node_count=maximum) for each in world.plan.regions))
+    assert judge_tunnel_sources(plan, world.inventory, world.configuration, world.forwarding).outcome == outcome
+
+
+@pytest.mark.parametrize(("size", "unmet"), [(24, {}), (26, {11: "violated"})])
+def test_other_block_sizes(size, unmet):
+    assert managed.unmet(managed.plan_for("gke", f"block_size: 25, other_block_sizes: [{size}]")) == unmet
+
+
+@pytest.mark.parametrize(
+    ("pool", "host", "outcome"), [("web", "a", "met"), ("db", "a", "violated"), ("web", None, "violated")]
+)
+def test_small_node_counts_only_in_the_databases_pool(pool, host, outcome):
+    nodes = tuple(
+        facts.Node("r1", name, None, True, (("cloud.google.com/gke-nodepool", label),), cpu=cpu, memory=1)
+        for name, label, cpu in (("a", "db", 8000), ("b", pool, 900))
+    )
+    pod = facts.Pod("r1", "r1", "cockroachdb-0", host, None, False, "Running", True)
+    plan = replace(managed.plan_for("gke"), database=DatabasePlan(cpu=4000))
+    assert judge("NET-UNDR-019", plan, SimpleNamespace(inventory=facts.Inventory(nodes, (pod,), ())))[0] == outcome
+
+
+def test_excluded_node_must_not_run_the_database():
+    database = DatabasePlan(namespaces=(("r1", "a"),), service="r1")
+    plan = replace(managed.plan_for("gke", "exclude_nodes: [pool=gpu]"), database=database)
+    assert managed.unmet(plan, {"label": "pool=gpu"}) == {13: "inconclusive"}
+
+
+@pytest.mark.parametrize(("result", "outcome"), [("open", "not-tested"), ("dropped", "violated")])
+def test_kube_dns_with_equal_service_cidrs(result, outcome):
+    plan = managed.plan_for("gke", dns={"deployment": "kube-dns"})
+    query = plan.regions[0].dns_address, facts.ProbeProtocol.UDP, facts.ProbeOutcome(result)
+    probes = tuple(facts.ServiceProbe(pod, pod.region, *query) for pod in managed.PODS)
+    assert judge("NET-POD-008", plan, SimpleNamespace(paths=facts.Paths(probes, ())))[0] == outcome
+
+
+@pytest.mark.parametrize(
+    ("namespace", "port", "found"), [("kube-system", 53, True), ("kube-system", 443, False), ("shop", 53, False)]
+)
+def test_policy_model_finds_dns_pods_by_their_service(namespace, port, found):
+    pod = model.Endpoint("dns", model.EndpointKind.POD, address("10.0.0.1"), "r1", namespace, labels={"app": "coredns"})
+    backends = ((pod.address, model.Protocol.UDP, port),)
+    service = model.Service("r1", namespace, "coredns", backends, {"kubernetes.io/cluster-service": "true"}, pod.labels)
+    world = model.World(model.Engine.CALICO, (pod,), (), services=(service,))
+    assert dns_pods(world, "kube-system") == ({"r1": pod} if found else {})
