@@ -213,7 +213,7 @@ def test_summarized_cidrs_cover_intervals_exactly(intervals: list[tuple[int, int
             flows([IPv4Network("10.0.0.0/24")], TCP, (22, 22)) | flows([IPv4Network("10.0.0.0/24")], TCP, (6443, 6443)),
             "TCP 22 and TCP 6443 from 10.0.0.0/24",
         ),
-        (flows([IPv4Network("10.0.0.0/24")], 50), "IP protocol 50 from 10.0.0.0/24"),
+        (flows([IPv4Network("10.0.0.0/24")], 50), "ESP (protocol 50) from 10.0.0.0/24"),
         (ALL_FLOWS - flows([ANYWHERE], 4), "IP protocols 0 to 3 and IP protocols 5 to 255 from 0.0.0.0/0"),
     ],
 )

@@ -225,6 +225,7 @@ def test_supports_every_capability(attach: Attach, tmp_path: Path) -> None:
     )
     available = allow_disruption(full, "prod").effective_capabilities | attach(attached("azure-cilium")).capabilities
     available |= attach(cni={"kind": "native"}).capabilities
+    available |= attach(cni={"kind": "calico-bgp", "encryption": "wireguard"}).effective_capabilities
     assert set(Capability) == available
 
 
