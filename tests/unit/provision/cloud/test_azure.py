@@ -407,5 +407,7 @@ def test_virtual_wan_is_named_and_not_violated(load_world, resources, hub):
             "remoteAddressSpace": {"addressPrefixes": ["10.250.0.0/23"]},
         }
     world = load_world()
-    assert violated(world) == (set() if hub else {"NET-UNDR-003", "NET-UNDR-004"})
+    assert violated(world) == {"NET-UNDR-015"} | (set() if hub else {"NET-UNDR-003", "NET-UNDR-004"})
+    # The default NSG rule for the VirtualNetwork tag admits every peer, whether or not it is a hub.
+    assert "10.250.0.0/23" in verdicts(world)["NET-UNDR-015"].observed
     assert ("Virtual WAN" in verdicts(world)["NET-UNDR-004"].observed) is hub
