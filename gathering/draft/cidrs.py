@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Network, collapse_addresses
+from itertools import pairwise
 from statistics import mode
 
 from analysis.core.cidr import ADDRESS_BITS, cluster_ipv4, covers, overlaps
@@ -44,6 +45,8 @@ def read_addresses(survey: Survey) -> None:
     """Record the InternalIPs, the ClusterIPs and, if it is exposed, the service CIDR."""
     survey.used[NODES] = ipv4_cidrs(read_node("", node).internal_ip for node in survey.nodes)
     survey.used[SERVICES] = ipv4_cidrs(cluster_ipv4(service["spec"]) for service in survey.services)
+    if survey.services and not survey.used[SERVICES]:
+        survey.problems.append("no Service has an IPv4 ClusterIP; IPv6-only clusters are not supported")
     with suppress(ApiError):  # served since Kubernetes 1.33
         default = survey.cluster.get("/apis/networking.k8s.io/v1/servicecidrs/kubernetes")
         record_cidrs(survey, SERVICES, default["spec"]["cidrs"], "ServiceCIDR kubernetes")
@@ -57,6 +60,8 @@ def read_node_blocks(survey: Survey) -> None:
     addresses = ipv4_cidrs(ipv4_of(pod) for pod in survey.pods if not pod["spec"].get("hostNetwork"))
     if 2 * sum(covers(blocks, address) for address in addresses) >= len(addresses):
         record_blocks(survey, blocks, "the Nodes' spec.podCIDRs")
+        if sizes := {block.prefixlen for block in blocks if block.prefixlen != survey.region["block_size"].value}:
+            survey.region["other_block_sizes"] = observed(sorted(sizes), "the Nodes' spec.podCIDRs")
     elif survey.nodes:
         shared = overlaps((each.supernet(new_prefix=PREFIX_LENGTHS[0]) for each in addresses), *survey.used[NODES])
         record_blocks(survey, addresses + (survey.used[NODES] if shared else []), "pods have addresses of the VPC")
@@ -81,6 +86,21 @@ def estimate_cidrs(surveys: Sequence[Survey]) -> None:
             foreign = _foreign(surveys, survey, key)
             survey.used[key] = [_service_cidr(used, foreign)] if key == SERVICES else _widen(used, foreign)
             survey.region[key] = estimated(_value(survey.used[key]), f"from the {basis} in use")
+            survey.problems += (
+                f"{key} may overlap that of {other.context}, because their {basis} interleave; enter the real CIDRs"
+                for other in surveys
+                if _interleaved(survey.used[key], other.used.get(key, ()))
+            )
+
+
+def _interleaved(own: Sequence[IPv4Network], others: Sequence[IPv4Network]) -> bool:
+    """Estimates avoid each other, so they would hide that VPCs have the same CIDR, as eksctl's do by default."""
+    return any(
+        low[-1] < other[0] < high[0]
+        for low, high in pairwise(own)
+        if high[0] in IPv4Network((low[0], PREFIX_LENGTHS[0]), strict=False)
+        for other in others
+    )
 
 
 def _foreign(surveys: Sequence[Survey], survey: Survey, key: str) -> list[IPv4Network]:

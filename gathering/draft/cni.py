@@ -171,4 +171,4 @@ def _read_cilium_ipam(survey: Survey, config: dict[str, str]) -> None:
     if default := [block.cidr.prefixlen for block in addressing.blocks if block.pool == "default"]:
         survey.region["block_size"] = observed(default[0], "the CiliumNodes' pool default")
     if addressing.gaps:
-        raise ProbeError("; ".join(gap.reason for gap in addressing.gaps))
+        raise ProbeError("; ".join(gap.error for gap in addressing.gaps))

@@ -53,8 +53,14 @@ def merge(by_context: Mapping[str, Entries]) -> Entries:
     return merged
 
 
+def one_line(text: str) -> str:
+    """Replace control characters, which YAML rejects, and line breaks, which include U+0085 and U+2028, with spaces."""
+    return " ".join("".join(char if char.isprintable() else " " for char in text).split())
+
+
 def comment(text: str) -> list[str]:
     """Wrap text as comment lines."""
+    text = one_line(text)
     return wrap(text, 120, initial_indent="# ", subsequent_indent="# ", break_on_hyphens=False, break_long_words=False)
 
 
@@ -64,7 +70,7 @@ def render(node: Mapping[str, Any] | list[Any], indent: str = "") -> Iterator[st
     for prefix, child in items:
         if isinstance(child, Entry):
             line = f"{indent}{prefix} {'' if child.value is None else _flow(child.value)}"
-            yield f"{line:<{COMMENT_COLUMN}}  # {' '.join(child.comment.split())}" if child.comment else line
+            yield f"{line:<{COMMENT_COLUMN}}  # {one_line(child.comment)}" if child.comment else line
         elif isinstance(child, str):
             yield f"{indent}# {child}"
         elif prefix == "-":
@@ -74,5 +80,7 @@ def render(node: Mapping[str, Any] | list[Any], indent: str = "") -> Iterator[st
             yield from (f"{indent}{prefix}", *render(child, f"{indent}  "))
 
 
-def _flow(value: object) -> str:
-    return yaml.safe_dump([value], default_flow_style=True, sort_keys=False, width=sys.maxsize).strip()[1:-1]
+def _flow(value: object, style: str | None = None) -> str:
+    text = yaml.safe_dump([value], default_flow_style=True, default_style=style, sort_keys=False, width=sys.maxsize)
+    text = text.strip()[1:-1]
+    return _flow(value, '"') if "\n" in text and not style else text  # only double quotes escape a newline

@@ -17,7 +17,7 @@ from gathering.draft.cidrs import IPV6_PODS, estimate_cidrs, has_ipv6_pods, read
 from gathering.draft.cni import read_cni
 from gathering.draft.database import database_section, locality_region, read_database
 from gathering.draft.dns import read_dns, relate_dns
-from gathering.draft.document import MISSING, Entries, Entry, assumed, comment, merge, observed, render
+from gathering.draft.document import MISSING, Entries, Entry, assumed, comment, merge, observed, one_line, render
 from gathering.draft.policy import policy_section
 from gathering.draft.survey import K3S_ARGUMENTS, Survey
 from kube.cluster import Cluster
@@ -29,6 +29,9 @@ CLOUDS = {"aws": "aws", "azure": "azure", "gce": "gcp"}
 """`underlay.cloud` by the scheme of a Node's providerID."""
 
 GCP_MTU = 1460
+
+_CONTEXT_PREFIX = re.compile(r"^(arn:.*:cluster/|gke_.*_|.*@)")
+"""The account, project or user that aws, gcloud, eksctl and kubeadm put before the cluster's name."""
 
 _HEADER = """\
 # Drafted by `meshproof init`. A run treats this file as the design, so a misconfiguration that was copied here passes.
@@ -86,11 +89,12 @@ def draft_environment(
     estimate_cidrs(surveys)
     relate_dns(surveys)
     _relate_ipv6(surveys)
+    _compare_localities(surveys)
     top = {"name": Entry(name)} | ({"kubeconfig": Entry(str(kubeconfig))} if kubeconfig else {})
     if any(survey.node_values(K3S_ARGUMENTS) and survey.node_values(ETCD_ROLE) for survey in surveys):
         top["embedded_etcd"] = observed(True, "k3s nodes with the etcd role")
     sections = list(_sections(_name_regions(surveys)))
-    problems = tuple(f"{survey.context}: {problem}" for survey in surveys for problem in survey.problems)
+    problems = tuple(one_line(f"{survey.context}: {problem}") for survey in surveys for problem in survey.problems)
     todo = [line for problem in problems for line in comment(f"TODO: {problem}")]
     blocks = ([_HEADER], todo, list(render(top)), *sections, [_OPT_INS])
     return Draft("\n\n".join("\n".join(block) for block in blocks if block) + "\n", problems)
@@ -136,11 +140,20 @@ def _relate_ipv6(surveys: Sequence[Survey]) -> None:
             survey.problems.append(f"pods have IPv6 addresses; to verify them, set {IPV6_PODS} in every region")
 
 
+def _compare_localities(surveys: Sequence[Survey]) -> None:
+    """Regions are named after their localities, so a run would accept swapped ones."""
+    regions = {name for survey in surveys for name in survey.node_values(REGION_LABEL)}
+    for survey in surveys:
+        if (own := survey.node_values(REGION_LABEL)) and (locality := locality_region(survey)) in regions - own - {""}:
+            survey.problems.append(f"the database's --locality has region={locality}, but the Nodes are in {min(own)}")
+
+
 def _name_regions(surveys: Sequence[Survey]) -> dict[str, Survey]:
     """Use the first source that has a distinct name for each cluster. DB-FORM-003 compares names with localities."""
     sources = (
         [observed(locality_region(survey), "the database's --locality") for survey in surveys],
         [observed(min(survey.node_values(REGION_LABEL), default=""), REGION_LABEL) for survey in surveys],
+        [assumed(dns_label(_CONTEXT_PREFIX.sub("", survey.context)), "the context") for survey in surveys],
         [assumed(dns_label(survey.context), "the context") for survey in surveys],
         [assumed(f"region-{index + 1}", "the order of the contexts") for index in range(len(surveys))],
     )

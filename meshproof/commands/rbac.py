@@ -12,11 +12,19 @@ from probes.runtime.rbac import probe_namespace, rbac_objects
 from provision.environment.file import load_environment
 from provision.providers.attach import capabilities
 
+_NAMESPACE = r"[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?"
+
+
+def _namespace(_context: click.Context, _parameter: click.Parameter, value: str | None) -> str | None:
+    if value is not None and not re.fullmatch(_NAMESPACE, value):
+        raise click.BadParameter(f"{value!r} is not a namespace name; expected a DNS label, such as kube-system")
+    return value
+
 
 def _account(_context: click.Context, _parameter: click.Parameter, value: str | None) -> tuple[str, str] | None:
     if value is None:
         return None
-    if not (match := re.fullmatch(r"([a-z0-9-]+):([a-z0-9.-]+)", value)):
+    if not (match := re.fullmatch(rf"({_NAMESPACE}):([a-z0-9.-]+)", value)):
         raise click.BadParameter("expected NAMESPACE:NAME, such as meshproof-nightly:runner")
     return match[1], match[2]
 
@@ -34,6 +42,7 @@ def _account(_context: click.Context, _parameter: click.Parameter, value: str | 
     "--cni-namespace",
     "--calico-namespace",
     metavar="NAME",
+    callback=_namespace,
     help="Where the CNI's agents run; overrides cni.namespace. Calico from manifests uses kube-system.",
 )
 @click.option("--no-namespace", is_flag=True, help="Omit the probe Namespace, because you manage it yourself.")

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from gathering.draft.document import comment, observed, render
 from kube.errors import ApiError
 from meshproof.cli import main
 
@@ -100,6 +101,11 @@ def gke(cluster):
     cluster.pod("kube-proxy-a", command=["sh", "-c", f"exec kube-proxy --cluster-cidr={pods}.0.0/14 --v=2"])
 
 
+def gke_node_pools(cluster):
+    gke(cluster)
+    cluster.objects["nodes"][1]["spec"]["podCIDRs"] = [f"10.{4 * cluster.number}.1.0/26"]
+
+
 def aks_with_cilium(cluster):
     for node in cluster.objects["nodes"]:
         node["spec"] = {"providerID": "azure:///subscriptions/1"}
@@ -163,9 +169,10 @@ def operator(cluster):
     ("shape", "expected"),
     [
         (eks, "kind: native, cloud: aws, node_count: 2, node_cidr: 10.1.0.0/16, pod_cidr: 10.1.0.0/16, block_size: 32"),
-        (eks, f"context: '{ARN}', service_cidr: 172.20.0.0/16, open_ports: []"),
+        (eks, f"name: east, context: '{ARN}', service_cidr: 172.20.0.0/16, open_ports: []"),
         (eks_custom_networking, "pod_cidr: 100.64.0.0/17, service_cidr: 172.20.0.0/20, block_size: 32"),
         (gke, "kind: native, cloud: gcp, path_mtu: 1460, pod_cidr: 10.4.0.0/14, block_size: 24"),
+        (gke_node_pools, "block_size: 24, other_block_sizes: [26]"),
         (aks_with_cilium, "kind: native, cloud: azure, block_size: 32"),
         (cilium_eni, "kind: cilium-clustermesh, namespace: net, encryption: wireguard, block_size: 32, cluster_id: 1"),
         (calico, "bgp: full-mesh, typha: false, cross_subnet: true, as_number: 64512, pod_cidr: 192.168.1.0/24"),
@@ -233,6 +240,52 @@ def test_reports_unsupported_network_and_overlap(clusters, capsys):
     message = capsys.readouterr().err
     assert "Azure CNI Overlay is not supported" in message
     assert "overlaps pod_cidr 10.244.0.0/16" in message
+
+
+def unreadable_cilium_nodes(cluster):
+    cilium_eni(cluster)
+    cluster.errors["ciliumnodes"] = 403
+
+
+def equal_vpc_cidrs(cluster):
+    for zone, node in enumerate(cluster.objects["nodes"][:2]):
+        node["status"]["addresses"][0]["address"] = f"192.168.{32 * zone + 7 * cluster.number}.5"
+    cluster.dns_pod["status"]["podIP"] = f"192.168.{7 * cluster.number}.9"
+
+
+def swapped_localities(cluster):
+    database(cluster)
+    cluster.objects["nodes"][0]["metadata"]["labels"]["topology.kubernetes.io/region"] = f"db-{3 - cluster.number}"
+
+
+def ipv6_only(cluster):
+    for index, service in enumerate(cluster.objects["services"], 1):
+        service["spec"]["clusterIP"] = f"fd00::{index}"
+    cluster.dns_pod["status"]["podIP"] = f"fd00:{cluster.number}::9"
+
+
+@pytest.mark.parametrize(
+    ("shape", "message"),
+    [
+        (unreadable_cilium_nodes, "cannot read the CNI's configuration: the Kubernetes API of west returned 403"),
+        (equal_vpc_cidrs, "pod_cidr may overlap that of"),
+        (swapped_localities, "the database's --locality has region=db-2, but the Nodes are in db-1"),
+        (ipv6_only, "no Service has an IPv4 ClusterIP; IPv6-only clusters are not supported"),
+    ],
+)
+def test_reports_a_problem(clusters, shape, message, capsys):
+    for cluster in clusters:
+        shape(cluster)
+    init(code=11)
+    assert f"west: {message}" in capsys.readouterr().err
+    assert f"# TODO: west: {message}" in OUTPUT.read_text()
+
+
+@pytest.mark.parametrize("separator", ["\n", "\r", "\x85", "\u2028", "\x1b[31m", "\0", "' #", "\n---\n"])
+def test_cluster_text_cannot_add_keys(separator):
+    text = f"a{separator}waivers: []"
+    (line,) = render({"key": observed([text, 1], text)})
+    assert yaml.safe_load("\n".join([*comment(text), line, f"# {line}"])) == {"key": [text, 1]}
 
 
 def test_several_databases_need_a_choice(clusters, capsys):

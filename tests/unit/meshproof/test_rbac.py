@@ -113,5 +113,12 @@ def test_a_region_is_required_only_if_the_manifests_differ(capsys):
     assert "--region with one of us-east-1" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("name", ["", "Kube_System", "a/b", "-a", "a\n", "a" * 64])
+@pytest.mark.parametrize("option", ["--cni-namespace={}", "--serviceaccount={}:runner"])
+def test_rejects_an_invalid_namespace(option, name, capsys):
+    assert main(["rbac", str(ROOT / "environments/minimal.yaml"), option.format(name)]) == 4
+    assert option.partition("=")[0] in capsys.readouterr().err
+
+
 def test_rule_formatting():
     assert str(dns_rules(DnsPlan())[0]) == "get configmaps/coredns in namespace kube-system"
