@@ -45,7 +45,7 @@ from tools.bench_lab import PORTS, ROOT, BenchError, LabSize, ProgressCallback, 
 RATE_PROBES = 4400
 """Probes per agent in the rate benchmark, enough to amortize agent start-up."""
 
-COMMAND_TIMEOUT = timedelta(minutes=5)
+COMMAND_TIMEOUT = timedelta(minutes=10)
 CLEANUP_TIMEOUT = timedelta(seconds=15)
 
 Samples = dict[str, list[float]]
