@@ -51,6 +51,6 @@ def milestones(file: Path) -> tuple[StageRecord, ...]:
     except FileNotFoundError:
         return ()
     complete = text[: text.rfind("\n") + 1].splitlines()
-    return tuple(
-        StageRecord(Stage(line["stage"]), line["seconds"], line["error"]) for line in map(json.loads, complete)
-    )
+    records = (StageRecord(Stage(line["stage"]), line["seconds"], line["error"]) for line in map(json.loads, complete))
+    # A failure is final, although the readiness task can still append a stage while the lab stops.
+    return tuple(sorted(records, key=lambda each: each.stage is Stage.FAILED))

@@ -1,5 +1,6 @@
 """The generated RBAC manifest is sufficient and minimal, and preflight reports any missing permission."""
 
+from contextlib import ExitStack
 from dataclasses import replace
 from itertools import product
 
@@ -81,17 +82,21 @@ def test_generated_roles_are_sufficient(verifier):
 )
 def test_preflight_reports_missing_rule(lab, verifier, name, rule):
     kind = f"namespaces/{rule.namespace}/roles" if rule.namespace else "clusterroles"
-    path = f"{RBAC}/{kind}/meshproof-{name}"
     control = LabControl(lab.state.name)
-    role = control.get(REGION, path)
-    control.replace(REGION, path, without(role, rule))
-    try:
+    with ExitStack() as restore:
+        for granting in (each for each, rules in ROLES.items() if str(rule) in map(str, rules)):
+            path = f"{RBAC}/{kind}/meshproof-{granting}"
+            role = control.get(REGION, path)
+            restore.callback(control.replace, REGION, path, role)
+            control.replace(REGION, path, without(role, rule))
         if rule.resource == "selfsubjectaccessreviews":  # granted to every authenticated user
             preflight.check(verifier)
+        elif name == "dns-reader":  # optional: resolution is verified without it
+            preflight.check(verifier)
+            [denied] = preflight.denied_optional_roles(verifier, verifier.cluster(REGION))
+            assert rule in denied.rules
         else:
             with pytest.raises(MissingPermissions) as caught:
                 preflight.check(verifier)
             assert str(rule) in str(caught.value)
             assert f"--region {REGION} --disruption | kubectl --context {REGION} apply" in str(caught.value)
-    finally:
-        control.replace(REGION, path, role)

@@ -1,0 +1,10 @@
+"""The start-up stages of a lab."""
+
+from lab.runtime.stages import Stage, StageRecord, milestones, record
+
+
+def test_failure_is_final(tmp_path):
+    file = tmp_path / "stages"
+    for seconds, stage in enumerate((Stage.FABRIC, Stage.FAILED, Stage.API)):
+        record(file, StageRecord(stage, seconds, ""))
+    assert [each.stage for each in milestones(file)] == [Stage.FABRIC, Stage.API, Stage.FAILED]
