@@ -32,7 +32,8 @@ STOP_REGION_AND_CRASH = """
 import os, pathlib, sys
 from analysis.core.fleet import OutageMode
 from provision.outages import OutageRequest
-from provision.provider import *
+from provision.progress import NoProgress
+from provision.provider import allow_disruption, provider_for, resolve_environment
 environment = resolve_environment(sys.argv[1])
 provider = provider_for(environment)
 fleet = allow_disruption(provider.up(environment, folder=pathlib.Path(), progress=NoProgress()), environment.name)
