@@ -2,7 +2,7 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup verify verify-all test test-clouds check docs prove sweep bench plots lab-up lab-down schema lock clean
+.PHONY: help setup verify verify-all test test-clouds check docs prove sweep bench lab-up lab-down schema lock clean
 
 PYTHON_BIN := .venv/bin/python
 PYTEST := $(PYTHON_BIN) -m pytest
@@ -70,13 +70,9 @@ sweep: ## Fail each API and exec request in turn and verify that no verdict flip
 	@tools/setup.sh --dev
 	@$(PYTHON_BIN) -m tools.sweep $(ARGS)
 
-bench: ## Measure speed and memory (reports/bench.json)
+bench: ## Measure speed and memory side by side with the baseline commit (reports/bench.json)
 	@tools/setup.sh --dev
-	@$(PYTHON_BIN) tools/bench.py $(ARGS)
-
-plots: ## Plot the scalability results of bench (docs/internals/performance/*.svg)
-	@tools/setup.sh --dev
-	@$(PYTHON_BIN) tools/plots.py $(ARGS)
+	@$(PYTHON_BIN) -m tools.bench $(ARGS)
 
 lab-up: ## Start the lab NAME and leave it running
 	@tools/setup.sh

@@ -1,51 +1,64 @@
-"""Tests for benchmark selection, reports and usage errors."""
+"""Tests for the benchmark's ratios, relay, baseline export and usage errors."""
 
 from __future__ import annotations
 
+import socket
+from datetime import timedelta
+from pathlib import Path
+
 import pytest
+import yaml
 
 from tools import bench
+from tools.bench_checkout import BenchError, export_baseline
+from tools.bench_relay import delayed_environment
 
 
-def test_each_metric_has_one_experiment() -> None:
-    assert [key for experiment in bench.EXPERIMENTS for key in experiment.keys] == list(bench.METRICS)
-
-
-def test_json_has_medians_and_host() -> None:
-    results = {"aws-calico": bench.ProfileResults({"lab_up_s": [4.0, 2.5, 3.0], "probes_per_s": [6000.4]})}
-    data = bench.as_data(results, {"cores": 2})
-    assert data == {"lab_up_s": 3.0, "probes_per_s": 6000, "profiles": {}, "growth": {}, "machine": {"cores": 2}}
-
-
-def test_reports_profiles_and_stages() -> None:
-    size = bench.LabSize(regions=2, nodes=3, per_node=4)
-    results = {
-        "aws-calico": bench.ProfileResults({"lab_up_s": [3.0]}, {size: {"facts_s": [1.0, 3.0], "execs": [90.0]}}),
-        "azure-cilium": bench.ProfileResults({"lab_up_s": [5.0]}),
+def test_ratio_is_above_one_for_an_improvement() -> None:
+    results = bench.Bench(
+        "aws-calico",
+        before={"suites_s": [30.0, 50.0, 36.0], "probes_per_s": [6000.0]},
+        after={"suites_s": [12.0], "probes_per_s": [9000.0], "kubeadm_up_s": [91.0], "epoll_per_s": [9500.0]},
+    )
+    metrics = bench.as_data(results, {})["metrics"]
+    assert {key: (row.get("ratio"), row.get("met")) for key, row in metrics.items()} == {
+        "suites_s": (3.0, True),
+        "probes_per_s": (1.5, False),
+        "kubeadm_up_s": (None, False),
+        "epoll_per_s": (None, None),
     }
-    data = bench.as_data(results, {})
-    assert (data["lab_up_s"], data["profiles"]) == (3.0, {"azure-cilium": {"lab_up_s": 5.0}})
-    point = {"regions": 2, "nodes": 6, "pods": 24, "facts_s": 2.0, "execs": 90}
-    assert data["growth"] == {"aws-calico": [point]}
-    assert "| 2       | 6     | 24   | 2.0     | 90.0  |" in bench.as_markdown(results, {})
 
 
-def test_later_profiles_skip_redundant_metrics() -> None:
-    keys = {key for experiment in bench.select_experiments(None, first=False) for key in experiment.keys}
-    assert keys == set(bench.METRICS) - {"agent_vs_exec", "suite_n0_s", "history_s", "history_mb"}
-    assert [experiment.keys for experiment in bench.select_experiments(["suite_n0_s"], first=False)] == [
-        ("suite_n0_s",)
-    ]
+def test_report_names_changed_verdicts() -> None:
+    changes = bench.changed_verdicts({"A": "met", "B": "met", "C": "met"}, {"A": "met", "B": "violated", "D": "met"})
+    report = bench.as_markdown(bench.as_data(bench.Bench("aws-calico", {}, {"suites_s": [1.0]}, changes), {}))
+    assert report.endswith("baseline: B (met, now violated); C (met, now absent).\n")
 
 
-def test_table_shows_budget_status() -> None:
-    samples = {"lab_up_s": [3.5], "lab_down_s": [0.2], "probes_per_s": [12_000.0], "mesh_27_s": [1.0]}
-    rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in bench.as_table(samples).splitlines()]
-    met = {row[0]: row[-1] for row in rows[2:]}
-    assert met == {"lab_up_s": "NO", "lab_down_s": "yes", "probes_per_s": "yes", "mesh_27_s": "-"}
+def test_missing_baseline_is_explained(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("MESHPROOF_CACHE", str(tmp_path))
+    with pytest.raises(BenchError, match=r"1111111 is not in .* --unshallow"):
+        export_baseline("1" * 40)
+    assert not list(tmp_path.iterdir())
 
 
-@pytest.mark.parametrize("arguments", [["--only", "lab_upp"], ["--runs", "0"], ["--fast"], ["--profile", "gcp"]])
+def test_relay_forwards_both_directions_and_end_of_stream(tmp_path: Path) -> None:
+    environment, kubeconfig = tmp_path / "environment.yaml", tmp_path / "kubeconfig"
+    environment.write_text(f"kubeconfig: {kubeconfig}")
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        kubeconfig.write_text(f"clusters: [cluster: {{server: 'https://127.0.0.1:{server.getsockname()[1]}'}}]")
+        with delayed_environment(environment, timedelta(milliseconds=2)) as delayed:
+            relayed = yaml.safe_load(Path(yaml.safe_load(delayed.read_text())["kubeconfig"]).read_text())
+            port = int(relayed["clusters"][0]["cluster"]["server"].rpartition(":")[2])
+            assert port != server.getsockname()[1]
+            with socket.create_connection(("127.0.0.1", port)) as client, server.accept()[0] as peer:
+                for sender, receiver in ((client, peer), (peer, client)):
+                    sender.sendall(b"data")
+                    sender.shutdown(socket.SHUT_WR)
+                    assert receiver.recv(5, socket.MSG_WAITALL) == b"data"
+
+
+@pytest.mark.parametrize("arguments", [["--only", "suite"], ["--runs", "0"], ["--fast"], ["--profile", "gcp"]])
 def test_usage_error_is_one_line(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as raised:
         bench.main(arguments)

@@ -1,0 +1,136 @@
+"""Export the baseline commit, and run and time commands in it or in the working tree."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import timedelta
+from pathlib import Path
+
+from storage.cache import cache_directory
+
+BASELINE = "8b12e7be2d706b65c2e3d4ac6b6d64a9f7ed5b10"
+COMMAND_TIMEOUT = timedelta(minutes=15)
+CLEANUP_TIMEOUT = timedelta(seconds=30)
+
+
+class BenchError(Exception):
+    """A measurement failed."""
+
+
+@dataclass(frozen=True)
+class Timing:
+    """The output of a command, its wall-clock seconds, and the CPU seconds of the whole machine in that time."""
+
+    output: str
+    wall_s: float
+    cpu_s: float
+
+
+@dataclass(frozen=True)
+class Checkout:
+    """A source tree with its interpreter. `lab_command` is the module and subcommand that manage its labs."""
+
+    root: Path
+    python: str
+    lab_command: tuple[str, ...]
+
+    def run(self, *argv: str, accept: Sequence[int] = (0,)) -> Timing:
+        """Run a command in the tree. Raises `BenchError` if it times out or its exit code is not in `accept`."""
+        environment = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
+        started, busy = time.perf_counter(), _busy_seconds()
+        # Use a new session, so that the child receives Ctrl-C only once, from this process.
+        process = subprocess.Popen(
+            argv,
+            cwd=self.root,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+            start_new_session=True,
+        )
+        try:
+            output, errors = process.communicate(timeout=COMMAND_TIMEOUT.total_seconds())
+        except subprocess.TimeoutExpired:
+            raise BenchError(f"`{' '.join(argv)[:200]}` in {self.root} timed out after {COMMAND_TIMEOUT}") from None
+        finally:
+            _interrupt(process)
+        if process.returncode not in accept:
+            detail = (output + errors)[-2000:]
+            raise BenchError(f"`{' '.join(argv)[:200]}` in {self.root} exited with {process.returncode}:\n{detail}")
+        return Timing(output, time.perf_counter() - started, _busy_seconds() - busy)
+
+    @contextmanager
+    def lab(self, profile: str, *options: str) -> Iterator[tuple[Path, float]]:
+        """Yield the environment file of a running lab and the seconds that it took to start."""
+        name, command = f"bench-{os.getpid()}", (self.python, "-m", *self.lab_command)
+        try:
+            up = self.run(*command, "up", f"lab:{profile}", "--name", name, *options)
+            yield Path(json.loads(self.run(*command, "status", name, "--json").output)["environment"]), up.wall_s
+        finally:
+            self.run(*command, "down", name, accept=(0, 4))  # 4: the lab was never created
+
+    def run_suites(self, environment: Path, requirements: Sequence[str] = ()) -> tuple[Timing, dict[str, str]]:
+        """Run the non-disruptive checks with `-n auto`; return the timing and the verdict of each requirement."""
+        with tempfile.TemporaryDirectory(prefix="meshproof-bench-") as reports:
+            timing = self.run(
+                *(self.python, "-m", "pytest", "suites/", "-m", "not disruptive", "-n", "auto", "-q"),
+                *("--env", str(environment), "--reports", reports),
+                *(f"--requirement={requirement}" for requirement in requirements),
+            )
+            rows = json.loads(Path(reports, "latest", "compliance.json").read_text())["requirements"]
+        return timing, {row["id"]: row["verdict"] for row in rows}
+
+
+CURRENT = Checkout(Path(__file__).resolve().parent.parent, sys.executable, ("meshproof", "lab"))
+
+
+def export_baseline(commit: str = BASELINE) -> Checkout:
+    """Return the commit as a tree in the user's cache, with a virtual environment from its own requirements.
+
+    Raises:
+        BenchError: the commit is not in this clone, or its setup failed.
+    """
+    root = cache_directory() / "bench" / commit[:7]
+    baseline = Checkout(root, str(root / ".venv/bin/python"), ("provision",))
+    if not root.exists():
+        try:
+            CURRENT.run("git", "cat-file", "-e", f"{commit}^{{commit}}")
+        except (BenchError, FileNotFoundError):
+            raise BenchError(
+                f"the baseline commit {commit[:7]} is not in {CURRENT.root}; use a git clone with the full history "
+                "(git fetch --unshallow)"
+            ) from None
+        root.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=root.parent) as scratch:
+            CURRENT.run("git", "archive", "--prefix=tree/", f"--output={scratch}/tree.tar", commit)
+            CURRENT.run("tar", "-xf", f"{scratch}/tree.tar", "-C", scratch)
+            Path(scratch, "tree").rename(root)
+    baseline.run("sh", "tools/setup.sh")
+    return baseline
+
+
+def _busy_seconds() -> float:
+    """Return the CPU time of all processors since boot, from /proc/stat (proc_stat(5))."""
+    user, nice, system, _idle, _iowait, irq, softirq = map(int, Path("/proc/stat").read_text().split()[1:8])
+    return (user + nice + system + irq + softirq) / os.sysconf("SC_CLK_TCK")
+
+
+def _interrupt(process: subprocess.Popen[str]) -> None:
+    """Send SIGINT to a running process, and kill it if it does not exit in time."""
+    if process.poll() is None:
+        process.send_signal(signal.SIGINT)
+        try:
+            process.communicate(timeout=CLEANUP_TIMEOUT.total_seconds())
+        except subprocess.TimeoutExpired:
+            process.kill()
+            process.communicate()
