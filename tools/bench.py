@@ -58,9 +58,11 @@ METRICS = {
 }
 
 _BASELINE_PROBES = (
-    "import sys; from tools.bench import measure_probing;"
+    "import sys; sys.path.insert(0, 'tools'); from bench import measure_probing;"
     "print(list(measure_probing(sys.argv[1], 1, lambda text: None))[0]['probes_per_s'])"
 )
+
+FAILED = ("violated", "inconclusive")
 
 Samples = dict[str, list[float]]
 
@@ -70,7 +72,7 @@ class Bench:
     """The benchmarks and their results. Each call of a benchmark measures the baseline, then the working tree.
 
     Attributes:
-        verdict_changes: by requirement, a verdict of the baseline and a different one of the working tree.
+        verdict_changes: by requirement, the verdicts of the baseline and the working tree; see `changed_verdicts`.
     """
 
     profile: str
@@ -132,9 +134,9 @@ BENCHMARKS: dict[str, Callable[[Bench], Iterator[tuple[Samples, Mapping[str, flo
 
 
 def changed_verdicts(before: Mapping[str, str], after: Mapping[str, str]) -> dict[str, tuple[str, str]]:
-    """Return both verdicts of each requirement of the baseline whose verdict differs."""
-    pairs = {requirement: (verdict, after.get(requirement, "absent")) for requirement, verdict in before.items()}
-    return {requirement: (old, new) for requirement, (old, new) in pairs.items() if old != new}
+    """Return both verdicts of each requirement that differs from the baseline or, in either tree, has failed."""
+    pairs = {name: (before.get(name, "absent"), after.get(name, "absent")) for name in {**before, **after}}
+    return {name: (old, new) for name, (old, new) in pairs.items() if (name in before and old != new) or new in FAILED}
 
 
 def describe_host() -> dict[str, Any]:
@@ -189,7 +191,7 @@ def as_markdown(data: Mapping[str, Any]) -> str:
         lines.append(f"| {' | '.join(map(str, cells))} |")
     if {"suites_s", "remote_s"} & data["metrics"].keys():
         changes = [f"{name} ({old}, now {new})" for name, (old, new) in data["verdict_changes"].items()]
-        lines.append(f"\nVerdicts that differ from the baseline: {'; '.join(changes) or 'none'}.")
+        lines.append(f"\nVerdicts that failed or differ from the baseline: {'; '.join(changes) or 'none'}.")
     return "\n".join(lines) + "\n"
 
 

@@ -18,6 +18,7 @@ from pathlib import Path
 from storage.cache import cache_directory
 
 BASELINE = "8b12e7be2d706b65c2e3d4ac6b6d64a9f7ed5b10"
+GATE_EXIT_CODES = (0, 1, 11)
 COMMAND_TIMEOUT = timedelta(minutes=15)
 CLEANUP_TIMEOUT = timedelta(seconds=30)
 
@@ -86,8 +87,11 @@ class Checkout:
                 *(self.python, "-m", "pytest", "suites/", "-m", "not disruptive", "-n", "auto", "-q"),
                 *("--env", str(environment), "--reports", reports),
                 *(f"--requirement={requirement}" for requirement in requirements),
+                accept=GATE_EXIT_CODES,
             )
-            rows = json.loads(Path(reports, "latest", "compliance.json").read_text())["requirements"]
+            if not (report := Path(reports, "latest", "compliance.json")).exists():
+                raise BenchError(f"the suites in {self.root} wrote no report:\n{timing.output[-2000:]}")
+            rows = json.loads(report.read_text())["requirements"]
         return timing, {row["id"]: row["verdict"] for row in rows}
 
 

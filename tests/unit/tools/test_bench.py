@@ -30,9 +30,11 @@ def test_ratio_is_above_one_for_an_improvement() -> None:
 
 
 def test_report_names_changed_verdicts() -> None:
-    changes = bench.changed_verdicts({"A": "met", "B": "met", "C": "met"}, {"A": "met", "B": "violated", "D": "met"})
+    changes = bench.changed_verdicts(
+        {"A": "met", "B": "met", "C": "met"}, {"A": "met", "B": "violated", "D": "met", "E": "violated"}
+    )
     report = bench.as_markdown(bench.as_data(bench.Bench("aws-calico", {}, {"suites_s": [1.0]}, changes), {}))
-    assert report.endswith("baseline: B (met, now violated); C (met, now absent).\n")
+    assert report.endswith("baseline: B (met, now violated); C (met, now absent); E (absent, now violated).\n")
 
 
 def test_missing_baseline_is_explained(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
