@@ -57,7 +57,7 @@ class Recording:
     def close(self, run: Run) -> None:
         """Do nothing: a recording holds no resources."""
 
-    def settle(self, family: str, run: Run, fleet: Fleet, cuts: Callable[[], Partitions]) -> None:
+    def settle(self, family: str, run: Run, fleet: Fleet, partitions: Callable[[], Partitions]) -> None:
         """Do nothing: a recording is static."""
 
     def observe(self, family: str, run: Run, fleet: Fleet) -> object:

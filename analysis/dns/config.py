@@ -20,6 +20,7 @@ from analysis.dns.coredns import (
     kubernetes_ttl,
     max_cache_seconds,
     trace_query,
+    unmodeled_source,
     zone_forwards,
 )
 from analysis.dns.forwarding import (
@@ -92,10 +93,32 @@ def _why_undecidable(plan: Plan, dns: Dns, region: str, owner: str, match: Query
         return "both regions have this zone: set regions[].cluster_domain or clusterset_id"
     if match.zone != zone and any(corefile.unread for name, corefile in all_corefiles(dns) if name == region):
         return "no server block in the part of the configuration that was evaluated"
-    resolves = any(each.addresses for each in dns.responses if (each.source.region, each.region) == (region, owner))
-    if match.forward and domain_owner(plan, zone) and resolves:
-        return f"resolved through {_format_upstreams(match.forward)}, whose configuration cannot be read"
+    if source := unmodeled_source(match):
+        return f"resolving remote zones with the {source.name} plugin ({source.position}) is not supported"
+    if match.forward and domain_owner(plan, zone) and _resolves(dns, region, owner):
+        return _describe_resolver(match.forward)
     return ""
+
+
+def _resolves(dns: Dns, region: str, owner: str) -> bool:
+    return any(each.addresses for each in dns.responses if (each.source.region, each.region) == (region, owner))
+
+
+def _describe_resolver(forward: Forward) -> str:
+    return f"resolved through {_format_upstreams(forward)}, whose configuration cannot be read"
+
+
+def _uses_intermediary(dns: Dns, region: str, owner: str, forward: Forward) -> bool:
+    """Return whether the zone resolves although no upstream belongs to a cluster.
+
+    The upstreams are then a resolver or a load balancer that no Service describes. One that does not respond is stale.
+    """
+    known = {each.address for each in dns.frontends} | {each.address for each in dns.servers}
+    direct = _direct_responses(dns)
+    return _resolves(dns, region, owner) and all(
+        target[0] not in known and any(each.code in DEFINITIVE_RCODES for each in direct.get((region, target), ()))
+        for target in forward.targets
+    )
 
 
 def _unplanned_forwards(plan: Plan, dns: Dns) -> Iterator[Finding]:
@@ -264,6 +287,9 @@ def judge_upstreams(plan: Plan, dns: Dns) -> Verdict:
         usable = {(frontend.address, frontend.port) for frontend in _frontends(plan, dns, other.name)}
         if not usable:
             gaps.append(Finding(subject, f"the DNS addresses of {other.name} to be observed", "none was found"))
+        if _uses_intermediary(dns, region.name, other.name, rule.forward):
+            gaps.append(Finding(subject, f"DNS addresses of {other.name}", _describe_resolver(rule.forward)))
+            continue
         protocol = ProbeProtocol.TCP if rule.forward.force_tcp else ProbeProtocol.UDP
         for target in rule.forward.targets:
             examined += 1
@@ -321,12 +347,16 @@ def judge_dns_redundancy(plan: Plan, dns: Dns) -> Verdict:
             continue
         if any(_may_be_load_balancer(dns, other.name, address) for address in upstreams):
             continue
-        if unsupported := _unsupported_upstreams(f"cluster {region.name}: zone {rule.zone}", rule.forward):
+        subject = f"cluster {region.name}: zone {rule.zone}"
+        if unsupported := _unsupported_upstreams(subject, rule.forward):
             gaps += unsupported
+            continue
+        if _uses_intermediary(dns, region.name, other.name, rule.forward):
+            gaps.append(Finding(subject, f"DNS addresses of {other.name}", _describe_resolver(rule.forward)))
             continue
         violations.append(
             Finding(
-                f"cluster {region.name}: zone {rule.zone} ({rule.forward.position})",
+                f"{subject} ({rule.forward.position})",
                 f"upstreams on at least {MIN_DNS_NODES} nodes of {other.name} ({len(nodes)} available)",
                 f"only {format_list(sorted(upstreams & nodes))}"
                 if upstreams & nodes

@@ -37,6 +37,9 @@ _SECONDS = {"h": 3600.0, "m": 60.0, "s": 1.0, "ms": 0.001}
 _AUTHORITATIVE_PLUGINS = ("template", "hosts", "kubernetes", "file")
 """Plugins that run before `forward` and end the chain unless they fall through, in plugin.cfg order."""
 
+_UNMODELED_PLUGINS = ("azure", "clouddns", "etcd", "fanout", "grpc", "kubernetai", "route53", "secondary", "unbound")
+"""Plugins that can return the records of another cluster without `forward`."""
+
 
 @dataclass(frozen=True)
 class Upstream:
@@ -112,7 +115,10 @@ class QueryHandling:
 
 
 def load_corefile(
-    files: Sequence[tuple[str, str]], versions: Sequence[Version] = (), mounts: Sequence[tuple[str, str]] = ()
+    files: Sequence[tuple[str, str]],
+    versions: Sequence[Version] = (),
+    mounts: Sequence[tuple[str, str]] = (),
+    default_port: int = PORTS["dns"],
 ) -> Corefile:
     """Parse a Corefile and validate its directives as CoreDNS does at start-up.
 
@@ -120,8 +126,9 @@ def load_corefile(
         files: (name, text) pairs, as for `parse_corefile`.
         versions: the releases that must all accept it; by default the latest known.
         mounts: as for `parse_corefile`.
+        default_port: likewise.
     """
-    corefile = parse_corefile(files, mounts)
+    corefile = parse_corefile(files, mounts, default_port)
     # After a syntax error, lines may have landed in the wrong block.
     blocks = () if corefile.errors else corefile.blocks
     rejected = (each for version in versions or [LATEST] for block in blocks for each in setup_problems(block, version))
@@ -148,13 +155,13 @@ def zone_forwards(corefile: Corefile) -> Iterator[ZoneForward]:
 
 
 def trace_query(corefile: Corefile, name: str) -> QueryHandling:
-    """Determine how a plain DNS query for the name on port 53 is handled."""
+    """Determine how a pod's plain DNS query for the name is handled."""
     name = normalize_dns_name(name)
     served = [
         (address.zone, block)
         for block in corefile.blocks
         for address in block.addresses
-        if (address.scheme, address.port) == ("dns", PORTS["dns"]) and in_zone(name, address.zone)
+        if (address.scheme, address.port) == ("dns", corefile.port) and in_zone(name, address.zone)
     ]
     if not served:
         return QueryHandling(None)
@@ -191,6 +198,17 @@ def serves_name(directive: Directive, block: ServerBlock, name: str) -> bool:
         arguments = tuple(word for word in arguments[1:] if word)  # the file comes first
     zones = [normalize_dns_name(zone) for zone in arguments] or list(block.zones)
     return any(in_zone(name, zone) for zone in zones)
+
+
+def unmodeled_source(handling: QueryHandling) -> Directive | None:
+    """Return a plugin that may resolve the query elsewhere, such as `grpc`, or `kubernetes` with a remote API."""
+    block, authority = handling.block, handling.authority
+    if block is None:
+        return None
+    if authority and authority.name == "kubernetes" and any(map(authority.option, ("endpoint", "kubeconfig"))):
+        return authority
+    lines = (line for plugin in _UNMODELED_PLUGINS for line in block.all(plugin))
+    return next((line for line in lines if serves_name(line, block, handling.name)), None)
 
 
 def falls_through(directive: Directive, name: str) -> bool:

@@ -35,7 +35,7 @@ def load_configuration(config: DnsConfiguration, versions: Sequence[Version] = (
     """Return the Corefile of CoreDNS, or its equivalent for kube-dns."""
     if config.kube_dns_domain:
         return with_stub_domains(kube_dns_corefile(config.kube_dns_domain), config.files)
-    return load_corefile(config.files, versions, config.mounts)
+    return replace(load_corefile(config.files, versions, config.mounts, config.default_port), port=config.port)
 
 
 @cached_on_facts

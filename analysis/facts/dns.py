@@ -20,6 +20,8 @@ class DnsConfiguration:
         custom_reconciler: the same for the other ConfigMaps, such as `coredns-custom`.
         mounts: (path in the container, "CONFIGMAP/KEY" or "" for a directory), starting with the Corefile.
         kube_dns_domain: the cluster domain if the server is kube-dns, "" for CoreDNS.
+        port: the container port that port 53 of the DNS Service targets.
+        default_port: the value of CoreDNS's flag `-dns.port`.
     """
 
     region: str
@@ -28,6 +30,8 @@ class DnsConfiguration:
     custom_reconciler: str = ""
     mounts: tuple[tuple[str, str], ...] = ()
     kube_dns_domain: str = ""
+    port: int = 53
+    default_port: int = 53
 
 
 @dataclass(frozen=True)

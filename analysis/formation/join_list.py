@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Mapping
 
+from analysis.core.cidr import parse_ipv4
 from analysis.core.formatting import check_file_first, format_list, pluralize
 from analysis.core.plan import CLUSTERSET_DOMAIN, Plan
 from analysis.core.suggestions import did_you_mean
@@ -16,6 +17,7 @@ from analysis.formation.members import (
     database_of,
     database_region_gaps,
     expected_members,
+    is_external_name,
     is_stand_in,
     stand_in_lacks,
 )
@@ -47,7 +49,7 @@ def judge_join_lists(plan: Plan, workloads: Workloads, database: Database) -> Ve
             gaps.append(Finding(subject, "a static join list", f"{unresolved[0]} is expanded when the pod starts"))
         else:
             starts[subject] = start
-            violations += _check_join_list(plan, workloads, subject, source.region, start)
+            violations += _check_join_list(plan, workloads, subject, source.region, start, gaps)
     names = (database_of(plan).join_name(member.region, member.pod) for member in expected_members(plan, workloads))
     return conclude(
         expected=expected,
@@ -92,21 +94,22 @@ def _join_targets(plan: Plan, workloads: Workloads, client: str) -> dict[str, se
 
 
 def _check_join_list(
-    plan: Plan, workloads: Workloads, subject: str, region: str, start: StartCommand
+    plan: Plan, workloads: Workloads, subject: str, region: str, start: StartCommand, gaps: list[Finding]
 ) -> Iterator[Finding]:
+    """Yield the violations, and add to `gaps` what may lead to any database pod."""
     if start.verb != "start":
         yield Finding(subject, f"`{PROGRAM} start --join ...`", f"`{PROGRAM} {start.verb}`, which joins no cluster")
-        return
-    if not start.join_addresses:
-        yield Finding(subject, "a join list", "no --join flag", "each pod waits to be initialised separately")
         return
     database, targets = database_of(plan), _join_targets(plan, workloads, region)
     joined: set[PlannedMember] = set()
     errors: list[str] = []
+    unsupported: list[str] = []
     for entry in start.join_addresses:
-        host, _, port = entry.partition(":")
+        host, _, port = entry.lower().partition(":")
         joined |= (pods := targets.get(host.removesuffix("."), set()))
-        if not pods:
+        if not pods and (host.startswith("[") or parse_ipv4(host) or is_external_name(plan, host)):
+            unsupported.append(entry)
+        elif not pods:
             errors.append(f"{entry} is not a planned node{did_you_mean(host, targets)}")
         elif (port or DEFAULT_PORT) != str(database.rpc_port):
             errors.append(f"{entry} does not use port {database.rpc_port}")
@@ -118,7 +121,14 @@ def _check_join_list(
         for member in expected_members(plan, workloads)
         if member not in joined and counts[member.region] < JOINS_PER_REGION
     ]
-    if missing:
+    if unsupported:
+        observed = f"{format_list(unsupported)}: IP addresses and names outside cluster DNS are not supported"
+        gaps.append(Finding(subject, "names of pods or Services", observed))
+    elif missing and (computed := start.computed_arguments):
+        gaps.append(Finding(subject, "a static join list", f"{computed[0]} is expanded when the pod starts"))
+    elif not start.join_addresses:
+        yield Finding(subject, "a join list", "no --join flag", "each pod waits to be initialised separately")
+    elif missing:
         cause = "those names are misspelt" if errors else "the list was not updated when regions were added"
         expected = f"{pluralize(JOINS_PER_REGION, 'node')} of each region in --join, or its only one"
         yield Finding(subject, expected, f"{format_list(missing)} missing", cause)
@@ -129,6 +139,7 @@ def _check_cluster_names(starts: Mapping[str, StartCommand]) -> Iterator[Finding
         subject: start.value(CLUSTER_NAME)
         for subject, start in starts.items()
         if not {"", "true"} & set(start.values("--disable-cluster-name-verification"))
+        and (start.value(CLUSTER_NAME) or not start.computed_arguments)
     }
     for usual, _ in Counter(names.values()).most_common(1):
         for subject, name in names.items():

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
 from analysis.core.formatting import format_list
-from analysis.core.plan import DatabasePlan, Plan
+from analysis.core.plan import CLUSTER_DOMAIN, CLUSTERSET_DOMAIN, DatabasePlan, Plan
 from analysis.core.verdict import Finding
 from analysis.facts import POSTGRESQL, Database, DatabaseNode, Workloads
 
@@ -73,12 +73,23 @@ def describe_replicas(plan: Plan) -> str:
 
 def member_of(plan: Plan, node: DatabaseNode) -> PlannedMember | None:
     """Return the pod whose name the node advertises, if that name is valid in all regions. The pod may not exist."""
-    database, host = database_of(plan), host_of(node.advertised).removesuffix(".")
+    database, host = database_of(plan), host_of(node.advertised).lower().removesuffix(".")
     pod = host.partition(".")[0]
     for region in sorted(plan.regions, key=lambda region: region.name != node.region):
         if all(host in database.pod_aliases(region.name, pod, client.name) for client in plan.regions):
             return PlannedMember(region.name, pod, database.pod_fqdn(region.name, pod))
     return None
+
+
+def is_external_name(plan: Plan, host: str) -> bool:
+    """Return whether a host is a name outside cluster DNS, as opposed to a pod's or Service's name, even misspelt."""
+    database, labels = database_of(plan), host.lower().removesuffix(".").split(".")
+    domains = (CLUSTER_DOMAIN, CLUSTERSET_DOMAIN, *(region.cluster_domain for region in plan.regions))
+    short = labels[-1] in (database.namespace(region.name) for region in plan.regions) or labels[1:-1] == [
+        database.service
+    ]
+    internal = short or "svc" in labels or ".".join(labels).endswith(tuple(f".{domain}" for domain in domains))
+    return len(labels) > 2 and labels[-1].isalpha() and not internal
 
 
 def region_of_node(plan: Plan, node: DatabaseNode) -> str:

@@ -21,6 +21,7 @@ from analysis.formation.members import (
     describe_replicas,
     has_primary,
     host_of,
+    is_external_name,
     is_stand_in,
     member_of,
     planned_members,
@@ -224,7 +225,7 @@ def judge_advertised_names(plan: Plan, database: Database) -> Verdict:
     """DB-FORM-008: verify that every node advertises its pod's FQDN."""
     names = [member.name for member in planned_members(plan, database.pods)]
     port = database_of(plan).rpc_port
-    violations = []
+    violations, gaps = [], gap_findings(database.gaps, "nodes") + _gossip_gaps(plan, database)
     advertised: defaultdict[str, list[DatabaseNode]] = defaultdict(list)
     nodes = [node for node in current_nodes(plan, database) if node.has_descriptor]
     for node in nodes:
@@ -232,8 +233,10 @@ def judge_advertised_names(plan: Plan, database: Database) -> Verdict:
         if node.live:
             advertised[node.advertised].append(node)
         member = member_of(plan, node)
-        if member is None or (node.live and database.pods and (member.region, member.pod) not in database.pods):
-            subject = f"{node.region}: node {node.name}" if node.region else f"node {node.name}"
+        subject = f"{node.region}: node {node.name}" if node.region else f"node {node.name}"
+        if member is None and node.live and is_external_name(plan, host):
+            gaps.append(Finding(subject, "its pod's FQDN", f"{host}: names outside cluster DNS are not supported"))
+        elif member is None or (node.live and database.pods and (member.region, member.pod) not in database.pods):
             observed = f"advertises {node.advertised or 'nothing'}{did_you_mean(host, names)}"
             cause = "--advertise-host is not $(hostname -f), or the pod has no FQDN"
             violations.append(Finding(subject, "its pod's FQDN", observed, cause))
@@ -252,7 +255,7 @@ def judge_advertised_names(plan: Plan, database: Database) -> Verdict:
         what="advertised addresses",
         measured=format_values(node.advertised for node in nodes),
         violations=violations,
-        gaps=gap_findings(database.gaps, "nodes") + _gossip_gaps(plan, database),
+        gaps=gaps,
     )
 
 

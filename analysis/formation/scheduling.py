@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import replace
+from itertools import combinations
 from math import ceil
 from typing import Protocol, TypeVar
 
@@ -263,6 +264,13 @@ def judge_disruption_budget(plan: Plan, workloads: Workloads) -> Verdict:
                 violations.append(
                     Finding(subject, "one disruption budget", format_list(pdb.name for pdb in budgets), cause)
                 )
+        # The Eviction API checks only the budget of the evicted pod, so separate budgets add up.
+        separate = [
+            pdb for pdb in _by_region(workloads.budgets)[region.name] if pdb.covers and allowed_disruptions(pdb)
+        ]
+        if any(set(one.covers).isdisjoint(other.covers) for one, other in combinations(separate, 2)):
+            observed = f"budgets {format_list(pdb.name for pdb in separate)} allow a disruption each"
+            violations.append(Finding(f"cluster {region.name}", "at most 1 disruption allowed", observed))
     for budget in workloads.budgets:
         allowed = allowed_disruptions(budget)
         subject = f"{budget.region}: budget {budget.name}"

@@ -14,6 +14,9 @@ STARTS = ("start", "start-single-node")
 JOIN, STORE = "--join", "--store"
 SHORT_FLAGS = {"-j": JOIN, "-s": STORE}
 CLUSTER_NAME = "--cluster-name"
+SWITCHES = ("--insecure", "--logtostderr", "--accept-sql-without-tls", "--disable-cluster-name-verification")
+"""Common flags that do not take the next word as their value."""
+
 WORKING_DIRECTORY, DEFAULT_STORE = PurePosixPath("/cockroach"), "cockroach-data"
 NO_VOLUME = ""
 """The location of a store in memory or in the container's own file system."""
@@ -28,7 +31,7 @@ class StartCommand:
 
     Attributes:
         verb: "start" or "start-single-node".
-        flags: (name, value or "") in command order; a flag may repeat.
+        flags: (name, value or "") in command order; a flag may repeat. A word that belongs to no flag has the name "".
     """
 
     verb: str
@@ -41,6 +44,11 @@ class StartCommand:
     def value(self, *flags: str) -> str:
         """Return the last value of any of these flags, or ""."""
         return next((value for name, value in reversed(self.flags) if name in flags), "")
+
+    @property
+    def computed_arguments(self) -> list[str]:
+        """The substitutions, such as "$EXTRA_FLAGS", that may add flags when the pod starts."""
+        return [word for word in self.values("") if word.startswith(("$", "`"))]
 
     @property
     def join_addresses(self) -> list[str]:
@@ -118,6 +126,8 @@ def _parse_flags(words: Sequence[str]) -> list[tuple[str, str]]:
         name, equals, value = word.partition("=")
         if name.startswith("--") or name in SHORT_FLAGS:
             flags.append((SHORT_FLAGS.get(name, name), value if equals else ""))
-        elif flags and not flags[-1][1]:
+        elif flags and not flags[-1][1] and flags[-1][0] not in SWITCHES:
             flags[-1] = (flags[-1][0], word)
+        else:
+            flags.append(("", word))
     return flags

@@ -156,11 +156,13 @@ class Corefile:
 
     Attributes:
         unread: the imports that could not be resolved and the rules that are not modeled.
+        port: the port on which the server receives the queries of pods.
     """
 
     blocks: tuple[ServerBlock, ...]
     problems: tuple[CorefileProblem, ...] = ()
     unread: tuple[Position, ...] = ()
+    port: int = PORTS["dns"]
 
     @property
     def errors(self) -> tuple[CorefileProblem, ...]:
@@ -168,7 +170,9 @@ class Corefile:
         return tuple(problem for problem in self.problems if problem.fatal)
 
 
-def parse_corefile(files: Sequence[tuple[str, str]], mounts: Sequence[tuple[str, str]] = ()) -> Corefile:
+def parse_corefile(
+    files: Sequence[tuple[str, str]], mounts: Sequence[tuple[str, str]] = (), default_port: int = PORTS["dns"]
+) -> Corefile:
     """Parse a Corefile. Syntax errors are returned in `problems`, never raised.
 
     Environment variables ({$NAME}) are not expanded.
@@ -177,10 +181,11 @@ def parse_corefile(files: Sequence[tuple[str, str]], mounts: Sequence[tuple[str,
         files: ("CONFIGMAP/KEY", text) pairs: the Corefile, then the files that it may import.
         mounts: (path, file name or "" for a directory), starting with the Corefile. By default, the import directory
             `custom` maps to ConfigMap `coredns-custom`.
+        default_port: the value of CoreDNS's flag `-dns.port`, for plain DNS addresses without a port.
     """
     if not files:
         return Corefile(())
-    return _Parser(files, mounts).corefile()
+    return _Parser(files, mounts, default_port).corefile()
 
 
 def tokenize(file: str, text: str, problems: list[CorefileProblem]) -> Iterator[Token]:
@@ -211,6 +216,7 @@ class _Parser:
 
     files: Sequence[tuple[str, str]]
     mounts: Sequence[tuple[str, str]]
+    default_port: int
     problems: list[CorefileProblem] = field(default_factory=list)
     snippets: dict[str, list[Token]] = field(default_factory=dict)
     imports: int = 0
@@ -342,7 +348,7 @@ class _Parser:
             port = ""
         if "," in host:
             self._warn(position, f"{host!r} is parsed as one zone name: a space must follow a comma")
-        number = int(port or PORTS[scheme])
+        number = int(port or (self.default_port if scheme == "dns" else PORTS[scheme]))
         return [ServerAddress(scheme, zone, number, position) for zone in expand_zones(host)]
 
     def _check_duplicate_zones(self, blocks: Iterable[ServerBlock]) -> None:

@@ -93,6 +93,19 @@ def _read_pools(survey: Survey) -> None:
         survey.region["block_size"] = observed(pool.block_size, source)
         survey.cni["encapsulation"] = observed(pool.encapsulation, source)
         survey.cni["cross_subnet"] = observed(pool.encapsulation_mode == "cross-subnet", source)
+        if pool.encapsulation == "vxlan":
+            _record_tunnel_port(survey, _felix(survey).get("vxlanPort"), "FelixConfiguration")
+
+
+def _felix(survey: Survey) -> KubeObject:
+    items = _calico_objects(survey, "felixconfigurations")
+    return next((each.get("spec") or {} for each in items if each["metadata"]["name"] == "default"), {})
+
+
+def _record_tunnel_port(survey: Survey, port: str | int | None, source: str) -> None:
+    """Zero selects the CNI's default."""
+    if survey.cni["encapsulation"].value != "none" and (number := int(port or 0)):
+        survey.cni["tunnel_port"] = observed(number, f"{source} in {survey.context}")
 
 
 def _read_federation(survey: Survey) -> None:
@@ -100,11 +113,10 @@ def _read_federation(survey: Survey) -> None:
     if not _calico_objects(survey, "remoteclusterconfigurations"):
         return
     survey.cni["federation"] = observed(True, f"RemoteClusterConfigurations in {survey.context}")
-    for felix in _calico_objects(survey, "felixconfigurations"):
-        if felix["metadata"]["name"] == "default" and felix.get("spec", {}).get("wireguardEnabled"):
-            survey.cni["encryption"] = observed("wireguard", f"FelixConfiguration in {survey.context}")
-            if port := felix["spec"].get("wireguardListeningPort"):
-                survey.cni["wireguard_port"] = observed(port, "FelixConfiguration")
+    if (felix := _felix(survey)).get("wireguardEnabled"):
+        survey.cni["encryption"] = observed("wireguard", f"FelixConfiguration in {survey.context}")
+        if port := felix.get("wireguardListeningPort"):
+            survey.cni["wireguard_port"] = observed(port, "FelixConfiguration")
 
 
 def _read_bgp(survey: Survey) -> None:
@@ -154,6 +166,7 @@ def _read_cilium(survey: Survey) -> bool:
     for encryption in ("wireguard", "ipsec"):
         if config.get(f"enable-{encryption}") == "true":
             survey.cni["encryption"] = observed(encryption, f"{CILIUM_CONFIG} in {survey.context}")
+    _record_tunnel_port(survey, config.get("tunnel-port"), CILIUM_CONFIG)
     survey.region["cluster_id"] = observed(int(config.get("cluster-id") or 0), CILIUM_CONFIG)
     survey.region["cluster_name"] = observed(config.get("cluster-name") or "default", CILIUM_CONFIG)
     _read_cilium_ipam(survey, config)

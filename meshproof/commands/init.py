@@ -68,7 +68,7 @@ def init(contexts: Sequence[str], kubeconfig: Path | None, output: Path, force: 
         raise ProvisionError(describe_write_error(error, output)) from None
     file = "FILE" if output == STDOUT else shlex.quote(str(output))
     step = "It is incomplete: resolve the problems above" if problems else "Compare its values with your design"
-    summary = f"Wrote {'the file to stdout' if output == STDOUT else file}. {step}, then run `meshproof run {file}`."
+    summary = f"Wrote {'the file to stdout' if output == STDOUT else file}. {step}, then run `meshproof doctor {file}`."
     click.echo("\n".join([*problems, summary]), err=True)
     return EXIT_UNDECIDED if problems else 0
 

@@ -18,8 +18,8 @@ requirements:
         A cluster domain that only one region has may be forwarded as a whole.
       violated: A remote zone has no `forward`, another plugin serves it first, or an unplanned zone is forwarded.
       inconclusive: >-
-        A configuration, an import or a `rewrite` rule could not be evaluated, two regions have the same zone, or a
-        resolver outside the cluster resolves the zone.
+        A configuration, an import or a `rewrite` rule could not be evaluated, two regions have the same zone, a resolver
+        outside the cluster resolves the zone, or a plugin such as `grpc` takes the place of `forward`.
     remedy: >-
       Check `database.namespaces` and `regions[].cluster_domain` in the environment file. If the file is correct, add a
       server block with `forward` for each remote zone to the Corefile (with kube-dns, an entry to `stubDomains`), and
@@ -101,7 +101,8 @@ requirements:
       violated: An upstream is another address, is a resolv.conf file, does not respond or returns another code.
       inconclusive: >-
         A configuration could not be read, the remote DNS addresses are unknown, an upstream is not an IPv4 address or
-        was not queried, or no remote zone is forwarded.
+        was not queried, or no remote zone is forwarded. Also if the zone resolves although no upstream belongs to a
+        cluster, as with a VPC resolver or a load balancer without a Service.
     remedy: >-
       Compare the Corefile with `kubectl -n kube-system get services` and `kubectl get nodes -o wide` in the remote
       cluster. If the upstreams are current, check the routes and firewall rules for their port.

@@ -142,8 +142,8 @@ requirements:
         A list is absent, has an unplanned name or port, or has too few pods of a region; cluster names differ; or the
         command is `start-single-node`.
       inconclusive: >-
-        StatefulSets, pods or Services could not be listed, a command is missing or could not be parsed, or the list is
-        computed when the pod starts.
+        StatefulSets, pods or Services could not be listed, a command is missing or could not be parsed, the list is
+        computed or completed when the pod starts, or an entry is an IP address or a name outside cluster DNS.
     remedy: >-
       Check `database.replicas`, `database.ports`, `database.namespaces` and `database.service` in the environment file.
       If the file is correct, list at least two pods, or a Service, of every region in `--join`.
@@ -163,7 +163,7 @@ requirements:
         Every live node advertises a distinct database pod with the RPC port, by its FQDN or by a short name that every
         region's DNS search list completes.
       violated: A node advertises another host or port, or two live nodes advertise the same address.
-      inconclusive: The list could not be read, or a node is not in gossip.
+      inconclusive: The list could not be read, a node is not in gossip, or it advertises a name outside cluster DNS.
     remedy: >-
       Check `database.ports`, `database.namespaces`, `database.service` and `regions[].cluster_domain` in the
       environment file. If the file is correct, set `--advertise-host` to the pod's FQDN under the headless Service.
@@ -403,7 +403,7 @@ requirements:
       met: >-
         Exactly one budget selects each pod and allows at most one disruption. A budget that allows none produces a
         remark.
-      violated: A pod has no budget or several, or its budget allows more than one disruption.
+      violated: A pod has no budget or several, or a region's budgets together allow more than one disruption.
       inconclusive: Budgets or pods could not be listed, or a region has no database pod.
     remedy: >-
       Apply one PodDisruptionBudget (`policy/v1`) with `maxUnavailable: 1` that selects the database's pods.

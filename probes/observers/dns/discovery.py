@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from http import HTTPStatus
 from ipaddress import IPv4Address
 
@@ -35,6 +35,7 @@ class ClusterDns:
 
     Attributes:
         address: the ClusterIP; None if no Service was found, in which case the conventional names are assumed.
+        port: the container port that port 53 of the Service targets.
     """
 
     namespace: str
@@ -42,6 +43,7 @@ class ClusterDns:
     address: IPv4Address | None
     selector: Mapping[str, str]
     pods: tuple[KubeObject, ...]
+    port: int = DNS_PORT
 
     def is_behind(self, service: KubeObject) -> bool:
         """Return whether a Service selects the DNS pods."""
@@ -73,7 +75,18 @@ def find_cluster_dns(cluster: Cluster, address: IPv4Address | None = None) -> Cl
         for pod in cluster.items("/api/v1/pods", labelSelector=",".join(map("=".join, selector.items())))
         if pod["metadata"]["namespace"] == namespace and selector.items() <= _labels(pod).items()
     )
-    return ClusterDns(namespace, metadata.get("name", "kube-dns"), cluster_ipv4(spec), selector, pods)
+    return ClusterDns(
+        namespace, metadata.get("name", "kube-dns"), cluster_ipv4(spec), selector, pods, _target_port(spec, pods)
+    )
+
+
+def _target_port(service_spec: KubeObject, pods: Iterable[KubeObject]) -> int:
+    """Unprivileged servers listen on a port such as 1053 or 5353, which a Service targets by number or by name."""
+    targets = (each.get("targetPort", DNS_PORT) for each in service_spec.get("ports") or () if each["port"] == DNS_PORT)
+    target = next(targets, DNS_PORT)
+    containers = (container for pod in pods for container in pod["spec"].get("containers") or ())
+    named = {port.get("name"): port["containerPort"] for each in containers for port in each.get("ports") or ()}
+    return target if isinstance(target, int) else int(named.get(target, DNS_PORT))
 
 
 def _is_dns_service(service: KubeObject, address: IPv4Address | None) -> bool:
@@ -120,11 +133,16 @@ def read_configuration(cluster: Cluster, servers: ClusterDns) -> DnsConfiguratio
         names = " and ".join(pod["metadata"]["name"] for pod in pods.values())
         raise ProbeError(f"the DNS pods {names} mount different ConfigMaps, which is not supported")
     if pods:
-        return read_mounted_configuration(cluster, *pods.values())
+        (pod,) = pods.values()
+        flag = server_flag(pod, "dns.port") or server_flag(pod, "p")
+        default_port = int(flag) if flag.isdecimal() else servers.port if flag else DNS_PORT
+        return replace(read_mounted_configuration(cluster, pod), port=servers.port, default_port=default_port)
     main = _read_config_map(cluster, servers.namespace, {"name": "coredns"})
     custom = _read_config_map(cluster, servers.namespace, {"name": "coredns-custom", "optional": True})
     files = {"coredns/Corefile": ""} | _files({"coredns": main, "coredns-custom": custom})
-    return DnsConfiguration(cluster.region, tuple(files.items()), _reconciler(main), _reconciler(custom))
+    return DnsConfiguration(
+        cluster.region, tuple(files.items()), _reconciler(main), _reconciler(custom), port=servers.port
+    )
 
 
 def read_mounted_configuration(cluster: Cluster, pod: KubeObject) -> DnsConfiguration:

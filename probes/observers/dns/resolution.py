@@ -222,7 +222,11 @@ def list_dns(cluster: Cluster, plan: Plan) -> DnsObjects:
         ),
         frontends=tuple(
             read_frontends(
-                cluster.region, exposing, nodes, {name: addresses for name, (addresses, _) in balancers.items()}
+                cluster.region,
+                exposing,
+                nodes,
+                {name: addresses for name, (addresses, _) in balancers.items()},
+                dns.port,
             )
         ),
         services=tuple(
@@ -323,10 +327,11 @@ def read_frontends(
     services: Iterable[KubeObject],
     nodes: Iterable[KubeObject],
     balancers: Mapping[str, Sequence[IPv4Address]],
+    server_port: int = DNS_PORT,
 ) -> Iterator[DnsFrontend]:
     """Yield the ClusterIPs, NodePorts and load balancers of `services`, which select the DNS pods.
 
-    `balancers` maps Service names to their load balancer addresses.
+    `balancers` maps Service names to their load balancer addresses. The pods listen on `server_port`.
     """
     addresses = [
         address
@@ -338,7 +343,7 @@ def read_frontends(
         spec, name = service["spec"], service["metadata"]["name"]
         for port in spec.get("ports") or []:
             if (
-                port.get("targetPort", port["port"]) not in (DNS_PORT, "dns", "dns-tcp", "udp-53", "tcp-53")
+                port.get("targetPort", port["port"]) not in (server_port, "dns", "dns-tcp", "udp-53", "tcp-53")
                 and port["port"] != DNS_PORT
             ):
                 continue

@@ -32,11 +32,12 @@ def with_data(case, name, **data):
     return merged(case, {"objects": {f"ConfigMap kube-system/{name}": {"data": data}}})
 
 
-def with_server(case, name, args, mounts):
+def with_server(case, name, args, mounts, **fields):
     container = {
         "name": "dns",
         "args": args.split(),
         "volumeMounts": [{"name": path, "mountPath": path} for path in mounts],
+        **fields,
     }
     pod = {
         "containers": [{"name": "sidecar"}, container],
@@ -66,6 +67,20 @@ def with_domains(rule, stubs):
     return with_data(with_regions(cluster_domain="{}.mesh"), "coredns", Corefile=text)
 
 
+def with_port(target, zones, flags=""):
+    """CoreDNS on port 1053. `zones` is the suffix of every zone in the Corefile."""
+    ports = [{"name": "unprivileged", "containerPort": 1053}]
+    case = with_server(BASE, "coredns", f"-conf /dns/Corefile {flags}", {"/dns": {"name": "coredns"}}, ports=ports)
+    service = {"spec": {"ports": [{"port": 53, "targetPort": target, "protocol": each} for each in ("UDP", "TCP")]}}
+    case = merged(case, {"objects": {"Service kube-system/kube-dns": service}})
+    return with_data(case, "coredns", Corefile=COREFILE.replace(":53", zones))
+
+
+def with_plugin(text):
+    return with_data(BASE, "coredns", Corefile=COREFILE.replace("forward . 172.2<next#>.0.10", text))
+
+
+COREFILE = BASE["objects"]["ConfigMap kube-system/coredns"]["data"]["Corefile"]
 REWRITE = "rewrite continue {\n name regex (.*)[.]<region>[.]mesh {1}.cluster.local\n answer auto\n }"
 ZONES = "".join(
     f"<{r}>.mesh sql.svc.<{r}>.mesh sql.pod.<{r}>.mesh {{\n forward . 172.2<{r}#>.0.10\n}}\n" for r in ("next", "last")
@@ -104,6 +119,15 @@ SETUPS = {
     ),
     "import": (with_data(IMPORTING, "zones", **{"a.conf": ZONES}), "met", CONFIGURATION),
     "import-matches-nothing": (with_data(IMPORTING, "zones", **{"a.server": ZONES}), "violated", [1]),
+    "target-port": (with_port(1053, ":1053"), "met", CONFIGURATION),
+    "named-target-port": (with_port("unprivileged", ":1053"), "met", CONFIGURATION),
+    "default-port-flag": (with_port(1053, "", "-dns.port=1053"), "met", CONFIGURATION),
+    "zones-on-an-unused-port": (with_port(1053, ":53", "-dns.port=1053"), "violated", [1]),
+    "zones-without-the-port": (with_port(1053, ""), "violated", [1]),
+    "grpc": (with_plugin("grpc . 192.0.2.1"), "inconclusive", [1]),
+    "grpc-for-another-zone": (with_plugin("grpc example.org 192.0.2.1"), "violated", [1]),
+    "remote-api-server": (with_plugin("kubernetes {\n kubeconfig /remote\n }"), "inconclusive", [1]),
+    "local-api-server": (with_plugin("kubernetes"), "violated", [1]),
     "kube-dns": (GKE, "met", (*CONFIGURATION, 18)),
     "kube-dns-without-stubs": (KUBE_DNS, "violated", [1]),
     "kube-dns-invalid-json": (with_data(GKE, "kube-dns", stubDomains=STUBS[:-1]), "violated", [4]),
@@ -126,6 +150,36 @@ def test_setup(name):
     for number in numbers:
         outcome, reason = dns(case, f"NET-DNS-{number:03}")
         assert outcome.replace("-", " ").replace("_", " ") == expected, f"{number}: {reason}"
+
+
+@pytest.mark.parametrize(
+    ("upstream", "code", "records", "outcome"),
+    [
+        ("169.254.169.253", "NXDOMAIN", ["192.168.64.9"], "inconclusive"),
+        ("169.254.169.253", "NXDOMAIN", [], "violated"),
+        ("169.254.169.253", "REFUSED", ["192.168.64.9"], "violated"),
+        ("172.2<last#>.0.10", "NXDOMAIN", ["192.168.64.9"], "violated"),
+    ],
+)
+def test_upstream_outside_the_clusters(upstream, code, records, outcome):
+    plan, _, clusters = fake_mesh(with_plugin(f"forward . {upstream}"))
+    listed = {cluster.region: list_dns(cluster, plan) for cluster in clusters}
+    responses = tuple(
+        replace(
+            read_dns_response(
+                SimpleNamespace(endpoint=ProbeEndpoint(region, "node-0", "probe", IPv4Address("192.168.0.200"))),
+                query,
+                {"outcome": "open", "code": code if query.direct else "NOERROR", "seconds": 0.01, "detail": ""},
+            ),
+            addresses=() if query.direct else tuple(map(IPv4Address, records)),
+        )
+        for region in listed
+        for query in build_queries(plan, region, listed, databases=True)
+    )
+    facts = SimpleNamespace(dns=replace(merge_objects(listed), responses=responses))
+    assert judge("NET-DNS-005", plan, facts)[0] == outcome
+    if upstream.startswith("169"):
+        assert judge("NET-DNS-014", plan, facts)[0] == outcome
 
 
 @pytest.mark.parametrize(("missing", "outcome"), [("", "met"), ("west", "violated")])

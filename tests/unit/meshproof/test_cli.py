@@ -66,6 +66,7 @@ def test_run_replaces_itself_with_pytest(environment, monkeypatch):
         (["explain", "net-addr-003"], 0, "# NET-ADDR-003"),
         (["explain", "NET-ADDR"], 0, "NET-ADDR-002"),
         (["explain", "NET-ADR-003"], 4, "did you mean"),
+        (["explain", "net-dns-1"], 4, "did you mean 'NET-DNS-001'"),
         (["heal", "--list"], 0, "no outage"),
         (["policy", "lint", "--nonsense"], 2, "No such option"),
     ],

@@ -132,6 +132,17 @@ def calico(cluster, backend="bird"):
     cluster.add("ippools", "remote", spec={"cidr": f"192.168.{3 - cluster.number}.0/24", "disabled": True})
 
 
+def calico_vxlan_port(cluster):
+    calico(cluster)
+    cluster.add("felixconfigurations", "default", spec={"vxlanPort": 8472})
+
+
+def cilium_tunnel(cluster, port):
+    cilium_eni(cluster)
+    cluster.objects["configmaps"][-1]["data"] |= {"routing-mode": "tunnel", "tunnel-port": port, "ipam": "kubernetes"}
+    cluster.objects["ciliumnodes"][0]["spec"]["ipam"] = {"podCIDRs": [f"192.168.{cluster.number}.0/24"]}
+
+
 def dual_stack(cluster):
     calico(cluster)
     cluster.add("ippools", "v6", spec={"cidr": f"fd00:{cluster.number}::/48"})
@@ -178,6 +189,9 @@ def operator(cluster):
         (calico, "bgp: full-mesh, typha: false, cross_subnet: true, as_number: 64512, pod_cidr: 192.168.1.0/24"),
         (lambda cluster: calico(cluster, "vxlan"), "kind: calico-bgp, bgp: none, as_number: null"),
         (lambda cluster: calico(cluster, "none"), "kind: native"),
+        (calico_vxlan_port, "tunnel_port: 8472"),
+        (lambda cluster: cilium_tunnel(cluster, "4789"), "encapsulation: vxlan, tunnel_port: 4789"),
+        (lambda cluster: cilium_tunnel(cluster, "0"), "encapsulation: vxlan, tunnel_port: null"),
         (dual_stack, "ipv6_pod_cidr: 'fd00:1::/48'"),
         (domain_alias_and_cache, "cluster_domain: r1.mesh, node_local_dns: 169.254.20.10"),
         (database, "name: db-1, service: crdb, replicas: 3, replicas_by_region: {db-2: 4}, operator: null"),

@@ -259,6 +259,8 @@ def test_load_balancer_is_redundant_upstream(lab, plan, balanced):
 
 
 def test_unresolved_load_balancer_is_inconclusive(lab, plan, dns, balanced):
+    assert config.judge_upstreams(plan, balanced).outcome is INCONCLUSIVE  # it works, but no Service describes it
+    balanced = replace(balanced, responses=tuple(replace(each, addresses=()) for each in balanced.responses))
     assert config.judge_upstreams(plan, balanced).outcome is VIOLATED
     gap = Gap(lab.regions[2].name, "address of load balancer dns.elb.example", "not resolved", ("frontends",))
     assert upstream_outcomes(plan, replace(balanced, gaps=(gap,))) == {INCONCLUSIVE}

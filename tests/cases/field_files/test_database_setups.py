@@ -1,0 +1,60 @@
+"""Start commands, advertised names and disruption budgets that differ from the vendor's manifests."""
+
+import pytest
+
+from tests.cases.field_files.fake_cluster import merged
+from tests.cases.field_files.test_field_files import BASE, database
+
+JOIN = "--join=" + ",".join(f"cockroachdb-{n}.cockroachdb.{name}" for name in ("east", "west", "north") for n in (0, 1))
+
+
+@pytest.mark.parametrize(
+    ("arguments", "outcome"),
+    [
+        (JOIN.replace("east", "EAST"), "met"),
+        (f"{JOIN} $FLAGS", "met"),
+        ("$FLAGS", "inconclusive"),
+        ('--insecure "$@"', "inconclusive"),
+        ("--join=cockroachdb-0.cockroachdb.east $(cat /etc/flags)", "inconclusive"),
+        ("--advertise-host $(hostname -f)", "violated"),
+        ("--join=cockroachdb-0.cockroachdb.esat $FLAGS", "violated"),
+        ("--join=east.db.example.com,west.db.example.com:443", "inconclusive"),
+        ("--join=10.1.1.90:26257,[fd00::1]:26257", "inconclusive"),
+        (f"{JOIN},db.example.com", "inconclusive"),
+        (f"{JOIN},db.example.com,cockroachdb-0.cockroach.east", "violated"),
+        (f"{JOIN},cockroachdb-0.cockroachdb.east.cluster.local", "violated"),
+        (f"{JOIN},cockroachdb-0.cockroachdb.east.svc.cluster.lcoal", "violated"),
+    ],
+)
+def test_join_list(arguments, outcome):
+    container = {"name": "db", "image": "cockroach", "command": ["sh", "-c", f"exec cockroach start {arguments}"]}
+    patch = {"StatefulSet <ns>/cockroachdb": {"spec": {"template": {"spec": {"containers": [container]}}}}}
+    value, reason = database(merged(BASE, {"objects": patch}), "DB-FORM-007")
+    assert value == outcome, reason
+
+
+@pytest.mark.parametrize(
+    ("host", "outcome"),
+    [
+        ("<pod>.cockroachdb.<ns>.SVC.cluster.local", "met"),
+        ("<pod>.<region>.example.com", "inconclusive"),
+        ("db.<region>.example.com", "violated"),
+        ("<pod>.cockroachdb.<ns>.scv.cluster.local", "violated"),
+    ],
+)
+def test_advertised_name(host, outcome):
+    value, reason = database(merged(BASE, {"advertised": f"{host}:26257"}), "DB-FORM-008")
+    assert value == outcome, reason
+
+
+@pytest.mark.parametrize(("unavailable", "outcome"), [(0, "met"), (1, "violated")])
+def test_budgets_of_separate_stateful_sets_add_up(unavailable, outcome):
+    selector = {"matchLabels": {"app": "extra"}}
+    spec = {"replicas": 1, "selector": selector, "template": {"metadata": {"labels": {"app": "extra"}}}}
+    spec["template"]["spec"] = {"subdomain": "cockroachdb"}
+    objects = {
+        "StatefulSet <ns>/extra": merged(BASE["objects"]["StatefulSet <ns>/cockroachdb"], {"spec": spec}),
+        "PodDisruptionBudget <ns>/extra": {"spec": {"maxUnavailable": unavailable, "selector": selector}},
+    }
+    value, reason = database(merged(BASE, {"objects": objects}), "DB-FORM-020")
+    assert value == outcome, reason
