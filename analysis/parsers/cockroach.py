@@ -13,7 +13,7 @@ PROGRAM = "cockroach"
 STARTS = ("start", "start-single-node")
 JOIN, STORE = "--join", "--store"
 SHORT_FLAGS = {"-j": JOIN, "-s": STORE}
-CLUSTER_NAME = "--cluster-name"
+CLUSTER_NAME, PRINCIPAL_MAP = "--cluster-name", "--cert-principal-map"
 SWITCHES = ("--insecure", "--logtostderr", "--accept-sql-without-tls", "--disable-cluster-name-verification")
 """Common flags that do not take the next word as their value."""
 

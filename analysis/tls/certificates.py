@@ -4,17 +4,19 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from datetime import timedelta
 
 from analysis.core.formatting import format_list, missing_region_gaps
 from analysis.core.measurements import format_counts, format_groups, format_values
 from analysis.core.plan import DatabasePlan, Plan
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.facts import Certificate, DatabasePort, SecretEntry, Tls
+from analysis.facts import Certificate, DatabasePort, SecretEntry, Tls, Workloads
 from analysis.facts.findings import gap_findings
 from analysis.formation.members import database_of, planned_members
+from analysis.parsers.cockroach import PRINCIPAL_MAP, try_parse_start
 from analysis.tls.authentication import matches_hostname
-from analysis.tls.secrets import NODE, ROOT, secret_names
+from analysis.tls.secrets import NODE, ROOT, principals, secret_names
 
 CA_ENTRY = "ca.crt"
 CONSOLE_ENTRY = "ui.crt"
@@ -148,10 +150,12 @@ def judge_regional_certificates(plan: Plan, tls: Tls) -> Verdict:
     )
 
 
-def judge_subjects(plan: Plan, tls: Tls) -> Verdict:
-    """SEC-TLS-007: verify the common names and extended key usages of node and client certificates."""
+def judge_subjects(plan: Plan, tls: Tls, workloads: Workloads | None = None) -> Verdict:
+    """SEC-TLS-007: verify the principals and extended key usages of node and client certificates."""
     database = database_of(plan)
     violations, examined = [], 0
+    gaps = [*_secret_gaps(tls), *_without_node_certificate(plan, tls)]
+    split = {(entry.region, entry.secret) for entry in tls.secrets if entry.entry == f"client.{NODE}.crt"}
     for entry in _planned_entries(plan, tls):
         if entry.entry in (CA_ENTRY, CONSOLE_ENTRY) or entry.entry.startswith("ca-") or not entry.certificates:
             continue
@@ -160,13 +164,19 @@ def judge_subjects(plan: Plan, tls: Tls) -> Verdict:
         expected = NODE if is_node else entry.entry.removeprefix("client.").removesuffix(".crt")
         if entry.secret == secret_names(database, tls.secrets, entry.region)[1]:
             expected = ROOT
-        if certificate.subject != expected:
-            violations.append(Finding(_describe_entry(entry), f"the common name {expected}", certificate.subject))
+        only_serves = is_node and (entry.region, entry.secret) in split
+        mapping = _principal_map(workloads, entry.region) if workloads else {}
+        if not only_serves and expected not in principals(certificate, mapping):
+            finding = Finding(_describe_entry(entry), f"the common name {expected}", certificate.subject)
+            if mapping is None:
+                gaps.append(replace(finding, observed=f"{finding.observed}, and {PRINCIPAL_MAP} is unknown"))
+            else:
+                violations.append(finding)
         missing = [
             usage
             for usage, allowed in (
                 ("serverAuth", certificate.server or not is_node),
-                ("clientAuth", certificate.client),
+                ("clientAuth", certificate.client or only_serves),
             )
             if not allowed
         ]
@@ -186,8 +196,17 @@ def judge_subjects(plan: Plan, tls: Tls) -> Verdict:
             f"CN={each.certificates[0].subject}" for each in _planned_entries(plan, tls) if each.certificates
         ),
         violations=violations,
-        gaps=[*_secret_gaps(tls), *_without_node_certificate(plan, tls)],
+        gaps=gaps,
     )
+
+
+def _principal_map(workloads: Workloads, region: str) -> dict[str, str] | None:
+    """Return the database principals by certificate principal; None if the start commands are unread or compute it."""
+    starts = (try_parse_start(pod.command) for pod in workloads.pods if pod.region == region)
+    pairs = ",".join(value for start in starts if start for value in start.values(PRINCIPAL_MAP))
+    if "$" in pairs or any(gap.region == region and gap.concerns("pods") for gap in workloads.gaps):
+        return None
+    return dict(pair.rpartition(":")[::2] for pair in pairs.split(",") if pair)
 
 
 def judge_ca_key(plan: Plan, tls: Tls) -> Verdict:

@@ -134,9 +134,12 @@ requirements:
         `ui.crt`. A certificate without an extended key usage extension allows all usages.
       met: >-
         The node certificate has CN `node`, serverAuth and clientAuth. Client certificates have clientAuth, and CN
-        `root` in the client Secret or CN `USER` as `client.USER.crt` in the node Secret.
-      violated: A common name differs, or a usage is missing.
-      inconclusive: Secrets could not be read, or a region has no node certificate.
+        `root` in the client Secret or CN `USER` as `client.USER.crt` in the node Secret. A DNS SAN or
+        `--cert-principal-map` may supply the name instead. With `client.node.crt`, `node.crt` needs only serverAuth.
+      violated: A name or a usage is missing.
+      inconclusive: >-
+        Secrets could not be read, a region has no node certificate, or a name is missing and the principal map is
+        unknown.
     remedy: >-
       Check `database.node_secret` and `database.client_secret` in the environment file. If the file is correct, reissue
       the certificates with `cockroach cert create-node` and `cockroach cert create-client root`.

@@ -32,7 +32,7 @@ def test_node_certificates_are_regional(plan, facts, require):
 
 @pytest.mark.requirement("SEC-TLS-007")
 def test_common_names_and_key_usages(plan, facts, require):
-    require(judge_subjects(plan, facts.tls))
+    require(judge_subjects(plan, facts.tls, facts.workloads))
 
 
 @pytest.mark.requirement("SEC-TLS-008")

@@ -1,4 +1,4 @@
-"""Start commands, advertised names and disruption budgets that differ from the vendor's manifests."""
+"""Start commands, advertised names, principals and disruption budgets that differ from the vendor's manifests."""
 
 import pytest
 
@@ -6,6 +6,12 @@ from tests.cases.field_files.fake_cluster import merged
 from tests.cases.field_files.test_field_files import BASE, database
 
 JOIN = "--join=" + ",".join(f"cockroachdb-{n}.cockroachdb.{name}" for name in ("east", "west", "north") for n in (0, 1))
+
+
+def started_with(arguments):
+    container = {"name": "db", "image": "cockroach", "command": ["sh", "-c", f"exec cockroach start {arguments}"]}
+    patch = {"StatefulSet <ns>/cockroachdb": {"spec": {"template": {"spec": {"containers": [container]}}}}}
+    return merged(BASE, {"objects": patch})
 
 
 @pytest.mark.parametrize(
@@ -27,9 +33,26 @@ JOIN = "--join=" + ",".join(f"cockroachdb-{n}.cockroachdb.{name}" for name in ("
     ],
 )
 def test_join_list(arguments, outcome):
-    container = {"name": "db", "image": "cockroach", "command": ["sh", "-c", f"exec cockroach start {arguments}"]}
-    patch = {"StatefulSet <ns>/cockroachdb": {"spec": {"template": {"spec": {"containers": [container]}}}}}
-    value, reason = database(merged(BASE, {"objects": patch}), "DB-FORM-007")
+    value, reason = database(started_with(arguments), "DB-FORM-007")
+    assert value == outcome, reason
+
+
+@pytest.mark.parametrize(
+    ("arguments", "san", "entries", "outcome"),
+    [
+        ("", "localhost", {}, "violated"),
+        ("", "node", {}, "met"),
+        ("", "localhost", {"client.node.crt": "peer certificate"}, "met"),
+        ("", "localhost", {"client.node.crt": "root certificate"}, "violated"),
+        ("--cert-principal-map=a:b,db.example.com:node", "localhost", {}, "met"),
+        ("--cert-principal-map=db.example.com:root", "localhost", {}, "violated"),
+        ("--cert-principal-map=$(MAP)", "localhost", {}, "inconclusive"),
+    ],
+)
+def test_node_certificate_with_another_common_name(arguments, san, entries, outcome):
+    certificates = {"node": {"subject": "db.example.com", "names": [san]}, "peer": {"subject": "node", "days": 365}}
+    patch = {"certificates": certificates, "objects": {"Secret <ns>/cockroachdb.node": {"data": entries}}}
+    value, reason = database(merged(started_with(arguments), patch), "SEC-TLS-007")
     assert value == outcome, reason
 
 
