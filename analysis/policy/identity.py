@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from analysis.policy.model import Endpoint, EndpointKind, World
+from analysis.policy.model import Endpoint, EndpointKind, Engine, World
 from analysis.policy.selectors.label_selector import LabelOperator, Selector, exists, parse_label_selector
 
 NAMESPACE = "io.kubernetes.pod.namespace"
@@ -32,6 +32,12 @@ ENTITIES = (
     *("all", "world", "world-ipv4", "world-ipv6", "cluster", "cluster-mesh", "host", "remote-node"),
     *(*SPECIAL_ENTITIES, "kube-apiserver", "none"),
 )
+
+_NOT_IDENTITY_RELEVANT = (
+    *("statefulset.kubernetes.io/pod-name", "apps.kubernetes.io/pod-index", "controller-revision-hash"),
+    *("pod-template-hash", "pod-template-generation"),
+)
+"""Labels of workload controllers that Cilium leaves out of identities by default, so that no selector sees them."""
 
 _HOST_LABELS = {HOST: ""}
 _REMOTE_NODE_LABELS = {REMOTE_NODE: ""}
@@ -67,8 +73,9 @@ class Identities:
 
     def _labels(self, pod: Endpoint) -> Mapping[str, str]:
         namespace = self._world.namespaces.get((pod.cluster, pod.namespace), {})
+        hidden = _NOT_IDENTITY_RELEVANT if self._world.engine is Engine.CILIUM else ()
         return {
-            **pod.labels,
+            **{key: value for key, value in pod.labels.items() if key not in hidden},
             **{NAMESPACE_LABELS + key: value for key, value in namespace.items()},
             NAMESPACE: pod.namespace,
             CLUSTER: self.cluster_name(pod.cluster),

@@ -1,7 +1,8 @@
 """Parse CiliumNetworkPolicy and CiliumClusterwideNetworkPolicy objects into additive rules.
 
 Cilium implicitly scopes a selector to the policy's namespace (any namespace if clusterwide) and, by default, to the
-local cluster, unless it uses reserved labels. An empty peer list and an empty rule match nothing.
+local cluster, unless it uses reserved labels. An empty rule matches nothing, and so does an empty list of peers other
+than FQDNs, Services and groups.
 """
 
 from __future__ import annotations
@@ -44,6 +45,9 @@ from analysis.policy.sets.cidrs import parse_cidr
 
 _PEER_PREFIXES = {Direction.INGRESS: "from", Direction.EGRESS: "to"}
 _UNRESOLVED = ("Nodes", "Groups", "FQDNs")
+_ABSENT_IF_EMPTY = ("FQDNs", "Services", "Groups")
+"""Cilium does not tell these empty lists from missing ones, so the rule's ports are open to every peer."""
+
 _ICMP_TYPES = {
     "EchoReply": 0,
     "DestinationUnreachable": 3,
@@ -81,7 +85,7 @@ _LAYER_7 = ("serverNames", "listener", "terminatingTLS", "originatingTLS")
 def parse_cilium_specs(policy: Policy, cluster: str, world: World) -> Iterator[ParsedSpec]:
     """Parse each spec of a policy, except host policies. `cluster` is the Cluster Mesh name of its cluster."""
     for number, spec in enumerate(policy.specs):
-        if "nodeSelector" not in spec:
+        if spec.get("nodeSelector") is None:
             prefix = f"{policy.path}/specs/{number}" if number else policy.path
             yield _SpecParser(policy, cluster, world).parse(spec, prefix)
 
@@ -138,6 +142,7 @@ class _SpecParser:
             for key in rule
             if key.startswith(prefix) and key not in ("toPorts", "fromRequires", "toRequires") and rule[key] is not None
         }
+        fields = {name: peers for name, peers in fields.items() if peers or name not in _ABSENT_IF_EMPTY}
         if not fields:
             return None, ""
         endpoints = [self._peer(each) for each in fields.get("Endpoints", ())]

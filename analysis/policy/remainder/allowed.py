@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from analysis.policy.calico.evaluation import CalicoEngine
+from analysis.policy.calico.rules import CalicoAction
 from analysis.policy.cilium.evaluation import CiliumEngine
 from analysis.policy.decide import Evaluator
 from analysis.policy.field_path import format_field_path
 from analysis.policy.kubernetes.network_policy import KubernetesEngine
-from analysis.policy.model import TIERED_KINDS, Direction, Endpoint, EndpointKind, PolicyKind
+from analysis.policy.lint import calico, cilium
+from analysis.policy.model import TIERED_KINDS, Direction, Endpoint, EndpointKind, Policy, PolicyKind
 from analysis.policy.remainder.additive import cilium_chains, kubernetes_chains
 from analysis.policy.remainder.calico import calico_chains
 from analysis.policy.remainder.flows import RuleChain
@@ -38,6 +40,7 @@ def describe_unmodelled(
         yield from engine.cluster_policies.describe_ties(pod, direction)
     refused = engine.view(pod.cluster).invalid_policies if isinstance(engine, CalicoEngine) else engine.invalid_policies
     rules = [match.rule for chain in chains for match in chain.matches]
+    denying = [match.rule for chain in chains for match in chain.matches if match.action is not CalicoAction.ALLOW]
     for policy in world.policies:
         in_scope = policy.cluster == pod.cluster and policy.namespace in ("", pod.namespace)
         if not in_scope or policy.kind is PolicyKind.STAGED_GLOBAL_NETWORK_POLICY:
@@ -46,8 +49,24 @@ def describe_unmodelled(
         applies = any(rule.startswith(f"{policy.path}/") for rule in rules)
         if policy.kind in TIERED_KINDS:  # its rules vanish if all their peers are unknown
             applies = subject_may_select(policy.specs[0], world, pod)
+        if any(rule.startswith(f"{policy.path}/") for rule in denying):
+            yield from (f"{policy.path} may not be enforced: {error}" for error in _validation_errors(policy))
         for path in unmodelled_fields(policy):
             # A field outside the rules may change which pods the policy selects.
             section = str(path[0]).removesuffix("Deny")
             if section not in ("ingress", "egress") or (applies and section == direction.value):
                 yield f"the field {format_field_path(path)} of {policy.path} is not modelled"
+
+
+def _validation_errors(policy: Policy) -> Iterator[str]:
+    """Yield the errors for which Felix or the Cilium agent ignores a policy that the API server has stored."""
+    match policy.kind:
+        case PolicyKind.CILIUM_NETWORK_POLICY | PolicyKind.CILIUM_CLUSTERWIDE_NETWORK_POLICY:
+            issues = cilium.check_policy({"specs": policy.specs}, clusterwide=not policy.namespace)
+        case PolicyKind.NETWORK_POLICY | PolicyKind.GLOBAL_NETWORK_POLICY:
+            issues = calico.check_policy(
+                policy.specs[0], "NetworkPolicy" if policy.namespace else "GlobalNetworkPolicy"
+            )
+        case _:
+            return
+    yield from (issue.message for issue in issues if issue.check == "invalid")

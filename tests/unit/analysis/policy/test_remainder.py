@@ -285,7 +285,11 @@ def test_tiers_order_pass_and_deny_are_subtracted_exactly(first, tier, extents):
         (CILIUM, {"egress": [{"toPorts": [{"ports": [{"port": "53", "protocol": "UDP"}]}]}]}, "UDP 53"),
         (CILIUM, {"egress": [{"toPorts": [{"ports": [{"protocol": "VRRP"}]}]}]}, "VRRP"),
         (CILIUM, {"egress": [{"icmps": [{"fields": [{"family": "IPv6", "type": "EchoRequest"}]}]}]}, "ICMPV6"),
-        (CILIUM, {"egress": [{"toEntities": ["host"]}]}, "own node"),
+        *(
+            (CILIUM, {"egress": [{peers: [], "toPorts": [{"ports": [{"port": "443"}]}]}]}, "TCP 443")
+            for peers in ("toFQDNs", "toServices", "toGroups")
+        ),
+        (CILIUM, {"nodeSelector": None, "egress": [{"toEntities": ["host"]}]}, "own node"),
         (CILIUM, {"egress": [{"toFQDNs": [{"matchPattern": "*.example"}]}]}, "host *.example"),
         (CILIUM, {"ingress": [{"fromNodes": [{}]}]}, "node selected by fromNodes"),
         (CILIUM, {"egress": [{"toEntities": ["world"]}], "egressDeny": [{"toCIDR": ["0.0.0.0/0"]}]}, "2001:db8::1"),
@@ -326,12 +330,23 @@ def admin(kind, namespaces):
         (CILIUM, policy("cilium", ingress=[{"fromRequires": [{}]}]), "fromRequires"),
         (CILIUM, policy("cilium", ingress=[{"fromEntities": ["galaxy"]}]), "galaxy"),
         (CILIUM, policy("cilium", egress=[{"toCIDRSet": [{"cidrGroupRef": "absent"}]}]), "resolved"),
+        (CILIUM, policy("cilium", ingressDeny=[{"fromEntities": ["world"], "fromCIDR": ["::/0"]}]), "combine"),
+        (CALICO, policy("calico", ingress=[{"action": "Deny", "http": {"methods": ["GET"]}}]), "may not be enforced"),
     ],
 )
 def test_unmodelled_feature_is_unknown(engine, extra, reason):
     result = remainder_with(engine, extra)
     assert reason in result.unknown[0].reason
     assert not result.excess
+
+
+@pytest.mark.parametrize(("engine", "dialect"), COMBINATIONS[1:])
+def test_only_cilium_ignores_controller_labels(engine, dialect):
+    labels = {"statefulset.kubernetes.io/pod-name": "db-1"}
+    pods, base = (replace(PODS[0], labels=DB | labels),), correct(dialect)
+    base["spec"] |= {key: {"matchLabels": labels} for key in DIALECTS[dialect][3]}
+    result = compute_remainder(PLAN, world_with(engine, base, pods=pods), pods)
+    assert {each.rule for each in result.excess} == ({flows.DEFAULT_ALLOW} if engine is CILIUM else set())
 
 
 def test_ignores_unmodelled_policy_for_other_pods():
