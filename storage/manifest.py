@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import json
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
@@ -61,7 +60,7 @@ def verify_manifest(folder: Path) -> Manifest | None:
     """
     if not (folder / MANIFEST).exists():
         report = folder / "compliance.json"
-        if report.exists() and "gate" in json.loads(report.read_bytes()):  # earlier versions wrote neither
+        if report.exists() and b'"gate":' in report.read_bytes():  # earlier versions wrote neither
             raise ValueError(f"{MANIFEST} is missing")
         return None
     try:

@@ -82,6 +82,11 @@ def test_fits_a_phone_and_prints_violations_in_full(browser, red):
     assert len(browser.texts("#requirements dl")) == 2
 
 
+def test_policy_section_shows_a_violation_that_no_probe_saw(browser, tmp_path):
+    browser.open(write_page(finished_run(tmp_path, {"NET-POL-011": "rule 2 allows namespace default"})))
+    assert browser.texts("#policy p")[0] == "violated NET-POL-011 rule 2 allows namespace default"
+
+
 def test_run_without_facts(browser, tmp_path):
     browser.open(write_page(finished_run(tmp_path, problem="no such context")))
     assert browser.texts("h1 strong, #cause dd")[:2] == ["FAILED", "no such context"]
