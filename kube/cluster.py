@@ -6,8 +6,8 @@ import json
 import re
 import threading
 import time
-from collections import defaultdict
 from collections.abc import Iterator, Mapping
+from concurrent.futures import CancelledError
 from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import timedelta
 from functools import partial
@@ -21,15 +21,16 @@ from urllib3.exceptions import HTTPError, ReadTimeoutError, SSLError
 from analysis.core.fleet import ClusterHandle
 from kube.errors import ApiError, ApiTlsError, DeadlineExceeded, ExecFailed, KubeconfigError, PodGone, suppress_status
 from kube.exec import ExecResult, ExecStream, StdoutHandler, deadline_in, run_to_completion
+from kube.multiplex import MultiplexedStream
 from kube.transport import Transport, status_message
 
 KubeObject: TypeAlias = dict[str, Any]
 
 MAX_CONCURRENT_EXECS = 8
-"""Per cluster. More add no throughput; with 32, a real node completed only 2 per second."""
+"""Per cluster. More add no throughput; with 32, a real node completed only 2 per second.
 
-IDLE_TIMEOUT = timedelta(seconds=45)
-"""For reusing an exec stream: load balancers drop idle connections, the earliest after a minute."""
+A persistent command counts only while it is being started.
+"""
 
 LOG_TIMESTAMP = re.compile(r"^\d{4}-\d\d-\d\dT[\d:.]+(?:Z|[+-]\d\d:\d\d) ", re.MULTILINE)
 """The kubelet's line prefix with `timestamps=true`. It has a fixed width, so it sorts as text."""
@@ -64,14 +65,25 @@ class Cluster:
         self.retries = 0
         self._attempts = attempts
         self._execs = threading.BoundedSemaphore(MAX_CONCURRENT_EXECS)
-        self._idle: defaultdict[tuple[str, str], list[tuple[ExecStream, float]]] = defaultdict(list)
+        self._streams: dict[tuple[str, str], MultiplexedStream] = {}
+        self._streams_lock = threading.Lock()
+        self._cancelled = False
 
     def close(self) -> None:
         """Close all idle connections and streams."""
-        while self._idle:
-            for stream, _ in self._idle.popitem()[1]:
-                stream.close()
+        while self._streams:
+            self._streams.popitem()[1].close()
         self._transport.close()
+
+    def cancel(self) -> None:
+        """Make `create` and `exec_persistent`, pending or later, raise CancelledError. Cleanup remains possible."""
+        self._cancelled = True
+        for stream in list(self._streams.values()):
+            stream.abort()
+
+    def _raise_if_cancelled(self) -> None:
+        if self._cancelled:
+            raise CancelledError
 
     def get(self, path: str, **query: str) -> KubeObject:
         """Return the object at an API path."""
@@ -90,6 +102,7 @@ class Cluster:
 
     def create(self, path: str, body: KubeObject, **query: str) -> KubeObject:
         """Create an object in that collection."""
+        self._raise_if_cancelled()
         return self._request("POST", path, query, body)
 
     def update(self, path: str, body: KubeObject, **query: str) -> KubeObject:
@@ -225,7 +238,8 @@ class Cluster:
         on_stdout: StdoutHandler | None,
     ) -> ExecResult:
         with (
-            self._exec_slot(namespace, pod, within) as (path, deadline),
+            self._exec_errors(namespace, pod, within) as (path, deadline),
+            self._exec_slot(deadline),
             closing(self._open(path, command, deadline, container, stdin=bool(stdin))) as stream,
         ):
             stream.write(stdin, deadline)
@@ -242,54 +256,62 @@ class Cluster:
         within: timedelta,
         on_stdout: StdoutHandler | None = None,
     ) -> ExecResult:
-        """Send `stdin` to a persistent command (see `ExecStream.wait`) and return its response. Raises as `exec`.
+        """Send a request to the pod's multiplexing command and return its response. Raises as `exec`.
 
-        An idle stream to the pod is reused; otherwise the command is started and sent `preamble` first.
+        All requests to a pod share one stream. If there is none, the command is started and sent `preamble` first.
         """
-        with self._exec_slot(namespace, pod, within) as (path, deadline), ExitStack() as cleanup:
-            reused = self._take_idle(namespace, pod)
-            stream = cleanup.enter_context(closing(reused or self._open(path, command, deadline)))
-            stream.write(stdin if reused else preamble + stdin, deadline)
-            completed = stream.wait(deadline, on_stdout, persistent=True)
-            if not stream.ended:
-                cleanup.pop_all()
-                self._idle[namespace, pod].append((stream, deadline_in(IDLE_TIMEOUT)))
-            elif reused:
-                raise ExecFailed("the persistent command has exited")
-            return completed
+        self._raise_if_cancelled()
+        with self._exec_errors(namespace, pod, within) as (path, deadline):
+
+            def connect() -> ExecStream:
+                with self._exec_slot(deadline), ExitStack() as cleanup:
+                    stream = cleanup.enter_context(closing(self._open(path, command, deadline)))
+                    stream.write(preamble, deadline)
+                    self._raise_if_cancelled()
+                    cleanup.pop_all()
+                    return stream
+
+            return self._stream_to(namespace, pod).request(connect, stdin, deadline, on_stdout)
 
     def start(
         self, namespace: str, pod: str, command: list[str], *, within: timedelta, container: str | None = None
     ) -> ExecStream:
         """Start a command and return its stream, which the caller closes. Raises as `exec`."""
-        with self._exec_slot(namespace, pod, within) as (path, deadline):
+        with self._exec_errors(namespace, pod, within) as (path, deadline), self._exec_slot(deadline):
             return self._open(path, command, deadline, container)
 
-    def _take_idle(self, namespace: str, pod: str) -> ExecStream | None:
-        with suppress(IndexError):
-            while True:
-                stream, expires = self._idle[namespace, pod].pop()
-                if time.monotonic() < expires:
-                    return stream
-                stream.close()
-        return None
+    def _stream_to(self, namespace: str, pod: str) -> MultiplexedStream:
+        with self._streams_lock:
+            stream = self._streams.get((namespace, pod))
+            if stream is None or not stream.usable:
+                if stream:
+                    stream.close()
+                stream = self._streams[namespace, pod] = MultiplexedStream()
+            return stream
 
     @contextmanager
-    def _exec_slot(self, namespace: str, pod: str, within: timedelta) -> Iterator[tuple[str, float]]:
-        """Limit concurrent execs, yield the exec path and the deadline, and name the pod in errors."""
-        path, deadline = f"/api/v1/namespaces/{namespace}/pods/{pod}", deadline_in(within)
-        pod_id, seconds = f"{self.region}/{pod}", within.total_seconds()
-        if not self._execs.acquire(timeout=seconds):
-            raise DeadlineExceeded(f"{pod_id}: no exec could start within {seconds:g} s")
+    def _exec_slot(self, deadline: float) -> Iterator[None]:
+        if not self._execs.acquire(timeout=max(0.0, deadline - time.monotonic())):
+            raise DeadlineExceeded("no exec could start")
         try:
-            yield f"{path}/exec", deadline
-        except DeadlineExceeded:
-            raise DeadlineExceeded(f"{pod_id}: the command did not finish within {seconds:g} s") from None
-        except ExecFailed as error:
-            self._raise_if_gone(path, pod_id)
-            raise ExecFailed(f"{pod_id}: {error}") from None
+            yield
         finally:
             self._execs.release()
+
+    @contextmanager
+    def _exec_errors(self, namespace: str, pod: str, within: timedelta) -> Iterator[tuple[str, float]]:
+        """Yield the exec path and the deadline, and name the pod in errors."""
+        path, pod_id = f"/api/v1/namespaces/{namespace}/pods/{pod}", f"{self.region}/{pod}"
+        try:
+            yield f"{path}/exec", deadline_in(within)
+        except DeadlineExceeded:
+            raise DeadlineExceeded(
+                f"{pod_id}: the command did not finish within {within.total_seconds():g} s"
+            ) from None
+        except ExecFailed as error:
+            self._raise_if_cancelled()
+            self._raise_if_gone(path, pod_id)
+            raise ExecFailed(f"{pod_id}: {error}") from None
 
     def _open(
         self, path: str, command: list[str], deadline: float, container: str | None = None, *, stdin: bool = True

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
-import re
+import socket
 import ssl
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, TypeAlias
@@ -26,7 +26,6 @@ STDIN, STDOUT, STDERR, STATUS = range(4)
 OUTPUT_LIMIT = 16 << 20
 STDIN_CHUNK = 1 << 15
 TRAILER = b"\x1eEND OF OUTPUT\n"
-_ENDED = re.compile(rb"\x1eENDED (\d{1,3})\n\Z")
 
 
 @dataclass(frozen=True)
@@ -61,9 +60,20 @@ class ExecStream:
         """Return the socket's file descriptor."""
         return self._descriptor
 
+    @property
+    def stderr(self) -> bytes:
+        """The error output received so far."""
+        return bytes(self._stderr)
+
     def close(self) -> None:
         """Drop the connection."""
         self._socket.shutdown()
+
+    def abort(self) -> None:
+        """Interrupt a read or write in another thread."""
+        if sock := self._socket.sock:
+            with suppress(OSError):
+                socket.socket.shutdown(sock, socket.SHUT_RDWR)  # SSLSocket.shutdown would discard the TLS state in use
 
     def ping(self, deadline: float) -> None:
         """Send a WebSocket keepalive."""
@@ -93,17 +103,13 @@ class ExecStream:
             self.receive(deadline)
         return self.stdout.partition(b"\n")[0].decode(errors="replace")
 
-    def wait(self, deadline: float, on_stdout: StdoutHandler | None = None, *, persistent: bool = False) -> ExecResult:
-        r"""Collect output until the command exits or, if `persistent`, ends a response with `\x1eENDED <exit code>`."""
+    def wait(self, deadline: float, on_stdout: StdoutHandler | None = None) -> ExecResult:
+        """Collect output until the command exits."""
         while not self.ended:
             chunk = self.receive(deadline)
-            if persistent and (mark := _ENDED.search(self.stdout[-32:])):
-                response = ExecResult(int(mark[1]), bytes(self.stdout[: -len(mark[0])]), bytes(self._stderr))
-                del self.stdout[:], self._stderr[:]
-                return response
             if on_stdout and chunk:
                 self.write(on_stdout(chunk), deadline)
-        return ExecResult(_exit_code(bytes(self._status)), bytes(self.stdout), bytes(self._stderr))
+        return ExecResult(_exit_code(bytes(self._status)), bytes(self.stdout), self.stderr)
 
     def _call(self, deadline: float, operation: Callable[..., Any], *arguments: object) -> Any:
         with _timeout(deadline) as seconds:

@@ -12,6 +12,8 @@ Response, on stdout after `\x1eRESULT <length> `:
 
     {"operations": [result, ...], "control_failure": reason or ""}
 
+`multiplexer` carries many such exchanges over one exec stream.
+
 Operations run in order; one that fails yields {"error": text} and does not stop the others. `control` is the pod's own
 listener, which is probed before and after them as a positive control. `run.OPERATIONS` maps each name to the function
 that documents its keys. Durations are in seconds; a `deadline` parameter is a value of `time.monotonic`.

@@ -11,13 +11,17 @@ CLOCK_MARK = b"\x1eCLOCK\n"
 
 
 def clock(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
-    """Request the runner's time up to `rounds` times, until a round trip is within `target_rtt` or `timeout` passes.
+    """Request the runner's time until a round trip is within `target_rtt` or `timeout` passes.
+
+    After `rounds` requests, one within `max_rtt` suffices: a distant runner never reaches the target, and a busy one
+    needs more attempts.
 
     Returns `rounds` of Unix times: [[local before, runner, local after], ...]. Raises OSError if there is no reply.
     """
     rounds: list[list[float]] = []
     deadline = min(deadline, time.monotonic() + operation["timeout"])
-    while len(rounds) < operation["rounds"]:
+    best = float("inf")
+    while len(rounds) < operation["rounds"] or best > operation["max_rtt"]:
         before, started = time.time(), time.monotonic()
         sys.stdout.buffer.write(CLOCK_MARK)
         sys.stdout.buffer.flush()
@@ -26,6 +30,7 @@ def clock(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
             break
         runner_time = float(sys.stdin.buffer.readline())
         rtt = time.monotonic() - started
+        best = min(best, rtt)
         rounds.append([before, runner_time, before + rtt])
         if rtt <= operation["target_rtt"] or time.monotonic() >= deadline:
             break

@@ -84,10 +84,7 @@ def run(request: dict[str, Any]) -> dict[str, Any]:
 
 def main(source: BinaryIO, sink: BinaryIO) -> None:
     """Handle one length-prefixed request."""
-    size = source.readline()
-    while size and not size.strip().isdigit():  # skip input that the previous request left unread
-        size = source.readline()
-    request = json.loads(source.read(int(size)))
+    request = json.loads(source.read(int(source.readline())))
     # Guarantees termination even if the runner is lost.
     signal.setitimer(signal.ITIMER_REAL, request["deadline"] + 2 * CONTROL_TIMEOUT + HARD_STOP)
     result = json.dumps(run(request), separators=(",", ":")).encode()

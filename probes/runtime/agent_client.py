@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import marshal
 import time
+import zlib
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import cache, partial
@@ -33,30 +34,23 @@ CLOCK_MARK = b"\x1eCLOCK\n"
 """The agent's request for the runner's time."""
 ROUND_MARK = b"\x1eROUND "
 """Prefix of a sample that the "watch" and "hold" operations stream."""
-BOOT = """import os,sys,marshal,select,signal,importlib.util as f
+BOOT = """import os,sys,marshal,zlib,importlib.util as f
 def r():
  n=d=b''
  while n[-1:]!=b'\\n':n+=os.read(0,1) or sys.exit(1)
  while len(d)<int(n):d+=os.read(0,int(n)-len(d)) or sys.exit(1)
  return d
-m,c,s=r(),r(),r();g={'__name__':'agent'}
-exec(marshal.loads(c) if m==f.MAGIC_NUMBER else compile(s,'<agent>','exec'),g)
-q=select.poll();q.register(0,1);w=0
-while 1:
- signal.alarm(900)
- if not q.poll()[0][1]&1:sys.exit(w)
- p=os.fork()
- if not p:g['main'](sys.stdin.buffer,sys.stdout.buffer);os._exit(0)
- signal.alarm(0);w=os.waitpid(p,0)[1];w=w>>8 or w and 128+(w&127);os.write(1,b'\\x1eENDED %d\\n'%w)
+m,c,s=r(),r(),r();z=zlib.decompress;g={'__name__':'agent'}
+exec(marshal.loads(z(c)) if m==f.MAGIC_NUMBER else compile(z(s),'<agent>','exec'),g)
+g['run_from_stdin']()
 """
-"""Loads the agent, forks it for each request and reports the child's exit code.
-
-It uses the bytecode if the pod's Python matches the runner's, otherwise the source. Interpreter startup dominates a
-small request, so the process stays until stdin closes or it has been idle for 15 minutes. Children skip interpreter
-shutdown, which would copy every shared page: 20 ms instead of 3 for an empty request.
-"""
+"""Loads the agent from stdin: the bytecode if the pod's Python matches the runner's, otherwise the source."""
 
 COMMAND = ["python3", "-I", "-S", "-c", BOOT]
+"""Serves one request."""
+
+MULTIPLEX_COMMAND = [*COMMAND, "multiplex"]
+"""Serves concurrent requests until stdin closes, because an exec and an interpreter cost more than most requests."""
 
 _COMPILE_LOCK = Lock()
 """Python 3.11.2 fails with "recursion depth mismatch" when two threads build an AST concurrently."""
@@ -115,7 +109,7 @@ class AgentRun:
 
 
 def agent_program() -> bytes:
-    """Return the input of `BOOT`: magic number, bytecode and source, each length-prefixed."""
+    """Return the input of `BOOT`: magic number, compressed bytecode and compressed source, each length-prefixed."""
     with _COMPILE_LOCK:
         return make_agent_program()
 
@@ -125,7 +119,7 @@ def make_agent_program() -> bytes:
     """Compile the agent. Not thread-safe; use `agent_program`."""
     source = agent_source().encode()
     code = marshal.dumps(compile(source, "<agent>", "exec"))
-    return framed(MAGIC_NUMBER) + framed(code) + framed(source)
+    return framed(MAGIC_NUMBER) + framed(zlib.compress(code)) + framed(zlib.compress(source))
 
 
 def run_agent(
@@ -170,10 +164,12 @@ def run_agent(
         reraise=True,
     )
     if isinstance(cluster, PersistentExecutor):
-        execute = partial(cluster.exec_persistent, preamble=agent_program(), stdin=payload)
+        execute = partial(
+            cluster.exec_persistent, namespace, pod, MULTIPLEX_COMMAND, preamble=agent_program(), stdin=payload
+        )
     else:
-        execute = partial(cluster.exec, stdin=agent_program() + payload)
-    completed = attempts(execute, namespace, pod, COMMAND, within=within + OVERHEAD, **options)
+        execute = partial(cluster.exec, namespace, pod, COMMAND, stdin=agent_program() + payload)
+    completed = attempts(execute, within=within + OVERHEAD, **options)
     result = read_result(pod, completed)
     return AgentRun(tuple(result["operations"]), result["control_failure"], retries)
 

@@ -58,11 +58,11 @@ CONNECT_TIMEOUT_S = 3.0
 INTERNET_TIMEOUT_S = 2.0
 """Shorter, because every probe from the internet is expected to time out."""
 
-AGENT_TIMEOUT = timedelta(seconds=20)
+AGENT_TIMEOUT = timedelta(seconds=27)
 SETTINGS_TIMEOUT = timedelta(seconds=20)
 CLOCK_ROUNDS = 8
 CLOCK_TARGET_RTT_S = 0.01
-CLOCK_TIMEOUT_S = 3.0
+CLOCK_TIMEOUT_S = 10.0
 
 IP_FORWARD = "net.ipv4.ip_forward"
 BRIDGE_FILTER = "net.bridge.bridge-nf-call-iptables"
@@ -124,7 +124,9 @@ def _probe_from_nodes(mesh: Mesh, probe_set: ProbeSet, port_plan: PortPlan) -> l
     def probe_node(cluster: Cluster, pod: ProbePod) -> _NodeResult:
         specs = specs_by_node.get((pod.region, pod.node), []) if pod.on_host else []
         targets = select_trace_targets(port_plan.endpoints, pod) if pod.on_host else []
-        agent_run = run_probe(cluster, pod, _operations(specs, targets), within=AGENT_TIMEOUT)
+        agent_run = run_probe(
+            cluster, pod, _operations(specs, targets, mesh.fleet.plan.budgets.clock_offset), within=AGENT_TIMEOUT
+        )
         return read_run(pod, agent_run, specs, targets)
 
     return [
@@ -152,7 +154,9 @@ def select_trace_targets(endpoints: Sequence[ProbeEndpoint], pod: ProbePod) -> l
     return chosen
 
 
-def _operations(specs: Sequence[PortProbeSpec], targets: Sequence[ProbeEndpoint]) -> list[Operation]:
+def _operations(
+    specs: Sequence[PortProbeSpec], targets: Sequence[ProbeEndpoint], clock_budget: timedelta
+) -> list[Operation]:
     traces = [
         {
             "kind": "icmp",
@@ -169,7 +173,13 @@ def _operations(specs: Sequence[PortProbeSpec], targets: Sequence[ProbeEndpoint]
         "timeout": CONNECT_TIMEOUT_S,
     }
     return [
-        {"op": "clock", "rounds": CLOCK_ROUNDS, "target_rtt": CLOCK_TARGET_RTT_S, "timeout": CLOCK_TIMEOUT_S},
+        {
+            "op": "clock",
+            "rounds": CLOCK_ROUNDS,
+            "target_rtt": CLOCK_TARGET_RTT_S,
+            "max_rtt": 0.8 * clock_budget.total_seconds(),
+            "timeout": CLOCK_TIMEOUT_S,
+        },
         {"op": "read", "files": [f"/proc/sys/{name.replace('.', '/')}" for name in SETTINGS]},
         {"op": "probe", "batches": [*traces, connects]},
     ]

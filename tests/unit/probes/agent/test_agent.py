@@ -299,6 +299,8 @@ def test_kernel_dump_matches_configuration(in_namespace):
 # --- portability ---
 
 STANDARD_IN_3_8 = {
+    "gc",
+    "zlib",
     *("__future__", "errno", "os", "resource", "select", "struct", "sys", "time"),
     *("collections", "contextlib", "importlib", "json", "marshal", "queue", "signal", "socket"),
     *("base64", "ssl", "threading"),  # for handshakes

@@ -88,9 +88,6 @@ class StreamingPod:
         stdout = b""
         while data := process.stdout.read1():
             stdout += data
-            if b"\x1eENDED" in stdout:  # no further requests
-                process.stdin.close()
-                continue
             if on_stdout is not None and (reply := on_stdout(data)):
                 process.stdin.write(b"%.6f\n" % (float(reply) + self.ahead))
                 process.stdin.flush()
@@ -100,12 +97,17 @@ class StreamingPod:
 
 @pytest.mark.parametrize("ahead", [0.0, 100.0])
 def test_clock_exchanges_timestamps(ahead):
-    operation = {"op": "clock", "rounds": 3, "target_rtt": 0.0, "timeout": 5.0}
+    operation = {"op": "clock", "rounds": 3, "target_rtt": 0.0, "max_rtt": 5.0, "timeout": 5.0}
     run = run_agent(StreamingPod(ahead), "meshproof", "pod", [operation], within=WITHIN)
     rounds = run.operations[0]["rounds"]
     assert len(rounds) == 3
     for before, runner_time, after in rounds:
         assert before + ahead - 0.001 <= runner_time <= after + ahead + 0.001
+
+
+def test_clock_continues_while_every_round_trip_is_too_slow():
+    operation = {"op": "clock", "rounds": 1, "target_rtt": 0.0, "max_rtt": 0.0, "timeout": 1.0}
+    assert len(run_agent(StreamingPod(), "meshproof", "pod", [operation], within=WITHIN).operations[0]["rounds"]) > 1
 
 
 def test_clock_timeout_fails_only_that_operation(pod):

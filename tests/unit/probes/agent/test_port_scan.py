@@ -75,9 +75,7 @@ def test_hold_runs_until_stdin_line(listeners):
         while stdout.count(ROUND_MARK) < 3:
             stdout += agent.stdout.read(256)
         agent.stdin.write(b"\n")
-        while b"ENDED" not in stdout:
-            stdout += agent.stdout.read(4096)
-        agent.stdin.close()
-    result = read_result("pod", ExecResult(0, stdout.partition(b"\x1eENDED")[0], b""))["operations"][0]
+        stdout += agent.stdout.read()
+    result = read_result("pod", ExecResult(0, stdout, b""))["operations"][0]
     assert result["seconds"] < 20
     assert result["last"] > 0

@@ -31,7 +31,8 @@ WITHIN = timedelta(seconds=5)
 POD = "/api/v1/namespaces/meshproof/pods/alpha"
 V4_ONLY = ("v4.channel.k8s.io",)
 PLAN = {"deadline": 5.0, "control": None, "operations": [{"op": "kernel"}]}
-PLAN_SIZE = len(framed(json.dumps(PLAN).encode()))
+REQUEST = framed(json.dumps(PLAN).encode())
+PLAN_SIZE = len(b"\x1eDATA 1 %d\n" % len(REQUEST) + REQUEST)
 RESULT = {"operations": [{"ok": 1}], "control_failure": ""}
 
 
@@ -98,7 +99,7 @@ def test_sends_program_and_request_on_stdin(api, cluster):
 
     api.behave = behave
     agent(cluster)
-    plan = json.loads(received[0][len(agent_program()) :].partition(b"\n")[2])
+    plan = json.loads(received[0][len(agent_program()) :].split(b"\n", 2)[2])
     assert plan == PLAN
     assert sum(map(len, api.execs[0][1])) < 1000, "the program must not be sent in the URL"
 
@@ -300,61 +301,7 @@ def test_reports_unusable_kubeconfig(tmp_path, content, message):
     assert str(path) in str(caught.value)
 
 
-def persistent_agent(api, received, codes=(0, 0, 0)):
-    """Return an exec handler that reads the program once, then serves one request per exit code."""
-
-    async def behave(socket):
-        expected = len(agent_program()) + PLAN_SIZE
-        for code in codes:
-            received.append(await api.read_stdin(socket, expected))
-            expected = PLAN_SIZE
-            for chunk in (result_of(code), b"\x1eENDED %d\n" % code):
-                await socket.send_bytes(b"\x01" + chunk)
-        await socket.close()
-
-    return behave
-
-
-def result_of(code):
-    return framed_result() if code == 0 else b""
-
-
-def test_reuses_persistent_stream(api, cluster):
-    received = []
-    api.behave = persistent_agent(api, received)
-    assert [agent(cluster).operations for _ in range(3)] == [({"ok": 1},)] * 3
-    assert (len(api.execs), len(received)) == (1, 3)
-    assert cluster.retries == 0
-
-
-def test_persistent_stream_survives_crash(api, cluster):
-    received = []
-    api.behave = persistent_agent(api, received, codes=(0, 1, 0))
-    agent(cluster)
-    with pytest.raises(AgentCrashed, match="exited with code 1"):
-        agent(cluster)
-    assert agent(cluster).operations == ({"ok": 1},)
-    assert len(api.execs) == 1
-
-
-def test_restarts_exited_agent(api, cluster):
-    received = []
-    api.behave = persistent_agent(api, received, codes=(0,))
-    agent(cluster)
-    second = agent(cluster)
-    assert (second.retries, cluster.retries, len(api.execs)) == (1, 1, 2)
-
-
-@pytest.mark.parametrize("unread", [b"", b"\n", b"enough\n\n"])
-def test_boot_skips_stale_input_and_exits_on_eof(unread):
-    plan = json.dumps({"deadline": 3, "control": None, "operations": []}).encode()
-    result = subprocess.run(
-        [sys.executable, *COMMAND[1:]],
-        input=agent_program() + unread + framed(plan),
-        capture_output=True,
-        timeout=20,
-        check=False,
-    )
-    assert (result.returncode, result.stderr) == (0, b"")
-    assert result.stdout.count(b"\x1eRESULT ") == 1
-    assert result.stdout.endswith(b"\n\x1eENDED 0\n")
+def test_boot_serves_one_request():
+    stdin = agent_program() + framed(json.dumps(PLAN | {"operations": []}).encode())
+    result = subprocess.run([sys.executable, *COMMAND[1:]], input=stdin, capture_output=True, timeout=20, check=True)
+    assert read_result("alpha", ExecResult(0, result.stdout, result.stderr))["operations"] == []

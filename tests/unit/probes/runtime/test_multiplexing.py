@@ -1,0 +1,127 @@
+"""Concurrent requests over one exec stream, between the real client and the real agent."""
+
+import asyncio
+import sys
+from concurrent.futures import CancelledError, ThreadPoolExecutor
+from contextlib import closing, suppress
+from datetime import timedelta
+from threading import Event
+
+import pytest
+
+from kube.cluster import Cluster
+from kube.errors import DeadlineExceeded
+from probes.runtime import agent_client
+from probes.runtime.agent_client import MULTIPLEX_COMMAND, run_agent
+from probes.runtime.errors import AgentCrashed
+
+WITHIN = timedelta(seconds=30)
+WATCH = {"op": "watch", "targets": [], "names": [], "dns_every": 1, "timeout": 1, "interval": 0.05}
+
+
+@pytest.fixture
+def api(make_api):
+    """An API server whose execs run the agent. `agents` has their processes."""
+
+    async def run(socket):
+        pipes = dict.fromkeys(("stdin", "stdout", "stderr"), asyncio.subprocess.PIPE)
+        process = await asyncio.create_subprocess_exec(sys.executable, *MULTIPLEX_COMMAND[1:], **pipes)
+        double.agents.append(process)
+
+        async def forward(channel, pipe):
+            with suppress(ConnectionError):
+                while data := await pipe.read(1000):  # splits the frames
+                    await socket.send_bytes(channel + data)
+                await socket.close()
+
+        output = asyncio.gather(forward(b"\x02", process.stderr), forward(b"\x01", process.stdout))
+        async for message in socket:
+            process.stdin.write(message.data[1:])
+        process.stdin.close()
+        await output
+        await process.wait()
+
+    with make_api() as double:
+        double.agents, double.behave = [], run
+        double.objects["/api/v1/namespaces/meshproof/pods/alpha"] = {"metadata": {}, "status": {"phase": "Running"}}
+        yield double
+
+
+@pytest.fixture
+def cluster(api, tmp_path):
+    with closing(Cluster(api.handle(tmp_path))) as cluster:
+        yield cluster
+
+
+def request(cluster, *operations, within=WITHIN, **options):
+    return run_agent(cluster, "meshproof", "alpha", list(operations), within=within, **options)
+
+
+def start_watch(pool, cluster, stop):
+    """Start a request that lasts until `stop` is set, and return its future once it is running."""
+    running = Event()
+
+    def on_stdout(_chunk):
+        running.set()
+        return b"\n" if stop.is_set() else b""
+
+    future = pool.submit(request, cluster, WATCH, on_stdout=on_stdout)
+    assert running.wait(WITHIN.total_seconds())
+    return future
+
+
+def test_concurrent_requests_share_one_stream_and_get_their_own_results(api, cluster, tmp_path):
+    files = {str(tmp_path / str(number)): str(number) * 50 for number in range(16)}
+    for number, content in enumerate(files.values()):
+        (tmp_path / str(number)).write_text(content)
+    padding = "x" * 300_000  # more than a pipe or a socket buffers
+
+    def read(path):
+        return request(cluster, {"op": "read", "files": [path], "padding": padding}).operations[0]["contents"]
+
+    with ThreadPoolExecutor(len(files)) as pool:
+        assert list(pool.map(read, files)) == [[content] for content in files.values()]
+    assert (len(api.execs), cluster.retries) == (1, 0)
+
+
+def test_a_pending_request_blocks_no_other_and_survives_its_crash(api, cluster):
+    stop = Event()
+    with ThreadPoolExecutor() as pool:
+        watch = start_watch(pool, cluster, stop)
+        with pytest.raises(AgentCrashed, match="exited with code 1"):
+            request(cluster, {"op": "no such operation"})
+        assert request(cluster).operations == ()
+        stop.set()
+        assert watch.result().operations[0]["rounds"] >= 1
+    assert len(api.execs) == 1
+
+
+def test_timeout_retires_the_stream_but_spares_pending_requests(api, cluster, monkeypatch):
+    stop = Event()
+    with ThreadPoolExecutor() as pool:
+        watch = start_watch(pool, cluster, stop)
+        with monkeypatch.context() as patch:
+            patch.setattr(agent_client, "OVERHEAD", timedelta(seconds=-2.5))
+            with pytest.raises(DeadlineExceeded):
+                request(cluster, WATCH, within=timedelta(seconds=3))
+        request(cluster)
+        stop.set()
+        assert watch.result().retries == 0
+    assert len(api.execs) == 2
+
+
+def test_restarts_an_exited_agent(api, cluster):
+    request(cluster)
+    api.agents[0].kill()
+    assert (request(cluster).retries, len(api.execs)) == (1, 2)
+
+
+def test_cancel_aborts_requests_and_creation_but_not_deletion(api, cluster):
+    with ThreadPoolExecutor() as pool:
+        watches = [start_watch(pool, cluster, Event()) for _ in range(2)]
+        cluster.cancel()
+        assert [type(watch.exception()) for watch in watches] == [CancelledError] * 2
+    with pytest.raises(CancelledError):
+        cluster.create("/api/v1/namespaces/meshproof/pods", {})
+    cluster.delete("/api/v1/namespaces/meshproof/pods/alpha")
+    assert [method for method, _path in api.requests] == ["DELETE"]
