@@ -1,14 +1,17 @@
-"""The fact cache: the first process that needs a family gathers it, and the others read it from the run folder."""
+"""The fact cache: each family is gathered once, under a file lock, and every process reads it from the run folder.
+
+`gathering.prefetch` normally holds the locks from the start. A family that it did not foresee is gathered on first use.
+"""
 
 from __future__ import annotations
 
 import gc
 import json
-from contextlib import suppress
+from collections.abc import Iterable, Mapping
+from concurrent.futures import CancelledError
+from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import Generic, TypeVar, cast, overload
-
-from filelock import FileLock
 
 from analysis.core.errors import RequirementInconclusive
 from analysis.core.fleet import Fleet
@@ -38,13 +41,13 @@ from analysis.facts import (
 from gathering.source import Source
 from storage.facts import GATHERING, facts_file, read_facts, write_facts
 from storage.files import write_json
-from storage.locks import hold_lock
+from storage.locks import lock_file
 from storage.run_folder import Run
 
 F = TypeVar("F")
 
-EXCLUSIVE_FAMILIES = frozenset({"performance"})
-"""Families gathered under an exclusive lock, because concurrent probes would skew their measurements."""
+SNAPSHOT_FAMILIES = ("inventory", "addressing", "routing", "forwarding", "policies")
+"""Families that list pods, addresses and routes, and that judges compare. They are read before any test pod starts."""
 
 CROSS_REGION_FAMILIES = frozenset({"performance", "mtu", "encapsulation", "enforcement"})
 """Families with many cross-region probes, each of which would time out during a partition."""
@@ -101,6 +104,7 @@ class FactCache:
         self._fleet = fleet
         self._folder = run.facts
         self._loaded: dict[str, object] = {}
+        self.cancelled = False
 
     def file(self, family: str) -> Path:
         """Return the path of a family's file."""
@@ -109,41 +113,81 @@ class FactCache:
     def read(self, family: str, kind: type[F]) -> F:
         """Return a family, gathering it if necessary. Raises RequirementInconclusive if that fails."""
         if family not in self._loaded:
-            self._loaded[family] = self._load_or_gather(family, kind)
+            path, failure = self.file(family), self._failure_file(family)
+            with self.lock(family):
+                if not (path.exists() or failure.exists()):
+                    self.await_predecessors(family)
+                    self.gather(family)
+            if family not in self._loaded:
+                if not path.exists():
+                    raise RequirementInconclusive(json.loads(failure.read_text(encoding="utf-8")))
+                self._loaded[family] = read_facts(path, kind)
+                gc.freeze()  # facts live until exit; spare the collector from scanning them repeatedly
         return cast(F, self._loaded[family])
 
-    def _load_or_gather(self, family: str, kind: type[F]) -> F:
-        path, failure = self.file(family), self._folder / f"{family}.failed"
-        with FileLock(self._folder / f".{family}.lock"):
-            if path.exists():
-                loaded = read_facts(path, kind)
-                gc.freeze()  # facts live until exit; spare the collector from scanning them repeatedly
-                return loaded
-            if failure.exists():
-                raise RequirementInconclusive(json.loads(failure.read_text(encoding="utf-8")))
-            marker = self._folder / f"{family}{GATHERING}"
-            marker.touch()
-            try:
-                facts = self._gather(family)
-            except RequirementInconclusive as error:
-                write_json(failure, str(error))
-                raise
-            except Exception as error:
-                reason = f"cannot gather {family} facts: {str(error) or type(error).__name__}"
-                write_json(failure, reason)
-                raise RequirementInconclusive(reason) from error
-            finally:
-                marker.unlink()
-            write_facts(path, facts)
-            return cast(F, facts)
+    def lock(self, family: str) -> AbstractContextManager[object]:
+        """Return the lock that is held while a family is pending or being gathered."""
+        return lock_file(self._folder / f".{family}.lock")
 
-    def _gather(self, family: str) -> object:
-        # The preconditions may gather reachability, so they must not run under the lock.
+    def await_families(self, families: Iterable[str]) -> None:
+        """Wait for those of the families that are pending or being gathered."""
+        for family in families:
+            with self.lock(family):
+                pass
+
+    def await_predecessors(self, family: str) -> None:
+        """Wait until the family may be gathered."""
+        self.await_families(AFTER.get(family, ()))
+
+    def gather(self, family: str) -> None:
+        """Write a family or the reason for its failure. The caller holds its lock.
+
+        Raises:
+            CancelledError: `cancelled` was set, so the facts may be incomplete. Nothing is written.
+            OSError: the run folder is not writable.
+        """
+        marker = self._folder / f"{family}{GATHERING}"
+        marker.touch()
+        try:
+            facts = self._observe(family)
+        except Exception as error:
+            self._raise_if_cancelled()
+            prefix = "" if isinstance(error, RequirementInconclusive) else f"cannot gather {family} facts: "
+            write_json(self._failure_file(family), prefix + (str(error) or type(error).__name__))
+            return
+        finally:
+            marker.unlink()
+        self._raise_if_cancelled()
+        write_facts(self.file(family), facts)
+        self._loaded[family] = facts
+
+    def _observe(self, family: str) -> object:
+        self._raise_if_cancelled()
         if self._source.live and family in CROSS_REGION_FAMILIES:
             require_connected_underlay(self)
         self._source.settle(family, self._run, self._fleet, lambda: detect_partitions(self))
-        with hold_lock(self._folder, exclusive=family in EXCLUSIVE_FAMILIES):
-            return self._source.observe(family, self._run, self._fleet)
+        self._raise_if_cancelled()
+        return self._source.observe(family, self._run, self._fleet)
+
+    def _failure_file(self, family: str) -> Path:
+        return self._folder / f"{family}.failed"
+
+    def _raise_if_cancelled(self) -> None:
+        if self.cancelled:
+            raise CancelledError
+
+
+FAMILIES = tuple(name for name, member in vars(FactCache).items() if isinstance(member, FactFamily))
+
+AFTER: Mapping[str, tuple[str, ...]] = {
+    "enforcement": SNAPSHOT_FAMILIES,
+    # These are short. Started earlier, they would delay the snapshot, and with it the longest chain.
+    **dict.fromkeys(("paths", "underlay", "mtu", "encapsulation", "dns", "tls", "components"), SNAPSHOT_FAMILIES),
+    # Other probes would skew latency and throughput.
+    "performance": tuple(family for family in FAMILIES if family not in ("performance", "idle")),
+    "idle": tuple(family for family in FAMILIES if family != "idle"),
+}
+"""The families that must be finished before another starts, if the run gathers them at all. It has no cycle."""
 
 
 def detect_partitions(facts: FactCache, *, nodes: bool = False) -> Partitions:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import closing
 from datetime import timedelta
 from functools import cache
@@ -77,20 +77,22 @@ def settle(run: Run, mesh: Mesh, probe_set: ProbeSet, partitions: Callable[[], P
     if Capability.DATABASE not in mesh.fleet.capabilities:
         return ""
     from probes.database.factory import open_database
+    from probes.database.tunnel import Tunnels
 
     result_file = run.facts / SETTLED
     with FileLock(run.facts / f".{SETTLED}.lock"):
         if not result_file.exists():
-            with closing(open_database(mesh, probe_set)) as database:
-                write_json(
-                    result_file, _wait(database, [region.name for region in mesh.fleet.plan.regions], partitions)
-                )
+            tunnels = Tunnels(mesh, probe_set)
+            with closing(open_database(mesh, probe_set, tunnels)) as database:
+                tunnels.start()
+                write_json(result_file, _wait(database, mesh, partitions))
         return str(json.loads(result_file.read_text(encoding="utf-8")))
 
 
-def _wait(database: DatabaseAdapter, regions: Sequence[str], partitions: Callable[[], Partitions]) -> str:
+def _wait(database: DatabaseAdapter, mesh: Mesh, partitions: Callable[[], Partitions]) -> str:
+    regions = [region.name for region in mesh.fleet.plan.regions]
     components = cache(lambda: partitions().components(regions))
-    missing = wait_for_replication(database, lambda: len(components()) > 1)
+    missing = wait_for_replication(database, lambda: mesh.cancelled or len(components()) > 1)
     if not missing or len(components()) == 1:
         return ""
     return (

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from datetime import timedelta
 from functools import cached_property
@@ -27,6 +27,7 @@ from provision.progress import Progress
 from provision.provider import Provider, allow_disruption, provider_for
 from storage.facts import facts_file, read_facts
 from storage.files import write_json, write_text
+from storage.locks import hold_pod_ip_lock
 from storage.run_folder import ENVIRONMENT, Run
 from storage.selection import read_selection
 from storage.serialization import from_json, to_json
@@ -118,6 +119,11 @@ class LiveSource:
         if errors:
             raise errors[0]
 
+    def cancel(self) -> None:
+        """Abort the observers. The teardown's deletions still work."""
+        if self._mesh is not None:
+            self._mesh.cancel()
+
     def settle(self, family: str, run: Run, fleet: Fleet, partitions: Callable[[], Partitions]) -> None:
         """Wait for the database. A partitioned database is not queried, because every query would time out."""
         if family not in DATABASE_FAMILIES:
@@ -131,9 +137,13 @@ class LiveSource:
         if family == "networks":
             return self.provider.networks(fleet)
         from probes.observers import observe
+        from probes.observers.policy.pods import uses_every_node
 
-        facts: object = observe(family, self.mesh(run, fleet), self.probe_set(run))
-        return facts
+        probe_set = self.probe_set(run)
+        with ExitStack() as locks:
+            if family == "enforcement" and uses_every_node(probe_set):
+                locks.enter_context(hold_pod_ip_lock(fleet, exclusive=False))
+            return observe(family, self.mesh(run, fleet), probe_set)
 
     def mesh(self, run: Run, fleet: Fleet) -> Mesh:
         """Return this process's cluster clients."""

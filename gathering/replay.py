@@ -57,6 +57,9 @@ class Recording:
     def close(self, run: Run) -> None:
         """Do nothing: a recording holds no resources."""
 
+    def cancel(self) -> None:
+        """Do nothing: a recording runs no observer."""
+
     def settle(self, family: str, run: Run, fleet: Fleet, partitions: Callable[[], Partitions]) -> None:
         """Do nothing: a recording is static."""
 

@@ -30,6 +30,9 @@ class Source(Protocol):
     def close(self, run: Run) -> None:
         """Undo `open`, even if it failed midway. Idempotent."""
 
+    def cancel(self) -> None:
+        """Make the observers that are running in this process fail soon. Their cleanup still works."""
+
     def settle(self, family: str, run: Run, fleet: Fleet, partitions: Callable[[], Partitions]) -> None:
         """Wait until the state that a family describes is stable.
 

@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network
+from itertools import count
 from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
 from analysis.core.formatting import format_list
@@ -64,7 +65,8 @@ class PodChurn:
         self._probe_set = probe_set
         # The suffix separates checks that run concurrently in different workers.
         self.run = churn_prefix(probe_set.run) + secrets.token_hex(3)
-        self._number = 0
+        self._numbers = count(1)
+        self._created = False
         self._changes: list[ExpectedChange] = []
         self._samples: list[Sample] = []
         self._gaps: list[Gap] = []
@@ -114,8 +116,8 @@ class PodChurn:
         from kube.pods import explained_refusal
         from probes.runtime import deploy
 
-        self._number += 1
-        name = deploy.pod_name(self.run, node, f"c{self._number}")
+        self._created = True
+        name = deploy.pod_name(self.run, node, f"c{next(self._numbers)}")
         pod = ProbePod(region, node, self._probe_set.namespace, name, on_host=False)
         manifest = deploy.pod_manifest(self._mesh.fleet, pod, self.run, self._probe_set.expires)
         if address is not None:
@@ -195,7 +197,7 @@ class PodChurn:
             for observer, sample in self._sample_all([(subject, observer, condition) for observer in waiting]):
                 if sample.present is not None:
                     streaks[observer] = streaks[observer] + 1 if sample.present is appears else 0
-            return all(count >= STABLE_SAMPLES for count in streaks.values())
+            return all(streak >= STABLE_SAMPLES for streak in streaks.values())
 
         return poll(all_converged, until=bool, within=budget + OVERRUN)
 
@@ -376,7 +378,7 @@ class PodChurn:
         """Delete all temporary pods."""
         from probes.runtime import deploy
 
-        if self._number:
+        if self._created:
             deploy.remove(self._mesh, replace(self._probe_set, run=self.run, created_namespaces=()))
 
 

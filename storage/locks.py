@@ -12,7 +12,7 @@ import os
 import re
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
 from analysis.core.fleet import Fleet
@@ -22,14 +22,15 @@ from analysis.core.fleet import Fleet
 def hold_lock(folder: Path, *, exclusive: bool) -> Iterator[None]:
     """Hold the lock in `folder`, in shared or exclusive mode. Blocks without a timeout."""
     mode = fcntl.LOCK_EX if exclusive else fcntl.LOCK_SH
-    with _locked(folder / ".turnstile", mode) as turnstile, _locked(folder / ".inside", mode):
+    with lock_file(folder / ".turnstile", mode) as turnstile, lock_file(folder / ".inside", mode):
         if not exclusive:
             fcntl.flock(turnstile, fcntl.LOCK_UN)
         yield
 
 
 @contextmanager
-def _locked(path: Path, mode: int) -> Iterator[int]:
+def lock_file(path: Path, mode: int = fcntl.LOCK_EX) -> Iterator[int]:
+    """Hold flock(2) on a file and yield its descriptor. Another thread may release it. Blocks without a timeout."""
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(descriptor, mode)
@@ -59,3 +60,10 @@ def lease_folder(fleet: Fleet) -> Path:
         raise PermissionError(f"{base} is owned by another user; remove it or set XDG_RUNTIME_DIR")
     folder.mkdir(mode=0o700, exist_ok=True)
     return folder
+
+
+def hold_pod_ip_lock(fleet: Fleet, *, exclusive: bool) -> AbstractContextManager[None]:
+    """Return the lock for creating pods on a region's last node; exclusive for a check that follows a released IP."""
+    folder = lease_folder(fleet) / "pod-ips"
+    folder.mkdir(mode=0o700, exist_ok=True)
+    return hold_lock(folder, exclusive=exclusive)

@@ -23,6 +23,7 @@ class SelectedCheck:
         needs: the capabilities that its requirement and markers need.
         supplementary: the other checks of its requirement suffice without it.
         deselected: the command line excluded it.
+        families: the fact families that it reads.
     """
 
     nodeid: str
@@ -31,6 +32,7 @@ class SelectedCheck:
     needs: frozenset[Capability] = frozenset()
     supplementary: bool = False
     deselected: bool = False
+    families: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True)

@@ -19,6 +19,7 @@ from pathlib import Path
 from analysis.dns.config import zone_of
 from kube.errors import ProbeError
 from kube.exec import ExecStream, deadline_in
+from probes.database.concurrency import map_concurrently
 from probes.database.relay import DATA, END, FRAME, OPEN
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -67,10 +68,21 @@ class Tunnels:
                 if host.endswith(f".{zone_of(self._mesh.fleet.plan, host_region)}"):
                     return socket.gethostbyname(declared_host), declared_port
         with self._lock:
-            if region not in self._tunnels:
-                pods = [pod for pod in self._probe_set.on_pods() if pod.region == region]
-                self._tunnels[region] = _Tunnel(self._mesh, region, pods)
-            return self._tunnels[region].forward((host, port))
+            return self._tunnel(region).forward((host, port))
+
+    def start(self) -> None:
+        """Start every region's relay, so that the time this takes does not count against a database request."""
+        with self._lock:
+            tunnels = [
+                self._tunnel(region) for region in dict.fromkeys(pod.region for pod in self._probe_set.on_pods())
+            ]
+        map_concurrently(_Tunnel.check, tunnels)
+
+    def _tunnel(self, region: str) -> _Tunnel:
+        if region not in self._tunnels:
+            pods = [pod for pod in self._probe_set.on_pods() if pod.region == region]
+            self._tunnels[region] = _Tunnel(self._mesh, region, pods)
+        return self._tunnels[region]
 
     def last_error(self, region: str, host: str, port: int) -> str:
         """Return the error of the last connection to that target, or ""."""

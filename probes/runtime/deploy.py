@@ -31,7 +31,7 @@ from kube.labels import RUN as RUN
 from kube.nodes import is_leaving, is_new, list_nodes
 from kube.pods import explained_refusal, pull_failure, with_settings
 from probes.runtime.agent_client import Operation, run_agent
-from probes.runtime.mesh import Mesh
+from probes.runtime.mesh import Mesh, concurrently, region_pool
 from probes.runtime.namespace import ensure_namespace, release_namespace
 from probes.runtime.polling import poll
 from probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -126,7 +126,7 @@ def wait_ready(mesh: Mesh, probe_set: ProbeSet, within: timedelta = POD_READY_TI
     ready: list[ProbePod] = []
     gaps = list(probe_set.gaps)
     retries = probe_set.retries
-    for region, outcome in mesh.each_region(lambda cluster: _start_region(cluster, mesh, probe_set, within)):
+    for region, outcome in mesh.each_region(lambda cluster: _start_region(cluster, probe_set, within)):
         if isinstance(outcome, ProbeError):
             gaps.append(Gap(region, "probe pods", str(outcome)))
             continue
@@ -169,8 +169,9 @@ def remove(mesh: Mesh, probe_set: ProbeSet) -> None:
     def clear(cluster: Cluster) -> None:
         # List by label: a create request whose response was lost may still have succeeded.
         for namespace in namespaces(mesh.fleet):
-            for pod in cluster.items(_pods_path(namespace), labelSelector=selector):
-                cluster.delete(_pod_path(namespace, pod["metadata"]["name"]), grace_seconds=GRACE_SECONDS)
+            pods = cluster.items(_pods_path(namespace), labelSelector=selector)
+            paths = [_pod_path(namespace, pod["metadata"]["name"]) for pod in pods]
+            concurrently(partial(cluster.delete, grace_seconds=GRACE_SECONDS), paths)
         if cluster.region in probe_set.created_namespaces:
             release_namespace(cluster, probe_set.namespace)
 
@@ -374,17 +375,14 @@ def owned_by(pod: KubeObject, name: str, **annotations: str) -> KubeObject:
     }
 
 
-def _start_region(
-    cluster: Cluster, mesh: Mesh, probe_set: ProbeSet, within: timedelta
-) -> list[tuple[ProbePod, _ReadyPod | str]]:
+def _start_region(cluster: Cluster, probe_set: ProbeSet, within: timedelta) -> list[tuple[ProbePod, _ReadyPod | str]]:
     pods = [pod for pod in probe_set.pods if pod.region == cluster.region]
     ttl = min(datetime.fromisoformat(probe_set.expires) - datetime.now(UTC), POD_TTL)
-    return start_when_ready(cluster, mesh, pods, probe_set.run, within, partial(_start_listeners, ttl=ttl))
+    return start_when_ready(cluster, pods, probe_set.run, within, partial(_start_listeners, ttl=ttl))
 
 
 def start_when_ready(
     cluster: Cluster,
-    mesh: Mesh,
     pods: Sequence[ProbePod],
     run: str,
     within: timedelta,
@@ -401,10 +399,7 @@ def start_when_ready(
     states = dict.fromkeys(waiting, PodState("the API does not list the pod yet"))
     starting: list[tuple[ProbePod, Future[T]]] = []
     selector = f"{OWNED}=true,{RUN}={run}"
-
-    def submit(pod: ProbePod) -> Future[T]:
-        return mesh.submit(cluster.region, lambda client: start(client, pod))
-
+    pool = region_pool()
     for kind, resource in cluster.watch(_pods_path(pods[0].namespace), within=within, labelSelector=selector):
         name = resource["metadata"]["name"]
         if name in waiting:
@@ -418,9 +413,10 @@ def start_when_ready(
                 states[name] = state
             if state.address is not None:
                 pod = replace(waiting.pop(name), address=state.address, ipv6_address=ipv6_of(resource))
-                starting.append((pod, submit(pod)))
+                starting.append((pod, pool.submit(start, cluster, pod)))
         if all(states[name].final for name in waiting):
             break
+    pool.shutdown()
     outcomes: list[tuple[ProbePod, T | str]] = [(pod, states[name].text) for name, pod in waiting.items()]
     for pod, future in starting:
         try:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import threading
+from collections import defaultdict
 from collections.abc import Callable, Iterable
-from concurrent.futures import Future, ThreadPoolExecutor
-from functools import cached_property
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import TypeVar
 
 from analysis.core.fleet import Fleet
@@ -17,6 +18,20 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 
+def region_pool() -> ThreadPoolExecutor:
+    """Return a thread pool for concurrent requests to one cluster."""
+    return ThreadPoolExecutor(max_workers=MAX_CONCURRENT_EXECS, thread_name_prefix="probes")
+
+
+def concurrently(request: Callable[[T], R], items: Iterable[T]) -> list[R]:
+    """Make independent API requests, up to 8 at once, since a server may be 100 ms away.
+
+    Results and errors come in input order.
+    """
+    with region_pool() as pool:
+        return list(pool.map(request, items))
+
+
 class Mesh:
     """One process's clients for the clusters of a fleet. Connections are opened lazily.
 
@@ -24,9 +39,11 @@ class Mesh:
         run_id: the run that owns the objects created through this mesh.
         networks: fetches the cloud's VPC facts on demand.
         port_scan_width: the extent of the port scan between database pods: "none", "sample" or "all".
+        cancelled: whether `cancel` was called.
     """
 
     port_scan_width = "sample"
+    cancelled = False
 
     def __init__(
         self, fleet: Fleet, run_id: str, networks: Callable[[], CloudNetworks] = lambda: CloudNetworks(())
@@ -59,14 +76,10 @@ class Mesh:
                 self._clusters[region] = Cluster(self.fleet.cluster(region))
             return self._clusters[region]
 
-    def submit(self, region: str, task: Callable[[Cluster], R]) -> Future[R]:
-        """Run a task in the region's thread pool."""
-        return self._pools[region].submit(lambda: task(self.cluster(region)))
-
     def each(
         self, items: Iterable[T], region: Callable[[T], str], task: Callable[[Cluster, T], R]
     ) -> list[tuple[T, R | ProbeError]]:
-        """Run a task for each item in its region's thread pool; return (item, result) in input order.
+        """Run a task for each item, at most 8 at once per region; return (item, result) in input order.
 
         A ProbeError is returned as the item's result. Other exceptions are bugs and propagate.
         """
@@ -77,28 +90,28 @@ class Mesh:
             except ProbeError as error:
                 return error
 
-        futures: list[tuple[T, Future[R | ProbeError]]] = [
-            (item, self._pools[region(item)].submit(attempt, item)) for item in items
-        ]
-        return [(item, future.result()) for item, future in futures]
+        # The pools are not shared between calls: a probe that waits for its timeout must not delay other observers.
+        pools: defaultdict[str, ThreadPoolExecutor] = defaultdict(region_pool)
+        try:
+            futures = [(item, pools[region(item)].submit(attempt, item)) for item in items]
+            return [(item, future.result()) for item, future in futures]
+        finally:
+            for pool in pools.values():
+                pool.shutdown(wait=False, cancel_futures=True)  # do not delay the teardown after Ctrl-C
 
     def each_region(self, task: Callable[[Cluster], R]) -> list[tuple[str, R | ProbeError]]:
         """Run a task once per cluster, as `each` does."""
         return self.each(self.regions, lambda region: region, lambda cluster, _region: task(cluster))
 
-    @cached_property
-    def _pools(self) -> dict[str, ThreadPoolExecutor]:
-        return {
-            region: ThreadPoolExecutor(max_workers=MAX_CONCURRENT_EXECS, thread_name_prefix=f"probes-{region}")
-            for region in self.regions
-        }
+    def cancel(self) -> None:
+        """Abort the observers that use this mesh; see `Cluster.cancel`."""
+        self.cancelled = True
+        for region in self.regions:
+            with suppress(ProbeError):
+                self.cluster(region).cancel()
 
     def close(self) -> None:
         """Close all connections."""
-        if "_pools" in self.__dict__:
-            for pool in self._pools.values():
-                pool.shutdown(cancel_futures=True)
-            del self.__dict__["_pools"]
         for cluster in self._clusters.values():
             cluster.close()
         self._clusters.clear()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from http import HTTPStatus
 
 from analysis.core.fleet import Capability
@@ -15,7 +16,7 @@ from probes.runtime.calico_api import calico_group, calico_namespace
 from probes.runtime.cilium_api import cilium_namespace
 from probes.runtime.deploy import namespaces
 from probes.runtime.errors import MissingPermissions
-from probes.runtime.mesh import Mesh
+from probes.runtime.mesh import Mesh, concurrently
 from probes.runtime.namespace import is_owned, read_namespace
 from probes.runtime.permissions import (
     CALICO_GROUPS,
@@ -133,7 +134,12 @@ def agents_namespace(cluster: Cluster, cni: Cni, *, list_denied: bool = False) -
 
 def denied_permissions(cluster: Cluster, rules: Iterable[RbacRule]) -> list[RbacRule]:
     """Return the permissions that a SelfSubjectAccessReview denies. Raises ProbeError if a review fails."""
-    return [rule for rule in rules if not _allowed(cluster, rule)]
+    asked = list(rules)
+    return [
+        rule
+        for rule, allowed in zip(asked, concurrently(partial(_allowed, cluster), asked), strict=True)
+        if not allowed
+    ]
 
 
 def _allowed(cluster: Cluster, rule: RbacRule) -> bool:

@@ -13,9 +13,10 @@ from dataclasses import dataclass
 from http import HTTPStatus
 
 from analysis.policy.selectors.label_selector import Selector, matches, parse_label_selector
-from kube.cluster import Cluster
-from kube.errors import ApiError, ProbeError
+from kube.cluster import Cluster, KubeObject
+from kube.errors import ProbeError, suppress_status
 from kube.labels import OWNED
+from probes.runtime.mesh import concurrently
 from probes.runtime.permissions import POD_SELECTING
 
 
@@ -39,14 +40,15 @@ class PodSelectors:
 
 def pod_selectors(cluster: Cluster, namespace: str) -> PodSelectors:
     """List the pod selectors in a namespace. Raises ApiError, also on 403: an unread selector might match."""
+
+    def list_objects(kind: tuple[str, str]) -> list[KubeObject]:
+        group, resource = kind
+        with suppress_status(HTTPStatus.NOT_FOUND):
+            return cluster.items(f"{f'/apis/{group}' if group else '/api'}/v1/namespaces/{namespace}/{resource}")
+        return []
+
     selectors = {}
-    for group, resource in POD_SELECTING:
-        try:
-            objects = cluster.items(f"{f'/apis/{group}' if group else '/api'}/v1/namespaces/{namespace}/{resource}")
-        except ApiError as error:
-            if error.status != HTTPStatus.NOT_FOUND:
-                raise
-            continue
+    for (group, resource), objects in zip(POD_SELECTING, concurrently(list_objects, POD_SELECTING), strict=True):
         for item in objects:
             selector = item["spec"].get("selector")
             if not group:  # core kinds have a plain map, which selects nothing when it is empty

@@ -3,6 +3,7 @@
 import pytest
 
 from analysis.routing.convergence import judge_convergence
+from probes.runtime.mesh import concurrently
 
 REUSE_ATTEMPTS = 3
 """Not every CNI honors a requested IP, and other workloads may be allocated it first."""
@@ -11,16 +12,7 @@ REUSE_ATTEMPTS = 3
 @pytest.mark.requirement("NET-POD-010")
 def test_new_pods_are_reachable_within_budget(plan, churn, evidence, require):
     budget = plan.budgets.pod_ready
-    for region in plan.regions:
-        control = churn.probe_pods(on_host=False, inside=region.name)[-1]
-        observers = churn.remote_observers(outside=region.name)
-        if not churn.check_baseline(
-            region.name, observers, churn.reachable(control), what=f"the pod {control.address}"
-        ):
-            continue
-        pod = churn.start(region.name, control.node)
-        subject = f"new pod {pod.address} on {control.node}"
-        churn.await_convergence(subject, observers, churn.reachable(pod), appears=True, budget=budget)
+    concurrently(lambda region: start_pod(churn, region.name, budget), plan.regions)
 
     churn.save_evidence(evidence)
     require(
@@ -29,6 +21,16 @@ def test_new_pods_are_reachable_within_budget(plan, churn, evidence, require):
             churn.history,
         )
     )
+
+
+def start_pod(churn, region, budget):
+    """Create a pod, and wait until the other regions reach it."""
+    control = churn.probe_pods(on_host=False, inside=region)[-1]
+    observers = churn.remote_observers(outside=region)
+    if churn.check_baseline(region, observers, churn.reachable(control), what=f"the pod {control.address}"):
+        pod = churn.start(region, control.node)
+        subject = f"new pod {pod.address} on {control.node}"
+        churn.await_convergence(subject, observers, churn.reachable(pod), appears=True, budget=budget)
 
 
 @pytest.mark.exclusive  # a pod of another check could be allocated the released IP

@@ -20,7 +20,7 @@ from probes.database.session import SqlSession, login_parameters, open_connectio
 from probes.database.workload import ADMIN_DATABASE
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
 
     from analysis.core.fleet import Fleet
     from probes.database.dialer import Dialer
@@ -135,15 +135,21 @@ class PatroniClient:
         raise DatabaseError("; ".join(errors))
 
     @contextmanager
-    def temporary_table(self, table: str, columns: str) -> Iterator[None]:
-        """Create a table in the workload database for the duration of the context. Raises DatabaseError."""
+    def temporary_tables(self, columns: Mapping[str, str]) -> Iterator[None]:
+        """Create tables, given by name, in the workload database for the duration of the context.
+
+        Raises:
+            DatabaseError: creating or dropping them failed.
+        """
         created = self._ensure_database()
         try:
             with self.primary_session(self.database) as session:
-                session.query(f"DROP TABLE IF EXISTS {table}", within=DDL_TIMEOUT)
-                session.query(f"CREATE TABLE {table} ({columns})", within=DDL_TIMEOUT)
+                drop = f"DROP TABLE IF EXISTS {', '.join(columns)}"
+                session.query(drop, within=DDL_TIMEOUT)
+                for table, definition in columns.items():
+                    session.query(f"CREATE TABLE {table} ({definition})", within=DDL_TIMEOUT)
                 yield
-                session.query(f"DROP TABLE {table}", within=DDL_TIMEOUT)
+                session.query(drop, within=DDL_TIMEOUT)
         finally:
             if created:
                 self.clear()

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
@@ -40,8 +41,8 @@ if TYPE_CHECKING:
 TIMEOUT = timedelta(seconds=5)
 
 REGION, ZONE = "region", "zone"
-CLOCK_PRECISION_S, MAX_CLOCK_SAMPLES = 0.05, 10
-"""A clock is sampled until the uncertainty interval is this narrow (seconds), at most this many times."""
+CLOCK_PRECISION_S, CLOCK_SAMPLES, MAX_CLOCK_SAMPLES = 0.05, 5, 30
+"""A clock is sampled until the uncertainty interval is this narrow (seconds); after 5 samples, until it is usable."""
 
 DURABLE = frozenset({"on", "remote_write", "remote_apply"})
 """Settings of `synchronous_commit` with which a commit waits for a standby."""
@@ -64,28 +65,32 @@ class _ServerInfo:
 def observe(database: PatroniClient) -> DatabaseFacts:
     """Collect the database facts. Failed queries become gaps."""
     gaps: list[Gap] = []
-    statuses = _read_statuses(database)
-    nodes, names = _nodes(database, statuses, gaps)
-    servers = _query_servers(database, names)
-    nodes = tuple(replace(node, clock_offset=_offset(node.name, servers)) for node in nodes)
-    strict = _read_strict_mode(database, gaps)
-    synchronous = _commits_synchronously(database, strict, gaps)
-    gateways, small, large = _probe_clients(database, nodes, servers, gaps)
+    # Every step takes several round trips through a tunnel, so independent ones run concurrently.
+    with ThreadPoolExecutor(thread_name_prefix="database") as pool:
+        writes = pool.submit(_probe_writes, database)
+        health = pool.submit(_health, database)
+        durability = pool.submit(lambda: _commits_synchronously(database, _read_strict_mode(database, gaps), gaps))
+        statuses = _read_statuses(database)
+        nodes, names = _nodes(database, statuses, gaps)
+        servers = _query_servers(database, names)
+        nodes = tuple(replace(node, clock_offset=_offset(node.name, servers)) for node in nodes)
+        gateways = tuple(pool.map(lambda region: _probe_gateway(database, region, nodes, servers), database.regions))
+    synchronous, written = durability.result(), writes.result()
     return DatabaseFacts(
         POSTGRESQL,
         version=next((node.version for node in nodes if node.version), ""),
         regions=tuple(dict.fromkeys(node.region for node in nodes if node.region)),
         nodes=nodes,
-        gateways=gateways,
+        gateways=tuple(map(written.apply, gateways)),
         links=_links(nodes, statuses, names, gaps),
         placement=_placement(nodes),
         goals=_goals(database, nodes, synchronous),
-        cross_region_reads=small,
-        large_rows=large,
-        health=_health(database),
+        cross_region_reads=written.small,
+        large_rows=written.large,
+        health=health.result(),
         synchronous=synchronous,
         pods=database.members.pods,
-        gaps=tuple(gaps),
+        gaps=(*gaps, *written.gaps),
     )
 
 
@@ -234,9 +239,10 @@ def clock_offset(session: SqlSession, max_uncertainty: timedelta) -> float | Non
         [(server_time,)] = session.query(CLOCK, within=TIMEOUT)
         rounds.append((sent, server_time, time.time()))
         offset, uncertainty = estimate_clock_offset(rounds)
-        if 2 * uncertainty <= CLOCK_PRECISION_S:
+        usable = 2 * uncertainty < max_uncertainty.total_seconds()
+        if 2 * uncertainty <= CLOCK_PRECISION_S or (usable and len(rounds) >= CLOCK_SAMPLES):
             break
-    return offset if 2 * uncertainty < max_uncertainty.total_seconds() else None
+    return offset if usable else None
 
 
 def _offset(name: str, servers: dict[str, _ServerInfo]) -> float | None:
@@ -258,56 +264,37 @@ def _commits_synchronously(database: PatroniClient, strict: bool | None, gaps: l
     return (strict and waits) if strict is not None else None
 
 
-def _probe_clients(
-    database: PatroniClient, nodes: Sequence[DatabaseNode], servers: dict[str, _ServerInfo], gaps: list[Gap]
-) -> tuple[tuple[Gateway, ...], tuple[CrossRegionRead, ...], tuple[CrossRegionRead, ...]]:
-    """Return the gateways and the cross-region reads of small and large rows."""
-    gateways = [
-        gateway
-        for _, gateway in map_concurrently(
-            lambda region: _probe_gateway(database, region, nodes, servers), database.regions
+@dataclass(frozen=True)
+class _Writes:
+    """The cross-region reads of small and large rows, and the error of each region that could not write."""
+
+    small: tuple[CrossRegionRead, ...]
+    large: tuple[CrossRegionRead, ...]
+    errors: Mapping[str, str]
+    gaps: tuple[Gap, ...] = ()
+
+    def apply(self, gateway: Gateway) -> Gateway:
+        """Add the results of the gateway's region."""
+        return replace(
+            gateway,
+            # A client fails over to the next member if the local one is down.
+            read=gateway.read or any(read.read_in == gateway.region and read.seen is not None for read in self.small),
+            written=gateway.region not in self.errors,
+            detail=gateway.detail or self.errors.get(gateway.region, ""),
         )
-    ]
+
+
+def _probe_writes(database: PatroniClient) -> _Writes:
+    writes = None
     try:
         with _writers(database) as (writers, errors):
             small = tuple(small_rows.probe_small_rows(database.regions, writers, errors))
-            large = _large_rows(database, writers, gaps)
+            writes = _Writes(small, tuple(large_rows.probe_large_rows(database.regions, writers)), errors)
     except DatabaseError as error:
-        gaps.append(Gap("", "the temporary table", str(error), ("cross_region_reads", "large_rows")))
-        return (
-            tuple(replace(gateway, written=False, detail=gateway.detail or str(error)) for gateway in gateways),
-            (),
-            (),
-        )
-    reading = {read.read_in for read in small if read.seen is not None}
-    return (
-        tuple(
-            replace(
-                gateway,
-                # A client fails over to the next member if the local one is down.
-                read=gateway.region in reading or gateway.read,
-                written=gateway.region not in errors,
-                detail=gateway.detail or errors.get(gateway.region, ""),
-            )
-            for gateway in gateways
-        ),
-        small,
-        large,
-    )
-
-
-def _large_rows(
-    database: PatroniClient, writers: dict[str, SqlSession], gaps: list[Gap]
-) -> tuple[CrossRegionRead, ...]:
-    """Probe large rows, keeping the results even if dropping the table fails."""
-    reads: tuple[CrossRegionRead, ...] = ()
-    try:
-        with database.temporary_table(large_rows.TABLE, large_rows.COLUMNS):
-            reads = tuple(large_rows.probe_large_rows(database.regions, writers))
-    except DatabaseError as error:
-        if not reads:
-            gaps.append(Gap("", "a table for large rows", str(error), ("large_rows",)))
-    return reads
+        if writes is None:  # otherwise only the cleanup failed
+            gap = Gap("", "the temporary table", str(error), ("cross_region_reads", "large_rows"))
+            return _Writes((), (), dict.fromkeys(database.regions, str(error)), (gap,))
+    return writes
 
 
 def _probe_gateway(
@@ -328,8 +315,8 @@ def _probe_gateway(
 
 @contextmanager
 def _writers(database: PatroniClient) -> Iterator[tuple[dict[str, SqlSession], dict[str, str]]]:
-    """Create the table for small rows; yield read-write sessions and connection errors, both by region."""
-    with database.temporary_table(small_rows.TABLE, small_rows.COLUMNS):
+    """Create the tables; yield read-write sessions and connection errors, both by region."""
+    with database.temporary_tables({rows.TABLE: rows.COLUMNS for rows in (small_rows, large_rows)}):
         writers: dict[str, SqlSession] = {}
         errors: dict[str, str] = {}
 

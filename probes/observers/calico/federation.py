@@ -53,7 +53,7 @@ from probes.observers.tls.handshakes import (
 )
 from probes.runtime.agent_client import AgentRun, run_agent
 from probes.runtime.calico_api import calico_group, calico_objects
-from probes.runtime.mesh import Mesh
+from probes.runtime.mesh import Mesh, concurrently
 from probes.runtime.permissions import CALICO_NAMESPACES
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 
@@ -192,6 +192,8 @@ def _observe(cluster: Cluster) -> _ClusterState:
     nodes = cluster.items("/api/v1/nodes")
     group = calico_group(cluster)
     names = tuple(item["metadata"]["name"] for item in remote_configurations(cluster, group))
+    permissions = (*READ_PERMISSIONS, *WRITE_PERMISSIONS)
+    allowed = dict(zip(permissions, concurrently(lambda each: _is_allowed(cluster, *each), permissions), strict=True))
     return _ClusterState(
         names=names,
         connections=read_typha_connections(cluster) if names else {},
@@ -202,10 +204,8 @@ def _observe(cluster: Cluster) -> _ClusterState:
         ),
         nodes={node["metadata"]["name"]: _internal_ip(node) for node in nodes},
         block_nodes=tuple(_block_nodes(calico_objects(cluster, group, "ipamblocks"))),
-        readable=all(_is_allowed(cluster, *permission) for permission in READ_PERMISSIONS),
-        writable=tuple(
-            f"{verb} {plural}" for group, plural, verb in WRITE_PERMISSIONS if _is_allowed(cluster, group, plural, verb)
-        ),
+        readable=all(allowed[permission] for permission in READ_PERMISSIONS),
+        writable=tuple(f"{verb} {plural}" for group, plural, verb in WRITE_PERMISSIONS if allowed[group, plural, verb]),
     )
 
 

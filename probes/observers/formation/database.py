@@ -36,6 +36,7 @@ def observe_database(mesh: Mesh, probe_set: ProbeSet) -> Database:
         mesh.cluster(mesh.regions[0]).retries += retry
         tunnels = Tunnels(mesh, probe_set)
         with closing(tunnels):
+            tunnels.start()
             facts = (
                 open_database(mesh, probe_set, tunnels).observe()
                 if mesh.fleet.database

@@ -10,6 +10,7 @@ import json
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from http import HTTPStatus
+from itertools import chain
 from typing import Any
 
 from analysis.core.cidr import cluster_ipv4
@@ -37,7 +38,7 @@ from probes.observers.policy.remote_endpoints import read_federation, read_ident
 from probes.observers.policy.removal import is_temporary
 from probes.runtime.calico_api import VERSIONS, calico_group, calico_objects
 from probes.runtime.deploy import ROLE, ipv4_of, ipv6_of
-from probes.runtime.mesh import Mesh
+from probes.runtime.mesh import Mesh, concurrently
 from probes.runtime.permissions import CILIUM_CONFIG
 from probes.runtime.probe_pods import ProbeSet
 
@@ -117,18 +118,20 @@ def read_policies(mesh: Mesh) -> Policies:
 
 
 def _read_objects(cluster: Cluster, cni: Cni) -> Iterator[PolicyObject]:
-    for built_in, plural, kind in BUILT_IN_KINDS:
-        for item in _list_if_served(partial(cluster.items, f"/apis/{built_in}/{plural}")):
-            if not is_temporary(item):
-                yield _read_object(cluster.region, item, kind, built_in)
+    def read_built_in(entry: tuple[str, str, str]) -> list[PolicyObject]:
+        version, plural, kind = entry
+        items = _list_if_served(partial(cluster.items, f"/apis/{version}/{plural}"))
+        return [_read_object(cluster.region, item, kind, version) for item in items if not is_temporary(item)]
+
+    yield from chain.from_iterable(concurrently(read_built_in, BUILT_IN_KINDS))
     if cni is Cni.NATIVE:
         return
     group = calico_group(cluster) if cni is Cni.CALICO_BGP else "cilium.io"
     version = f"{group}/{VERSIONS[group] if cni is Cni.CALICO_BGP else 'v2'}"
     list_kind = partial(calico_objects, cluster, group) if cni is Cni.CALICO_BGP else partial(cilium_objects, cluster)
-    for plural, kind in KINDS[cni].items():
-        for item in _list_if_served(partial(list_kind, plural)):
-            yield _read_object(cluster.region, item, kind, str(item.get("apiVersion") or version))
+    lists = concurrently(lambda plural: _list_if_served(partial(list_kind, plural)), KINDS[cni])
+    for kind, items in zip(KINDS[cni].values(), lists, strict=True):
+        yield from (_read_object(cluster.region, item, kind, str(item.get("apiVersion") or version)) for item in items)
 
 
 def _list_if_served(read: Callable[[], list[KubeObject]]) -> list[KubeObject]:

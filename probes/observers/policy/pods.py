@@ -187,7 +187,6 @@ def start_test_pods(
     for region, outcome in mesh.each_region(
         lambda cluster: deploy.start_when_ready(
             cluster,
-            mesh,
             [test_pod.pod for test_pod in created if test_pod.pod.region == cluster.region],
             probe_set.run,
             START_TIMEOUT,
@@ -212,6 +211,12 @@ def pick_nodes(probe_set: ProbeSet, region: str) -> list[str]:
     """Return two nodes of the region that run probe pods: the same node twice if there is only one, or none."""
     nodes = list(dict.fromkeys(pod.node for pod in probe_set.on_pods() if pod.region == region))
     return [nodes[0], nodes[1 % len(nodes)]] if nodes else []
+
+
+def uses_every_node(probe_set: ProbeSet) -> bool:
+    """Return whether test pods run on the last node of any region, which the pod churn checks use."""
+    last_nodes = {pod.region: pod.node for pod in probe_set.on_pods()}
+    return any(node in pick_nodes(probe_set, region) for region, node in last_nodes.items())
 
 
 def matrix_manifests(fleet: Fleet, policy: PolicyPlan, probe_set: ProbeSet) -> list[KubeObject]:

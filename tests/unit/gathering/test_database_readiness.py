@@ -83,8 +83,8 @@ def wait(tmp_path, monkeypatch):
     def wait(missing, partitions, capabilities=frozenset({Capability.DATABASE})):
         database = FakeDatabase(*missing)
         monkeypatch.setattr(factory, "open_database", lambda *_: database)
-        mesh = SimpleNamespace(fleet=Fleet(PLAN, "double", (), capabilities))
-        return settle(run, mesh, None, lambda: partitions), database.polls
+        mesh = SimpleNamespace(fleet=Fleet(PLAN, "double", (), capabilities), cancelled=False)
+        return settle(run, mesh, SimpleNamespace(on_pods=tuple), lambda: partitions), database.polls
 
     return wait
 

@@ -198,7 +198,8 @@ class Clock:
         (0.0, [0.8, 0.002], 0.0),
         (1.0, [0.8, 0.002], 1.0),
         (0.0, [0.2, 0.1, *[0.2] * 8], -0.05),
-        (0.0, [0.8] * 10, None),
+        (0.0, [*[0.8] * 20, 0.1], -0.05),
+        (0.0, [0.8] * 30, None),
     ],
 )
 def test_clock_offset_uses_fastest_sample(monkeypatch, ahead, delays, offset):

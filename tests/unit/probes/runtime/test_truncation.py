@@ -93,7 +93,7 @@ def test_database_facts_from_a_failed_tunnel_are_discarded(monkeypatch, second):
     )
     monkeypatch.setattr(database.Tunnels, "failure", Mock(side_effect=["the relay ended", second]))
     with pytest.raises(ProbeError, match=second) if second else nullcontext():
-        assert database.observe_database(MagicMock(), Mock()) is facts[1]
+        assert database.observe_database(MagicMock(), MagicMock()) is facts[1]
 
 
 def test_send_failure_is_not_packet_loss():

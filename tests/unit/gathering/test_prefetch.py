@@ -1,0 +1,104 @@
+"""Concurrent gathering: order, locks and cancellation."""
+
+import fcntl
+from datetime import UTC, datetime
+from graphlib import TopologicalSorter
+from threading import Barrier, Event
+
+import pytest
+
+from analysis.core.catalogue import load_catalogue
+from analysis.core.errors import RequirementInconclusive
+from analysis.core.fleet import Capability
+from analysis.facts import Inventory, ProbeOutcome
+from gathering.cache import AFTER, FactCache
+from gathering.prefetch import Prefetch, needed_families
+from storage.locks import lease_folder, lock_file
+from storage.run_folder import Run
+from storage.selection import SelectedCheck
+from tests.fixtures.double import ALL, fleet_of, matrix_of
+
+FLEET = fleet_of()
+TIMEOUT_S = 30
+EMPTY = Inventory((), (), ())
+
+
+class Source:
+    """Calls `during(family)` in each observer."""
+
+    live = True
+
+    def __init__(self, during):
+        self.during = during
+
+    def settle(self, *_):
+        pass
+
+    def observe(self, family, _run, fleet):
+        self.during(family)
+        return matrix_of(fleet, ProbeOutcome.OPEN) if family == "reachability" else EMPTY
+
+
+@pytest.fixture
+def run(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
+    run = Run("run", tmp_path, datetime.now(UTC))
+    run.facts.mkdir()
+    return run
+
+
+def start(run, families, during):
+    """Return the prefetch, and the cache of another process, which must not gather."""
+    prefetch = Prefetch(FactCache(Source(during), run, FLEET), families, run, FLEET)
+    return prefetch, FactCache(Source(pytest.fail), run, FLEET)
+
+
+def test_order_has_no_cycle():
+    TopologicalSorter(AFTER).prepare()
+
+
+def test_independent_families_are_gathered_at_the_same_time(run):
+    families = ["inventory", "routing", "database", "federation"]
+    together = Barrier(len(families), timeout=TIMEOUT_S)
+    _, worker = start(run, families, lambda _family: together.wait())
+    assert [worker.read(family, Inventory) for family in families] == [EMPTY] * len(families)
+
+
+def test_test_pods_follow_the_snapshot_and_throughput_is_measured_alone(run):
+    finished = {}
+
+    def during(family):
+        finished[family] = {path.name.partition(".")[0] for path in run.facts.glob("*.json*")}
+
+    families = ["performance", "enforcement", "reachability", "routing", "dns"]
+    _, worker = start(run, families, during)
+    worker.await_families(families)
+    assert finished["enforcement"] >= {"routing", "reachability"}
+    assert finished["performance"] == set(families) - {"performance"}
+
+
+def test_a_failure_reaches_the_workers_and_spares_other_families(run):
+    _, worker = start(run, ["routing", "dns"], lambda family: 1 / (family != "routing"))
+    with pytest.raises(RequirementInconclusive, match="cannot gather routing facts: division by zero"):
+        worker.read("routing", Inventory)
+    assert worker.read("dns", Inventory) == EMPTY
+
+
+def test_gathering_holds_the_lease_and_cancelled_families_leave_no_facts(run):
+    started, cancelled = Event(), Event()
+    prefetch, _ = start(run, ["routing", "dns"], lambda _family: (started.set(), cancelled.wait(TIMEOUT_S)))
+    assert started.wait(TIMEOUT_S)
+    lease = lease_folder(FLEET) / ".inside", fcntl.LOCK_EX | fcntl.LOCK_NB
+    with pytest.raises(BlockingIOError), lock_file(*lease):
+        pass
+    prefetch.stop(cancelled.set)
+    with lock_file(*lease):
+        assert [path.name for path in run.facts.iterdir() if path.suffix != ".lock"] == []
+
+
+def test_families_of_skipped_checks_are_not_needed():
+    checks = [
+        SelectedCheck("a", "NET-ADDR-001", True, families=frozenset({"inventory"})),
+        SelectedCheck("b", "NET-ADDR-001", True, frozenset({Capability.POLICY}), families=frozenset({"policies"})),
+    ]
+    assert needed_families(checks, load_catalogue(), fleet_of(capabilities=ALL - {Capability.POLICY})) == {"inventory"}
