@@ -5,7 +5,7 @@ import sys
 from concurrent.futures import CancelledError, ThreadPoolExecutor
 from contextlib import closing, suppress
 from datetime import timedelta
-from threading import Event
+from threading import Event, Semaphore
 
 import pytest
 
@@ -22,6 +22,7 @@ WATCH = {"op": "watch", "targets": [], "names": [], "dns_every": 1, "timeout": 1
 @pytest.fixture
 def api(make_api):
     """An API server whose execs run the agent. `agents` has their processes."""
+    exited = Semaphore(0)
 
     async def run(socket):
         pipes = dict.fromkeys(("stdin", "stdout", "stderr"), asyncio.subprocess.PIPE)
@@ -40,11 +41,15 @@ def api(make_api):
         process.stdin.close()
         await output
         await process.wait()
+        exited.release()
 
     with make_api() as double:
         double.agents, double.behave = [], run
         double.objects["/api/v1/namespaces/meshproof/pods/alpha"] = {"metadata": {}, "status": {"phase": "Running"}}
         yield double
+        assert all(exited.acquire(timeout=WITHIN.total_seconds()) for _ in double.agents), (
+            "an agent outlived its stream"
+        )
 
 
 @pytest.fixture
