@@ -20,15 +20,20 @@ from analysis.facts import (
     Addressing,
     CloudNetworks,
     Components,
+    Conntrack,
     Database,
+    DatabasePorts,
+    DatabaseRoutes,
     Dns,
     EncapsulationFacts,
     Enforcement,
     Federation,
     Forwarding,
+    IdleConnections,
     Inventory,
     MeshConfiguration,
     Mtu,
+    PacketLoss,
     PathPerformance,
     Paths,
     Policies,
@@ -49,7 +54,7 @@ F = TypeVar("F")
 SNAPSHOT_FAMILIES = ("inventory", "addressing", "routing", "forwarding", "policies")
 """Families that list pods, addresses and routes, and that judges compare. They are read before any test pod starts."""
 
-CROSS_REGION_FAMILIES = frozenset({"performance", "mtu", "encapsulation", "enforcement"})
+CROSS_REGION_FAMILIES = frozenset({"performance", "loss", "database_ports", "mtu", "encapsulation", "enforcement"})
 """Families with many cross-region probes, each of which would time out during a partition."""
 
 
@@ -86,6 +91,11 @@ class FactCache:
     reachability = FactFamily(ReachabilityMatrix)
     paths = FactFamily(Paths)
     performance = FactFamily(PathPerformance)
+    loss = FactFamily(PacketLoss)
+    idle = FactFamily(IdleConnections)
+    conntrack = FactFamily(Conntrack)
+    database_ports = FactFamily(DatabasePorts)
+    database_routes = FactFamily(DatabaseRoutes)
     components = FactFamily(Components)
     federation = FactFamily(Federation)
     underlay = FactFamily(Underlay)

@@ -38,8 +38,10 @@ if TYPE_CHECKING:
 
 READY_TIMEOUT = timedelta(seconds=90)
 
-DATABASE_FAMILIES = frozenset({"database", "tls", "workloads"})
+DATABASE_FAMILIES = frozenset({"database", "database_ports", "tls", "workloads"})
 """Families that must wait for a newly started database."""
+
+IDLE_REQUIREMENT = "NET-POD-020"
 
 NODE_POLL_INTERVAL = timedelta(milliseconds=100)
 
@@ -93,10 +95,13 @@ class LiveSource:
             journal.heal()  # an outage left by an earlier run would fail every check
             if self._disruption is not None:
                 fleet = allow_disruption(fleet, self._disruption)
+            fleet = replace(fleet, plan=replace(fleet.plan, soak=self._config.soak))
             ready = executor.submit(self.provider.wait_ready, fleet, READY_TIMEOUT)
             self._deploy_probes(run, fleet, progress, environment_ready=ready)
             progress.stage("routes and sessions")
             ready.result()
+            if any(check.requirement == IDLE_REQUIREMENT for check in read_selection(run)):
+                self._open_idle_connections(run, fleet)
         finally:
             executor.shutdown(wait=False, cancel_futures=True)  # do not block Ctrl-C on readiness
         return replace(fleet, identities=identify_clusters(self.mesh(run, fleet)))
@@ -162,6 +167,12 @@ class LiveSource:
     def probe_set(self, run: Run) -> ProbeSet:
         """Return the probe pods that the controller deployed."""
         return from_json(ProbeSet, run.probes.read_text(encoding="utf-8"))
+
+    def _open_idle_connections(self, run: Run, fleet: Fleet) -> None:
+        from probes.observers.reachability.idle import open_idle_connections
+
+        if Capability.PROBE_TRAFFIC in fleet.effective_capabilities:
+            open_idle_connections(self.mesh(run, fleet), self.probe_set(run))
 
     def _deploy_probes(self, run: Run, fleet: Fleet, progress: Progress, environment_ready: Future[None]) -> None:
         from kube.errors import ProbeError

@@ -11,13 +11,13 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from analysis.core.fleet import Capability, ClusterIdentity, Fleet
 from analysis.core.verdict import Outcome
 from analysis.core.version import VERSION
 from analysis.diagnosis.contradictions import Contradiction
-from analysis.facts import Components, Database, Inventory
+from analysis.facts import Components, Database, DatabasePorts, Inventory, Mtu, PacketLoss, PathPerformance
 from kube.redaction import redact
 from reporting.aggregation import RequirementResult
 from reporting.confirm import confirm_command
@@ -30,6 +30,8 @@ from storage.evidence import EvidenceRecord, describe_file
 from storage.facts import facts_file
 from storage.manifest import Manifest, Provenance
 from storage.run_folder import Run, count_retries
+
+F = TypeVar("F")
 
 
 @dataclass(frozen=True)
@@ -72,6 +74,17 @@ class Report:
         return confirm_command(row.requirement.confirm, next(iter(check.subjects), ""), self.fleet, self._inventory)
 
     @cached_property
+    def probe_bytes(self) -> int:
+        """The traffic that counts towards the cap: see docs/reference/areas/gray-failures.md."""
+
+        def read(family: str, default: F) -> F:
+            return read_optional(facts_file(self.run.facts, family), type(default)) or default
+
+        measured = read("performance", PathPerformance(())).sent_bytes + read("loss", PacketLoss()).sent_bytes
+        bulk = sum(transfer.sent for transfer in read("mtu", Mtu()).transfers)
+        return measured + read("database_ports", DatabasePorts()).sent_bytes + bulk
+
+    @cached_property
     def _inventory(self) -> Inventory:
         return read_optional(facts_file(self.run.facts, "inventory"), Inventory) or Inventory((), (), ())
 
@@ -95,6 +108,7 @@ def _data(report: Report) -> dict[str, Any]:
             "commit": _commit(Path(__file__).parents[1]),
             "exit": report.exit_code,
             "instrument_retries": count_retries(run),
+            "probe_bytes": report.probe_bytes,
             "replay_of": _original_run(report.replay.manifest) if report.replay else None,
             "command": report.command,
             "user": f"{_user()}@{platform.node()}",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from analysis.core.fleet import ClusterIdentity
+from analysis.core.formatting import format_megabytes
 from reporting.model import Compliance, EnvironmentInfo, GateInfo
 
 
@@ -22,6 +23,7 @@ def header_fields(compliance: Compliance) -> dict[str, str]:
         "CNI": environment.cni and _cni(environment),
         "Database": f"{environment.database or 'not queried'} {environment.database_version or ''}".strip(),
         **{f"Stand-in: {component}": substitute for component, substitute in environment.stand_ins.items()},
+        "Probe traffic": format_megabytes(run.probe_bytes),
         "Retried API requests and execs": run.instrument_retries,
         "Gate": "MUST and SHOULD requirements" if compliance.gate.level == "all" else "MUST requirements",
         "Scope": _scope(compliance.gate),

@@ -47,6 +47,7 @@ class RunInfo(_Model):
     commit: str | None = Field(description="The Git commit of a clone, with -dirty if it had local changes.")
     exit: int = Field(ge=0, le=255, description="The exit code.")
     instrument_retries: int = Field(description="Retried API requests and execs.")
+    probe_bytes: int = Field(default=0, description="Bytes of the transfers and the loss, latency and payload probes.")
     replay_of: OriginalRun | None
     command: str = Field(description="The command line, with credentials redacted.")
     user: str = Field(description="USER@HOST of the runner.")

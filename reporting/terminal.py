@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Protocol
 
-from analysis.core.formatting import format_list
+from analysis.core.formatting import format_list, format_megabytes
 from analysis.core.verdict import Finding, Outcome, Verdict
 from analysis.diagnosis.contradictions import Contradiction
 from analysis.drift.model import Drift
@@ -57,6 +57,8 @@ def print_summary(terminal: Terminal, report: Report, drift: Drift | None = None
     counts = results.counts
     shown = ("violated", "inconclusive", "met", "waived", "not-tested", "not-applicable", "not-covered")
     terminal.write_line(", ".join(f"{counts[verdict]} {verdict.replace('-', ' ')}" for verdict in shown), bold=True)
+    if report.probe_bytes:
+        terminal.write_line(f"probe traffic: {format_megabytes(report.probe_bytes)}")
     if retries := count_retries(report.run):
         terminal.write_line(f"retried API requests and execs: {retries}")
 

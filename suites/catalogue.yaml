@@ -103,6 +103,10 @@ commands:
     - "{calico} ip route show"
     - "{cilium} ip route show"
     - "{ssh} ip route show"
+  routing-rules:
+    - "{calico} ip rule show"
+    - "{cilium} ip rule show"
+    - "{ssh} ip rule show"
   identities: ["{cilium} cilium-dbg identity list"]
   remote-clusters:
     - "{cilium} cilium-dbg troubleshoot clustermesh"

@@ -3,7 +3,7 @@
     python tools/prove.py [--profile NAME ...] [--fault NAME ...] [--sample N] [--labs N] [--narrow] [--reports DIR]
                           [--resume [--any-code]]
 
-A fault is killed when its requirement is violated. Any other failing requirement outside `Fault.follows` is a false
+A fault is killed when its requirement is violated, at its `place` if it has one. Any other failing requirement outside `Fault.follows` is a false
 alarm. Results go to `reports/proof.json` and `reports/proof.md`, and the evidence of unexpected results to
 `reports/proof/PROFILE/FAULT/`. See docs/internals/fault-injection.md.
 
@@ -107,6 +107,11 @@ class SuiteRun:
             if test["verdict"] == verdict.value
         }
 
+    def places(self, requirement: str) -> list[str]:
+        """Return the distinct subjects of a requirement's violations. Gaps have no cause."""
+        tests = (test for row in self.rows if row["id"] == requirement for test in row["tests"])
+        return sorted({each["subject"] for test in tests for each in test["findings"] if each.get("cause")})
+
     @property
     def unchecked(self) -> tuple[str, ...]:
         """The requirements without a verdict or with deselected checks."""
@@ -203,7 +208,7 @@ class TrialLab:
         try:
             planted.apply()
             wait_for(lambda: fault.confirm(self.control), CONFIRM_TIMEOUT, f"{fault.name} to take effect")
-            run = self.run_suites(*self._selection(fault))
+            run = self.run_suites(*self._selection(fault), *fault.options)
         except FaultError as failure:
             error = str(failure)
         try:
@@ -213,10 +218,14 @@ class TrialLab:
         except FaultError as failure:
             error = f"{error}; {failure}" if error else str(failure)
         failing = run.failing if run else {}
+        places = run.places(fault.requirement) if run else []
+        misplaced = bool(fault.place) and places != [fault.place]
+        if misplaced and places:
+            print(f"{fault.name}: expected the place {fault.place}, found {'; '.join(places)}", flush=True)
         trial = FaultTrial(
             fault,
             self.profile,
-            killed=failing.get(fault.requirement) == Outcome.VIOLATED.value,
+            killed=failing.get(fault.requirement) == Outcome.VIOLATED.value and not misplaced,
             verdicts=failing,
             violated_checks=run.checks(Outcome.VIOLATED) if run else {},
             unexpected=tuple(sorted(set(failing) - {fault.requirement} - fault.follows)),

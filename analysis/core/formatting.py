@@ -103,4 +103,4 @@ def qualify_name(member: NodeKey) -> str:
 
 def format_megabytes(number: int) -> str:
     """Format a byte count: "4.19 MB"."""
-    return f"{number / 1e6:.3g} MB"
+    return f"{number / 1e6:{'.3g' if number < 999e6 else '.0f'}} MB"

@@ -82,6 +82,13 @@ class Budgets:
         stall: maximum time without progress in a bulk transfer.
         rejoin: maximum time until a recovered region is fully replicated (T-HEAL).
         certificate: minimum remaining validity of every certificate (T-CERT).
+        loss: maximum share of lost packets between pods (0..1).
+        rtt: maximum 99th percentile of the RTT between pods.
+        rtt_spread: maximum median RTT of a node pair in excess of its peers', if that is more than a quarter of theirs.
+        jitter: maximum 90th percentile of a node pair's RTT in excess of its minimum (RFC 5481, 4.2).
+        throughput_mbps: minimum throughput of one connection between pods, in Mbit/s.
+        peer_throughput_ratio: minimum ratio of a node pair's throughput to the median of its peers (0..1).
+        keepalive: the longest TCP keepalive interval of the database and its clients; the default is that of Linux.
     """
 
     convergence: timedelta = timedelta(seconds=30)
@@ -95,6 +102,13 @@ class Budgets:
     stall: timedelta = timedelta(seconds=2)
     rejoin: timedelta = timedelta(minutes=10)
     certificate: timedelta = timedelta(days=30)
+    loss: float = 0.005
+    rtt: timedelta = timedelta(milliseconds=400)
+    rtt_spread: timedelta = timedelta(milliseconds=5)
+    jitter: timedelta = timedelta(milliseconds=10)
+    throughput_mbps: int = 10
+    peer_throughput_ratio: float = 0.25
+    keepalive: timedelta = timedelta(hours=2)
 
 
 @dataclass(frozen=True)
@@ -453,6 +467,8 @@ class Plan:
         egress: the target for internet egress probes; None leaves that check not tested.
         external_name: an external DNS name that every cluster must resolve.
         bulk_bytes: the size of a bulk transfer between two regions (T-BULK).
+        traffic_limit: the most bytes for measuring loss, latency, throughput and the database's ports.
+        soak: the minimum time for which idle connections are held; None means as long as the run takes.
         cross_subnet: traffic within a subnet is not encapsulated (Calico's CrossSubnet mode).
         federation: Calico clusters are federated by RemoteClusterConfigurations.
         typha: False if Calico runs without Typha.
@@ -491,6 +507,8 @@ class Plan:
     embedded_etcd: bool | None = None
     scope: GateScope = GateScope()
     waivers: tuple[Waiver, ...] = ()
+    traffic_limit: int = 4_000_000_000
+    soak: timedelta | None = None
 
     def __post_init__(self) -> None:
         """Derive the database's DNS names from the regions, so that the two cannot disagree."""

@@ -13,6 +13,7 @@ from typing import TypeVar
 
 from analysis.core.cidr import IpAddress
 from analysis.facts.gap import Gap
+from analysis.facts.quality import RttSample, ThroughputSample
 
 Value = TypeVar("Value")
 
@@ -322,6 +323,7 @@ class RegionPairPerformance:
     """Pod-to-pod and node-to-node latency and throughput from one region to another.
 
     RTTs are medians of `samples` probes, in seconds. Throughput is in bytes per second. None means not measured.
+    `pod_ceiling` is explained in `ThroughputSample`.
     """
 
     source_region: str
@@ -332,11 +334,15 @@ class RegionPairPerformance:
     pod_throughput: float | None = None
     node_throughput: float | None = None
     detail: str = ""
+    pod_ceiling: float | None = None
 
 
 @dataclass(frozen=True)
 class PathPerformance:
-    """Latency and throughput for every ordered pair of regions."""
+    """Latency and throughput for every ordered pair of regions, and for node pairs that cover every node."""
 
     pairs: tuple[RegionPairPerformance, ...]
     gaps: tuple[Gap, ...] = ()
+    rtts: tuple[RttSample, ...] = ()
+    transfers: tuple[ThroughputSample, ...] = ()
+    sent_bytes: int = 0

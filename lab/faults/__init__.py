@@ -7,10 +7,12 @@ a function `faults(lab)` that is called for each profile.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from functools import partial
 from importlib import import_module
 from pkgutil import iter_modules
 
+from lab.faults.expectations import SAME_PATHS
 from lab.faults.model import Fault
 from lab.topology import TOPOLOGIES, LabTopology
 from provision.lab_options import AWS_CALICO, AZURE_CILIUM
@@ -35,7 +37,14 @@ _CNI_MODULES = {"calico": AWS_CALICO, "cilium": AZURE_CILIUM}
 
 def _catalogue(profile: str) -> tuple[Fault, ...]:
     lab = TOPOLOGIES[profile]("faults")
-    return tuple(fault for area in AREAS for fault in _discover(f"{__name__}.{area}", lab))
+    return tuple(_with_same_paths(fault) for area in AREAS for fault in _discover(f"{__name__}.{area}", lab))
+
+
+def _with_same_paths(fault: Fault) -> Fault:
+    if fault.place:  # its `follows` were written for these requirements
+        return fault
+    failing = fault.follows | {fault.requirement}
+    return replace(fault, follows=fault.follows.union(*(more for ids, more in SAME_PATHS if failing & ids)))
 
 
 def _discover(name: str, lab: LabTopology) -> Iterator[Fault]:

@@ -201,6 +201,8 @@ class Fault:
         confirm: polled until the fault has taken effect.
         follows: ids that may be violated or inconclusive as a consequence.
         database: whether the fault needs a running database.
+        place: if set, the requirement must name this node, link or direction, and no other.
+        options: additional options for the run.
     """
 
     name: str
@@ -211,6 +213,8 @@ class Fault:
     confirm: Confirm
     follows: frozenset[str] = field(default_factory=frozenset)
     database: bool = False
+    place: str = ""
+    options: tuple[str, ...] = ()
 
 
 class PlantedFault:

@@ -17,6 +17,7 @@ from meshproof.pytest_runner import PASS_THROUGH, REPORT_OPTIONS, exec_pytest
     type=click.Choice(["none", "sample", "all"]),
     help="Which TCP ports to scan between database pods.  [default: sample]",
 )
+@click.option("--soak", metavar="DURATION", help="Hold idle connections for at least this long, like 10m.")
 @click.option("--record", type=click.Path(file_okay=False), help="Save the facts here, for `meshproof replay`.")
 @click.option("--keep", is_flag=True, help="Leave the probe pods and the environment running.")
 @click.option("-n", "--numprocesses", default="auto", metavar="N", help="Number of worker processes.")

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import socket
 import struct
 import time
 from typing import Any
 
-from probes.agent.sockets import BUFFER
+from probes.agent.sockets import BUFFER, CONTROL_TIMEOUT
 
 RTM_GETLINK, RTM_GETADDR, RTM_GETROUTE, RTM_GETNEIGH, RTM_GETRULE = 18, 22, 26, 30, 34
 NLMSG_ERROR, NLMSG_DONE = 2, 3
@@ -188,10 +189,50 @@ def parse_neighbour(body: bytes) -> dict[str, Any]:
 RTM_F_FIB_MATCH = 0x2000
 
 
-def lookup_route(sock: socket.socket, address: str) -> bytes:
-    """Return the rtmsg of the FIB entry that matches an address. Raises OSError."""
-    header = struct.pack("=BBBBBBBBI", socket.AF_INET, 32, 0, 0, 0, 0, 0, 0, RTM_F_FIB_MATCH)
-    header += struct.pack("=HH", 8, 1) + socket.inet_aton(address)  # RTA_DST
+DISCARDING_ROUTES = {
+    errno.EINVAL: "blackhole",
+    errno.EACCES: "prohibit",
+    errno.EHOSTUNREACH: "unreachable",
+    errno.ENETUNREACH: "unreachable",
+}
+
+
+def route_get(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+    """Return the `routes` that policy routing selects for `lookups`: [[local pod or null, address, TCP port], ...].
+
+    A route is "via GATEWAY dev DEVICE" for each next hop, or the reason why the packet is discarded. The port is both
+    source and destination port, so that rules for requests and for replies match.
+    """
+    routes = []
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 0) as sock:
+        sock.settimeout(CONTROL_TIMEOUT)
+        for origin, address, port in operation["lookups"]:
+            # RTA_IP_PROTO, RTA_SPORT, RTA_DPORT
+            selectors = struct.pack("=HHB3x", 5, 27, socket.IPPROTO_TCP)
+            selectors += b"".join(struct.pack("=HH", 6, kind) + struct.pack("!H2x", port) for kind in (28, 29))
+            try:
+                if origin:  # RTA_SRC, RTA_IIF
+                    hops = parse_route(lookup_route(sock, origin))["hops"]
+                    selectors += struct.pack(
+                        "=HH4sHHI", 8, 2, socket.inet_aton(origin), 8, 3, hops[0][1] if hops else 0
+                    )
+                route = parse_route(lookup_route(sock, address, selectors, 32 if origin else 0))
+                hops = [
+                    ("via %s " % gateway if gateway else "") + "dev " + socket.if_indextoname(index)
+                    for gateway, index, _onlink in route["hops"]
+                ]
+                routes.append(", ".join(hops) or route["kind"])
+            except OSError as error:
+                if error.errno not in DISCARDING_ROUTES and error.errno != errno.EXDEV:
+                    raise
+                routes.append(DISCARDING_ROUTES.get(error.errno, "rejected by rp_filter"))
+    return {"routes": routes}
+
+
+def lookup_route(sock: socket.socket, address: str, selectors: bytes = b"", source_length: int = 0) -> bytes:
+    """Return the rtmsg of the FIB entry that matches an address and further attributes. Raises OSError."""
+    header = struct.pack("=BBBBBBBBI", socket.AF_INET, 32, source_length, 0, 0, 0, 0, 0, RTM_F_FIB_MATCH)
+    header += struct.pack("=HH", 8, 1) + socket.inet_aton(address) + selectors  # RTA_DST
     sock.send(struct.pack("=IHHII", 16 + len(header), RTM_GETROUTE, 1, RTM_GETROUTE, 0) + header)
     data = sock.recv(BUFFER)
     length, message_type, _flags, _sequence, _pid = struct.unpack_from("=IHHII", data)

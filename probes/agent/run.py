@@ -12,11 +12,13 @@ from probes.agent.authentication import authenticate
 from probes.agent.batch import EventLoop
 from probes.agent.capture import capture, send
 from probes.agent.clocks import clock
+from probes.agent.flows import check_idle, flow_loss, hold_idle
 from probes.agent.listeners import counters, listen, stop, wait_marks
 from probes.agent.monitor import hold, watch
 from probes.agent.mtu import mtu
-from probes.agent.netlink import kernel
+from probes.agent.netlink import kernel, route_get
 from probes.agent.outcomes import OPEN
+from probes.agent.payloads import payloads
 from probes.agent.port_listeners import listen_ports, take_counters
 from probes.agent.port_scan import port_scan
 from probes.agent.probing import make_batch, probe
@@ -51,6 +53,11 @@ OPERATIONS = {
     "take_counters": take_counters,
     "hold": hold,
     "port_scan": port_scan,
+    "flow_loss": flow_loss,
+    "hold_idle": hold_idle,
+    "check_idle": check_idle,
+    "payloads": payloads,
+    "route_get": route_get,
 }
 
 

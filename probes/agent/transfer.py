@@ -2,29 +2,37 @@
 
 from __future__ import annotations
 
+import math
 import select
 import socket
 import struct
 import time
 from typing import Any
 
+from probes.agent.flows import tcp_state
+from probes.agent.linux import RESET_ON_CLOSE
 from probes.agent.outcomes import OPEN
 from probes.agent.protocols import check_greeting
 from probes.agent.sockets import CONTROL_TIMEOUT, connect
 
 PROGRESS_TICK = 0.02  # seconds; ACKs raise no event, so TCP_INFO is polled
-RATE_AGREEMENT = 0.95  # minimum ratio of the second-best rate to the best
-TCP_INFO_RETRANSMITS, TCP_INFO_BYTES_ACKED = 100, 120  # byte offsets in struct tcp_info
+SLOW_ROUNDS = 2
+INITIAL_WINDOW = 14000  # bytes (RFC 6928)
+JIFFY = 0.005  # seconds; about the resolution of the kernel's busy time
+TCP_INFO_BYTES_ACKED = 120  # byte offset in struct tcp_info
 
 
 def transfer(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
-    """Repeat `transfer_once` until the two best rates agree, at most `rounds` times. Raises OSError."""
+    """Repeat `transfer_once` until its rate reaches `goal`, at most `rounds` times. Raises OSError.
+
+    Load can only slow a transfer down, so the best one counts. `SLOW_ROUNDS` suffice if load explains none of them.
+    """
     rounds: list[dict[str, Any]] = []
-    while len(rounds) < operation["rounds"]:
-        rounds.append(transfer_once(operation, deadline))
-        best = sorted(result["bytes"] / result["seconds"] for result in rounds)[-2:]
-        if len(best) == 2 and best[0] >= RATE_AGREEMENT * best[1]:
+    goal = operation.get("goal") or float("inf")
+    while len(rounds) < operation["rounds"] and all(result["rate"] < goal for result in rounds):
+        if len(rounds) >= SLOW_ROUNDS and all(result["ceiling"] < goal for result in rounds):
             break
+        rounds.append(transfer_once(operation, deadline))
     return {"rounds": rounds}
 
 
@@ -33,6 +41,7 @@ def transfer_once(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
 
     Returns the `bytes` delivered, `seconds`, `retransmits` and the longest `stall`. If the transfer ends before the
     sink reports its count, acknowledged bytes are used: on a slow path, much of the data is still in the send buffer.
+    Also returns the fields of `analysis.facts.ThroughputSample`: `rate`, `steady` and `ceiling`.
     """
     address, port, identity = operation["target"]
     block = bytes(1 << 18)
@@ -43,6 +52,8 @@ def transfer_once(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
         progress = TransferProgress(sock, operation.get("stall_timeout"))
         started, sent = progress.last_ack, 0
         deadline = min(deadline, started + operation["seconds"])
+        # What a slow path has not delivered must not delay the next transfer.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_ON_CLOSE)
         sock.settimeout(0)
         reply = b""
         while not reply.endswith(b"\n") and progress.wait_for(select.POLLOUT if block else select.POLLIN, deadline):
@@ -58,8 +69,19 @@ def transfer_once(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
                 block = b""
         seconds = time.monotonic() - started
         arrived = int(reply) if reply.endswith(b"\n") else progress.acked
-        retransmits = tcp_info(sock, "I", TCP_INFO_RETRANSMITS)
-    return {"bytes": arrived, "seconds": seconds, "retransmits": retransmits, "stall": progress.longest_stall}
+        state = tcp_state(sock)
+    # The kernel's busy time excludes the time that this process waited for a CPU.
+    busy = min(seconds, state["busy_us"] / 1e6 + JIFFY) if state["busy_us"] else seconds
+    steady = max(busy - (1 + math.log2(1 + arrived / INITIAL_WINDOW)) * state["min_rtt_us"] / 1e6, busy / 100)
+    return {
+        "bytes": arrived,
+        "seconds": seconds,
+        "retransmits": state["retransmits"],
+        "stall": progress.longest_stall,
+        "rate": arrived / busy,
+        "steady": arrived / steady,
+        "ceiling": arrived / max(steady - state["window_limited_us"] / 1e6, busy / 100),
+    }
 
 
 class TransferProgress:

@@ -23,6 +23,9 @@ from probes.observers.mtu.path_mtu import observe_mtu
 from probes.observers.observer import Observer
 from probes.observers.policy.enforcement import observe_enforcement
 from probes.observers.policy.objects import observe_policies
+from probes.observers.reachability.database import observe_database_ports, observe_database_routes
+from probes.observers.reachability.idle import observe_conntrack, observe_idle
+from probes.observers.reachability.loss import observe_loss
 from probes.observers.reachability.matrix import observe_reachability
 from probes.observers.reachability.paths import observe_paths
 from probes.observers.reachability.performance import observe_performance
@@ -37,6 +40,11 @@ COMMON: Mapping[str, Observer] = MappingProxyType(
         "reachability": observe_reachability,
         "paths": observe_paths,
         "performance": observe_performance,
+        "loss": observe_loss,
+        "idle": observe_idle,
+        "conntrack": observe_conntrack,
+        "database_ports": observe_database_ports,
+        "database_routes": observe_database_routes,
         "underlay": observe_underlay,
         "mtu": observe_mtu,
         "encapsulation": observe_encapsulation,

@@ -33,6 +33,7 @@ class MemberPod:
     address: IPv4Address | None
     mount_paths: tuple[str, ...]
     container: str | None = None
+    node: str = ""
 
 
 def list_members(cluster: Cluster, plan: DatabasePlan) -> list[MemberPod]:
@@ -47,6 +48,7 @@ def list_members(cluster: Cluster, plan: DatabasePlan) -> list[MemberPod]:
             ipv4_of(pod),
             key_search_paths(pod, plan),
             database_container(pod["spec"], plan)["name"],
+            pod["spec"].get("nodeName", ""),
         )
         for pod in list_database_pods(cluster, plan)
         if not pod["metadata"].get("deletionTimestamp")

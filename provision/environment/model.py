@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Annotated, Self
 
 import yaml
-from pydantic import Field, StrictBool
+from pydantic import Field, StrictBool, TypeAdapter, ValidationError
 
 from analysis.core.cidr import ADDRESS_BITS, overlaps
 from analysis.core.plan import (
@@ -30,7 +30,7 @@ from analysis.core.plan import (
 from kube.config import default_kubeconfig
 from provision.environment.sections.access import DnsSettings, Egress, Outside, Probes, Ssh
 from provision.environment.sections.addons import AddonSettings
-from provision.environment.sections.budgets import BudgetSettings
+from provision.environment.sections.budgets import BudgetSettings, Soak
 from provision.environment.sections.database import Database
 from provision.environment.sections.gate import ScopeSettings, WaiverSettings
 from provision.environment.sections.outages import OutageSettings
@@ -44,6 +44,7 @@ from provision.environment.sections.provider import (
 from provision.environment.sections.regions import CniSettings, Region, RouteReflectors, Underlay
 from provision.environment.sections.section import Section
 from provision.environment.values import DnsLabel, FilePath, IntRange, Word, at_least
+from provision.errors import ProvisionError
 
 DEFAULT_BLOCK_SIZE = {Cni.CALICO_BGP: 26, Cni.CILIUM_CLUSTERMESH: 24, Cni.NATIVE: 24}
 DEFAULT_ENCAPSULATION = {
@@ -89,6 +90,10 @@ class Environment(Section):
     bulk_bytes: Annotated[int, IntRange(100_000, 100_000_000_000)] = Field(
         default=Plan.bulk_bytes, description="size of a bulk transfer between two regions, in bytes"
     )
+    traffic_limit: Annotated[int, IntRange(1_000_000, 1_000_000_000_000)] = Field(
+        default=Plan.traffic_limit, description="most bytes for measuring loss, latency, throughput and database ports"
+    )
+    soak: Soak | None = Field(default=None, description="minimum time to hold idle connections; --soak overrides it")
     probes: Probes = Field(default=Probes(), description="the probe pods")
     embedded_etcd: StrictBool | None = Field(
         default=None, description="whether the clusters are k3s with embedded etcd; by default with azure-cilium only"
@@ -134,6 +139,13 @@ class Environment(Section):
         """`outages.timer`; by default true for attached clusters only."""
         return isinstance(self.provider, AttachSettings) if self.outages.timer is None else self.outages.timer
 
+    def with_soak(self, text: str) -> Environment:
+        """Return a copy with the value of `--soak`. Raises ProvisionError if it is invalid."""
+        try:
+            return self.model_copy(update={"soak": TypeAdapter(Soak).validate_python(text)})
+        except ValidationError:
+            raise ProvisionError(f"--soak {text}: expected a duration of at most 45m, like 90s or 10m") from None
+
     def kubeconfig_of(self, region: Region) -> Path:
         """Return the region's kubeconfig. A value from `$KUBECONFIG` may be a list of files."""
         return region.kubeconfig or self.kubeconfig or Path(default_kubeconfig())
@@ -177,6 +189,8 @@ class Environment(Section):
             external_name=self.dns.external_name,
             dns=DnsPlan(self.dns.namespace, self.dns.config_maps, self.dns.deployment),
             bulk_bytes=self.bulk_bytes,
+            traffic_limit=self.traffic_limit,
+            soak=self.soak,
             federation=bool(self.cni.federation),
             typha=self.cni.typha is not False,
             bgp=self.bgp,
@@ -282,6 +296,8 @@ class Environment(Section):
             ),
             dns=DnsSettings(external_name=plan.external_name, **asdict(plan.dns)),
             bulk_bytes=plan.bulk_bytes,
+            traffic_limit=plan.traffic_limit,
+            soak=plan.soak,
             embedded_etcd=plan.embedded_etcd,
             scope=ScopeSettings(**asdict(plan.scope)),
             waivers=tuple(WaiverSettings(**asdict(waiver)) for waiver in plan.waivers),

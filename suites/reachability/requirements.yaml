@@ -255,11 +255,11 @@ requirements:
     needs: [node-probes, probe-traffic]
     method:
       observation: >-
-        For each ordered region pair, runs up to 10 TCP transfers of at most 4 MiB or 1 s between two probe pods, and
-        likewise between their nodes. The fastest transfer counts.
+        For each ordered region pair, runs a TCP transfer of at most 4 MiB or 1 s between two nodes, and up to 8 between
+        their probe pods. The fastest counts, over the time in which the kernel had data in flight.
       met: Pod throughput divided by node throughput is at least `budgets.throughput_ratio`.
       violated: The ratio of a pair is lower.
-      inconclusive: The pod or node throughput of a pair could not be measured.
+      inconclusive: The pod or node throughput of a pair could not be measured, or the receiving pod read too slowly.
     remedy: >-
       Check the pod MTU for fragmentation, the NIC's tunnel offloads, and bandwidth limits on pods or the tunnel device.
     layer: encapsulation  # measured relative to the underlay
@@ -280,3 +280,181 @@ requirements:
       inconclusive: A cluster's nodes, pods or Services could not be listed.
     remedy: Delete the reported pods. The next run also removes expired meshproof pods.
     layer: hygiene
+
+  NET-POD-015:
+    title: No node, link or direction loses significantly more packets between pods than the loss budget.
+    severity: critical
+    needs: [probe-traffic]
+    method:
+      observation: >-
+        Every node's probe pod opens 36 TCP connections to up to four nodes of each other region and two of its own,
+        sends at least 3 packets on each, and sends 36 UDP echoes once. Retransmissions count as loss, unless the receiver
+        reports a duplicate. A pair that lost anything gets a second, larger sample, which is added to the first.
+      met: >-
+        No place is significantly above `budgets.loss`, and no region pair is above it at all. The verdict gives the
+        sample size and the 99% upper confidence bound for each ordered region pair.
+      violated: >-
+        An exact binomial test shows, at 99.9% confidence over all places, that a node, link or direction exceeds the
+        budget. Handshakes and echoes are round trips, and get twice the budget.
+      inconclusive: A pair has no TCP connectivity, an agent failed, or a region pair is above the budget but not significantly.
+    remedy: >-
+      Check the error and drop counters of the reported node or link (`ip -s link`, `tc -s qdisc`, `conntrack -S`), and
+      the cloud's packet and connection allowances.
+    layer: encapsulation  # underlay if the nodes lose packets too
+    per_path: true
+    symptom_of: [pod-traffic-loss]
+    causes: [pod-traffic-loss]
+    explains: [slow-pod-traffic, NET-POD-016, NET-POD-022]
+
+  NET-POD-016:
+    title: TCP between two pods works from every sampled source port, so no ECMP path drops its flows.
+    severity: critical
+    needs: [probe-traffic]
+    method:
+      observation: >-
+        The connections of NET-POD-015 use 72 source ports for each node pair, which finds one bad path in 16 with a
+        probability of 99%. A port that fails is tried again, and its pair gets at least 108 more.
+      met: No node pair has source ports that fail repeatedly.
+      violated: At least two ports of a node pair fail twice while others work, and fewer flows than that recover.
+      inconclusive: A pair has no TCP connectivity, or an agent failed.
+    remedy: >-
+      Run `traceroute -T --sport=PORT` with a reported and a working port to find the hop, and take that member out of
+      its ECMP group or link aggregation. In a cloud, give the provider both flows.
+    layer: encapsulation  # underlay if flows between the nodes fail too
+    per_path: true
+    symptom_of: [pod-traffic-loss]
+    causes: [pod-traffic-loss]
+    explains: [slow-pod-traffic]
+
+  NET-POD-017:
+    title: Pod latency is within the rtt budget, and no node or link is significantly slower than its peers.
+    severity: normal
+    needs: [probe-traffic]
+    method:
+      observation: >-
+        Takes the kernel's RTT of 16 TCP handshakes in each direction of the node pairs of NET-POD-015. The peers of a
+        pair are those between the same regions; the reference is the lower quartile of their medians.
+      met: No place is significantly over a limit. The verdict gives p50, p99 and the sample size for each region pair.
+      violated: >-
+        At 99.9% confidence, the 99th percentile of a place exceeds `budgets.rtt`, or its median exceeds the reference
+        by more than `budgets.rtt_spread` and by more than a quarter.
+      inconclusive: A pair has no TCP connectivity, or an agent failed.
+    remedy: Check `budgets.rtt` in the environment file, then the reported node or link for a detour or a standing queue.
+    layer: encapsulation  # underlay if the nodes are slow too
+    per_path: true
+    symptom_of: [slow-pod-traffic, NET-POD-012]
+    causes: [slow-pod-traffic]
+    explains: [NET-POD-019]
+
+  NET-POD-018:
+    title: The delay variation between pods is within the jitter budget.
+    severity: normal
+    level: should
+    needs: [probe-traffic]
+    method:
+      observation: Subtracts each node pair's minimum from the round-trip times of NET-POD-017 (RFC 5481, 4.2).
+      met: No place is significantly over the budget. The verdict gives p90 and the sample size for each region pair.
+      violated: At 99.9% confidence, the 90th percentile of a node or link exceeds `budgets.jitter`.
+      inconclusive: A pair has no TCP connectivity, or an agent failed.
+    remedy: Check the reported node or link for competing traffic and oversized queues (`tc -s qdisc`).
+    layer: encapsulation  # underlay if the delay between the nodes varies too
+    per_path: true
+    symptom_of: [slow-pod-traffic, NET-POD-012]
+    explains: [NET-POD-019]
+
+  NET-POD-019:
+    title: The pods of every node reach the throughput budget and the planned fraction of their peers' throughput.
+    severity: critical
+    needs: [probe-traffic]
+    method:
+      observation: >-
+        Sends 448 KiB over TCP for each node pair of NET-POD-015, and up to 8 times more if that is too slow. The best
+        transfer counts, without TCP slow start and the time that either process waited for a CPU.
+      met: >-
+        Every pair reaches `budgets.throughput_mbps` and, between regions, `budgets.peer_throughput_ratio` of the median
+        of the pairs with the same source and target region.
+      violated: At least two further transfers of a pair are slower, even without the time spent waiting for the receiver.
+      inconclusive: A transfer failed, the receiver read too slowly, or `traffic_limit` allowed no repetition.
+    remedy: Check the reported node or link for traffic shaping (`tc qdisc`), its link speed and its bandwidth allowance.
+    layer: encapsulation  # underlay if the nodes are slow too; mtu if no full-size segment arrives
+    per_path: true
+    symptom_of: [slow-pod-traffic, pod-traffic-loss]
+    causes: [slow-pod-traffic, NET-MTU-003, NET-MTU-010]
+
+  NET-POD-020:
+    title: Connections that are idle for the length of the run, or of the soak, still work afterwards.
+    severity: critical
+    needs: [probe-traffic]
+    method:
+      observation: >-
+        When the probe pods are ready, opens two connections without keepalives for each node pair of NET-POD-015,
+        between the pods and between the nodes. Sends a byte on each at the end of the non-disruptive checks, and not
+        before `--soak` or `soak` has passed. New connections are the positive control.
+      met: A connection of every pair is acknowledged. The verdict gives the idle time; longer timeouts are not tested.
+      violated: Both connections of a pair are reset or unanswered, while a new one works.
+      inconclusive: Two pods could not connect, or an agent failed.
+    remedy: >-
+      Raise the idle timeout of conntrack, the NAT gateway or the firewall at the reported place, or lower the keepalive
+      interval of the database and its clients below it.
+    layer: encapsulation  # underlay for connections between nodes
+    per_path: true
+    symptom_of: [pod-traffic-loss]
+
+  NET-POD-021:
+    title: Every node's conntrack timeout exceeds the keepalive interval, and its table is at most 80% full.
+    severity: critical
+    needs: [node-probes]
+    method:
+      observation: >-
+        Reads `nf_conntrack_tcp_timeout_established`, `nf_conntrack_count` and `nf_conntrack_max` on every node. The
+        tables of an eBPF data path are not read.
+      met: The timeout exceeds `budgets.keepalive` and the table is at most 80% full, or the node has no conntrack.
+      violated: A node has a shorter timeout or a fuller table.
+      inconclusive: A node's sysctls could not be read.
+    remedy: >-
+      Check `budgets.keepalive` in the environment file. Then raise `conntrack.tcpEstablishedTimeout` or
+      `conntrack.maxPerCore` of kube-proxy, or the sysctls on the node.
+    layer: underlay
+    explains: [NET-POD-015, NET-POD-020]
+
+  NET-POD-022:
+    title: Every node exchanges full-size segments with the database's own ports, within the loss budget.
+    severity: critical
+    needs: [database-workload]
+    method:
+      observation: >-
+        Every node's probe pod connects to up to three database pods of each region, on the ports that the policy intent
+        opens to clients. Without logging in, it sends 64 small packets and 9 kB more: a padded TLS ClientHello, or a
+        StartupMessage for PostgreSQL. After a stall, the same exchange with an MSS of 536 is the positive control.
+      met: Every exchange completes. A response that does not fill a segment is reported as a warning.
+      violated: >-
+        An exchange stalls twice at full size and completes twice with the small MSS; a node cannot connect although
+        another of its region can; or significantly more than `budgets.loss` of the small packets are lost.
+      inconclusive: A port does not respond to a whole region or to the control, or an agent failed.
+    remedy: >-
+      Check the reported node or link for filters, policers and MTU settings that apply only to the database's port or
+      pod (`nft list ruleset`, `tc filter show`, `ip link`).
+    layer: policy  # mtu if only full-size segments are lost
+    per_path: true
+    symptom_of: [declared-flows-denied, pod-traffic-loss, NET-MTU-001, NET-MTU-002]
+    causes: [declared-flows-denied, database-outage]
+    explains: [NET-MTU-010]
+    depends_on: [DB-FORM-001]
+
+  NET-POD-023:
+    title: The route that each node's kernel selects for a database pod and port is that of the pod's neighbours.
+    severity: critical
+    confirm: routing-rules
+    needs: [node-probes, database-pods]
+    method:
+      observation: >-
+        Asks each node's kernel, as `ip route get` does, how it routes TCP to the ports of up to three database pods of
+        each region, or all if it runs one: its own packets, and those of its probe pod and its database pods. This
+        includes policy routing rules, except those that match a firewall mark.
+      met: Every lookup forwards, to the same next hop as for the probe pod on the database pod's node.
+      violated: A lookup ends in a blackhole, unreachable or prohibit rule or route, or has another next hop.
+      inconclusive: The database pods could not be listed, or an agent failed.
+    remedy: Remove the rule or route from the reported node (`ip rule`, `ip route show table all`), and find what added it.
+    layer: fib
+    symptom_of: [route-loss]
+    causes: [pod-traffic-loss]

@@ -25,6 +25,7 @@ class TunRelay:
     Attributes:
         selector: an `ip rule` selector for the packets.
         delay: the added latency.
+        jitter: the maximum of a further, random delay. It reorders packets.
         set_df: whether to set the Don't Fragment bit.
     """
 
@@ -32,13 +33,13 @@ class TunRelay:
     selector: str
     delay: timedelta = timedelta(0)
     set_df: bool = False
+    jitter: timedelta = timedelta(0)
 
     def apply(self, control: Control) -> str:
         """Start the relay, divert the packets to it, and return its PID."""
         location = node_location(self.node)
-        pid = start_script(
-            control, location, _RELAY_SCRIPT, _DEVICE, str(self.delay.total_seconds()), str(int(self.set_df))
-        )
+        delays = (str(delay.total_seconds()) for delay in (self.delay, self.jitter))
+        pid = start_script(control, location, _RELAY_SCRIPT, _DEVICE, *delays, str(int(self.set_df)))
         ready = f"until ip link set {_DEVICE} up mtu 9000 2> /dev/null; do kill -0 {pid} || exit; sleep 0.05; done"
         settings = f"/proc/sys/net/ipv4/conf/{_DEVICE}"
         control.run(
@@ -72,8 +73,8 @@ def relay_is_active(node: LabNode) -> Confirm:
 
 
 _RELAY_SCRIPT = """
-import collections, fcntl, os, select, struct, sys, time
-name, delay, set_df = sys.argv[1], float(sys.argv[2]), sys.argv[3] == "1"
+import bisect, fcntl, os, random, select, struct, sys, time
+name, delay, jitter, set_df = sys.argv[1], float(sys.argv[2]), float(sys.argv[3]), sys.argv[4] == "1"
 tun = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
 fcntl.ioctl(tun, 0x400454CA, struct.pack("16sH", name.encode(), 0x1001))  # TUNSETIFF; IFF_TUN | IFF_NO_PI
 def with_df(packet):
@@ -85,15 +86,15 @@ def with_df(packet):
     total = (total & 0xFFFF) + (total >> 16)
     header[10:12] = struct.pack("!H", ~(total + (total >> 16)) & 0xFFFF)
     return bytes(header) + packet[size:]
-queue = collections.deque()
+queue = []
 while True:
     wait = max(0.0, queue[0][0] - time.monotonic()) if queue else None
     if select.select([tun], [], [], wait)[0]:
         packet = os.read(tun, 65536)
-        queue.append((time.monotonic() + delay, with_df(packet) if set_df else packet))
+        bisect.insort(queue, (time.monotonic() + delay + random.uniform(0, jitter), with_df(packet) if set_df else packet))
     while queue and queue[0][0] <= time.monotonic():
         try:
-            os.write(tun, queue.popleft()[1])
+            os.write(tun, queue.pop(0)[1])
         except OSError:
             pass  # drop packets that the kernel rejects
 """

@@ -1,28 +1,49 @@
-"""Measure inter-region latency and throughput between pods and, as a baseline, between their nodes."""
+"""Measure latency and throughput between the pods of every node and, as a baseline, between nodes."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from statistics import median
 from typing import Any
 
-from analysis.facts import Gap, PathPerformance, ProbeOutcome, RegionPairPerformance
+from analysis.core.plan import Budgets
+from analysis.facts import (
+    Gap,
+    NodePair,
+    PathPerformance,
+    ProbeOutcome,
+    RegionPairPerformance,
+    RttSample,
+    ThroughputSample,
+)
+from analysis.reachability.performance import delayed_pairs, throughput_limits
 from kube.cluster import Cluster
 from kube.errors import ProbeError
-from probes.runtime.agent_client import Operation, column, run_agent, run_probe
+from probes.observers.reachability.pairs import PACKET_BYTES, PairProber
+from probes.runtime.agent_client import Operation, column, run_probe
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 SAMPLES = 20
 TIMEOUT_S = 1.0
 MAX_FAILURES = 2
-MAX_ROUNDS = 10
-"""The maximum number of transfers. They repeat until the two fastest agree, since load can only slow them down."""
+HANDSHAKES = 16
+"""RTT samples for each node pair and direction."""
 
-TRANSFER_BYTES = 4 << 20
-TRANSFER_SECONDS = 1.0
+MAX_ROUNDS = 8
+"""The maximum number of transfers for a pair that is too slow."""
+
+MAX_HOST_PAIRS = 4
+"""The slow node pairs that are measured in the host network too, to tell the underlay from the pod network."""
+
+TRANSFER_BYTES, TRANSFER_SECONDS = 4 << 20, 1.0
+NODE_TRANSFER_BYTES, NODE_TRANSFER_SECONDS = 448 << 10, 0.25
+OVERHEAD = 1.1
+"""Bytes on the wire for each byte of a transfer."""
+
+AGENT_TIMEOUT = timedelta(minutes=3)
 RTT_PROTOCOLS = ("icmp", "tcp")
 """In order of preference. The kernel replies to both, so process scheduling does not affect the RTT."""
 
@@ -43,22 +64,25 @@ class PathMeasurement:
         rtts: the round-trip times of successful probes in seconds, by protocol.
         throughput: bytes per second of the fastest transfer, None if not measured.
         errors: the reasons for missing values.
+        ceiling: see `ThroughputSample`.
     """
 
     rtts: dict[str, list[float]]
     throughput: float | None
     errors: list[str]
+    ceiling: float | None = None
 
 
 PodPair = tuple[ProbePod, ProbePod]
 
 
 def observe_performance(mesh: Mesh, probe_set: ProbeSet) -> PathPerformance:
-    """Measure every ordered pair of regions.
+    """Measure every ordered pair of regions, then node pairs that cover every node.
 
-    Latency is measured from all regions concurrently. Transfers run one at a time, so that they do not compete for
-    bandwidth, and only to reachable targets.
+    Latency is measured before any transfer. The sources of a region take turns with their transfers, so that they do
+    not compete for bandwidth, and send only to reachable targets.
     """
+    prober, budgets = PairProber(mesh, probe_set), mesh.fleet.plan.budgets
     ends = select_region_probes(probe_set)
     gaps = [
         Gap(region, "latency and throughput", "no probe pod is running")
@@ -67,20 +91,134 @@ def observe_performance(mesh: Mesh, probe_set: ProbeSet) -> PathPerformance:
     ]
     groups = [[end.pod for end in ends.values()], [end.host for end in ends.values() if end.host]]
     measured = {pair: result for group in groups for pair, result in _measure_all_rtts(mesh, group).items()}
-    for end in ends.values():
-        for source in filter(None, (end.pod, end.host)):
-            targets = [target for (start, target), result in measured.items() if start == source and result.rtts]
-            results = _transfer(mesh.cluster(source.region), source, targets)
-            for target, (throughput, error) in zip(targets, results, strict=True):
-                measured[source, target].throughput = throughput
-                measured[source, target].errors += [error] if error else []
+    handshake_bytes = HANDSHAKES * 6 * PACKET_BYTES
+    rtts = _handshakes(prober, prober.plan("latency", handshake_bytes))
+    rtts += _handshakes(prober, prober.between_hosts(delayed_pairs(budgets, rtts)[:MAX_HOST_PAIRS]))
+    transfers = Transfers(prober, {sample.pair: min(sample.microseconds, default=None) for sample in rtts})
+    _compare_with_nodes(transfers, measured, budgets.throughput_ratio)
+    samples = _measure_nodes(transfers, budgets)
     pairs = [
         combine_measurements(a, b, measured[ends[a].pod, ends[b].pod], _between(measured, ends[a].host, ends[b].host))
         for a in ends
         for b in ends
         if a != b
     ]
-    return PathPerformance(tuple(pairs), tuple(gaps))
+    sent = len(rtts) * handshake_bytes + round(transfers.sent * OVERHEAD)
+    # The region pairs do not depend on the nodes that lack a probe pod.
+    gaps += (replace(gap, parts=gap.parts or ("latency", "throughput")) for gap in prober.gaps)
+    return PathPerformance(tuple(pairs), tuple(gaps), tuple(rtts), tuple(samples), sent)
+
+
+def _handshakes(prober: PairProber, planned: list[NodePair]) -> list[RttSample]:
+    def operations(_source: ProbePod, pairs: list[NodePair]) -> list[Operation]:
+        batch = {"kind": "tcp", "timeout": 2 * TIMEOUT_S, "window": 4, "max_failures": 4}
+        return [
+            {"op": "probe", "batches": [batch | {"targets": [prober.target(p, "tcp")] * HANDSHAKES} for p in pairs]}
+        ]
+
+    return [
+        RttSample(
+            pair, tuple(rtt for rtt, n in zip(batch["rtt_us"], column(batch, "sends"), strict=True) if rtt and n == 1)
+        )
+        for pairs, results in prober.run("latency", planned, operations, AGENT_TIMEOUT)
+        if not prober.failed("latency", pairs[0], results)
+        for pair, batch in zip(pairs, results[0]["batches"], strict=True)
+    ]
+
+
+@dataclass
+class Transfers:
+    """Runs transfers, and keeps the bytes `sent` and the last error of each pair.
+
+    `rtts` has the lowest RTT in microseconds, which extends the time limit by slow start; None skips a pair.
+    """
+
+    prober: PairProber
+    rtts: dict[NodePair, int | None]
+    sent: int = 0
+    errors: dict[NodePair, str] = field(default_factory=dict)
+
+    def run(
+        self, purpose: str, goals: dict[NodePair, float], size: int, seconds: float
+    ) -> dict[NodePair, ThroughputSample]:
+        """Transfer `size` bytes for each pair, repeatedly while it is slower than its goal in bytes per second."""
+
+        def operations(_source: ProbePod, pairs: list[NodePair]) -> list[Operation]:
+            return [
+                {"op": "transfer", "target": self.prober.target(pair, "sink"), "bytes": size, "goal": goals[pair]}
+                | {"seconds": seconds + 8e-6 * (self.rtts.get(replace(pair, on_host=False)) or 0)}
+                | {"rounds": MAX_ROUNDS if goals[pair] else 1}
+                for pair in pairs
+            ]
+
+        samples = {}
+        # Each region starts with the next one, so that two sources rarely send to one node at once.
+        planned = sorted((p for p in goals if self.rtts.get(p, 1)), key=lambda p: (p.target < p.source, p.target))
+        for pairs, results in self.prober.run(purpose, planned, operations, AGENT_TIMEOUT, in_turn=True):
+            for pair, result in zip(pairs, results, strict=True):
+                if "error" in result:
+                    self.errors[pair] = result["error"]
+                else:
+                    self.sent += sum(each["bytes"] for each in result["rounds"])
+                    samples[pair] = read_transfer(pair, result["rounds"])
+        return samples
+
+
+def read_transfer(pair: NodePair, rounds: Sequence[dict[str, Any]]) -> ThroughputSample:
+    """Combine the rounds of a `transfer` operation."""
+    rate, steady, ceiling, arrived = (
+        max(each[key] for each in rounds) for key in ("rate", "steady", "ceiling", "bytes")
+    )
+    return ThroughputSample(pair, round(rate), round(steady), round(ceiling), len(rounds), stalled=arrived < 500)
+
+
+def _compare_with_nodes(transfers: Transfers, measured: dict[PodPair, PathMeasurement], ratio: float) -> None:
+    """Add the throughput between the nodes, and then between their pods."""
+    paths = {
+        NodePair((a.region, a.node), (b.region, b.node), a.on_host): path
+        for (a, b), path in measured.items()
+        if path.rtts
+    }
+    cost = max(1, len(paths)) * MAX_ROUNDS * OVERHEAD
+    size = min(TRANSFER_BYTES, transfers.prober.affordable("throughput ratio", cost))
+    hosts = transfers.run("pairs", {pair: 0 for pair in paths if pair.on_host}, size, TRANSFER_SECONDS)
+    goals = {replace(pair, on_host=False): ratio * sample.rate for pair, sample in hosts.items()}
+    pods = transfers.run("pairs", {p: goals.get(p, 0) for p in paths if not p.on_host}, size, TRANSFER_SECONDS)
+    for pair, path in paths.items():
+        if sample := hosts.get(pair) or pods.get(pair):
+            path.throughput, path.ceiling = sample.rate, sample.ceiling * sample.rate / max(1, sample.steady)
+        else:
+            path.errors.append(transfers.errors.get(pair, "no transfer"))
+
+
+def _measure_nodes(transfers: Transfers, budgets: Budgets) -> list[ThroughputSample]:
+    """Transfer once for each planned pair, and again where that was too slow or failed."""
+    prober, cost = transfers.prober, NODE_TRANSFER_BYTES * OVERHEAD
+
+    def run(goals: dict[NodePair, float]) -> dict[NodePair, ThroughputSample]:
+        return transfers.run("throughput", goals, NODE_TRANSFER_BYTES, NODE_TRANSFER_SECONDS)
+
+    planned = prober.plan("throughput", cost)
+    samples = run(dict.fromkeys(planned, 0))
+    limits, floor = throughput_limits(budgets, samples.values()), budgets.throughput_mbps * 1e6 / 8
+    slow = sorted((pair for pair in samples if samples[pair].steady < limits[pair]), key=lambda p: samples[p].rate)
+    slow += (pair for pair in planned if pair in transfers.errors and pair not in samples)
+    slow = slow[: max(0, prober.affordable("throughput repeats", cost * MAX_ROUNDS) - MAX_HOST_PAIRS)]
+    repeated: dict[NodePair, ThroughputSample] = {}
+    for region in dict.fromkeys(pair.source[0] for pair in slow):
+        # One region at a time: a full queue also delays the acknowledgements of the opposite direction.
+        repeated |= run({pair: limits.get(pair, floor) for pair in slow if pair.source[0] == region})
+    samples |= repeated
+    slow = [pair for pair, sample in repeated.items() if sample.ceiling < limits.get(pair, floor)]
+    samples |= run(
+        {host: limits.get(pair, floor) for pair in slow[:MAX_HOST_PAIRS] for host in prober.between_hosts([pair])}
+    )
+    prober.gaps += (
+        Gap(pair.source[0], f"transfer from {pair.source[1]} to {pair.target[1]}", error, ("throughput",))
+        for pair in planned
+        if pair not in samples and (error := transfers.errors.get(pair, "no TCP connection or no result"))
+    )
+    return list(samples.values())
 
 
 def select_region_probes(probe_set: ProbeSet) -> dict[str, RegionProbes]:
@@ -158,36 +296,6 @@ def read_rtts(result: dict[str, Any]) -> list[float] | str:
     return rtts or str(column(batch, "detail")[0])
 
 
-def _transfer(cluster: Cluster, source: ProbePod, targets: list[ProbePod]) -> list[tuple[float | None, str]]:
-    if not targets:
-        return []
-    operations: list[Operation] = [
-        {
-            "op": "transfer",
-            "target": [str(target.address), target.sink_port, target.identity],
-            "bytes": TRANSFER_BYTES,
-            "seconds": TRANSFER_SECONDS,
-            "rounds": MAX_ROUNDS,
-        }
-        for target in targets
-    ]
-    timeout = timedelta(seconds=len(targets) * (MAX_ROUNDS * TRANSFER_SECONDS + 4))
-    try:
-        run = run_agent(cluster, source.namespace, source.name, operations, within=timeout, control=source.control)
-    except ProbeError as error:
-        return [(None, str(error))] * len(targets)
-    if run.control_failure:
-        return [(None, run.control_failure)] * len(targets)
-    return [read_transfer(result) for result in run.operations]
-
-
-def read_transfer(result: dict[str, Any]) -> tuple[float | None, str]:
-    """Return (bytes per second of the fastest transfer, ""), or (None, error message)."""
-    if "error" in result:
-        return None, str(result["error"])
-    return max(transfer["bytes"] / transfer["seconds"] for transfer in result["rounds"]), ""
-
-
 def combine_measurements(
     source: str, target: str, pods: PathMeasurement, nodes: PathMeasurement | None
 ) -> RegionPairPerformance:
@@ -206,4 +314,5 @@ def combine_measurements(
         pod_throughput=pods.throughput,
         node_throughput=nodes.throughput if nodes else None,
         detail="; ".join(errors),
+        pod_ceiling=pods.ceiling,
     )

@@ -2,11 +2,25 @@
 
 from __future__ import annotations
 
-from pydantic import Field
+from datetime import timedelta
+from typing import Annotated
+
+from pydantic import AfterValidator, Field
 
 from analysis.core.plan import Budgets
 from provision.environment.sections.section import Section
-from provision.environment.values import Duration, Ratio
+from provision.environment.values import Duration, IntRange, Ratio, invalid_value
+
+MAX_SOAK = timedelta(minutes=45)
+
+
+def _within_pod_lifetime(soak: timedelta) -> timedelta:
+    if soak > MAX_SOAK:
+        raise invalid_value("is too long", "at most 45m, because the probe pods exit after an hour")
+    return soak
+
+
+Soak = Annotated[Duration, AfterValidator(_within_pod_lifetime)]
 
 
 class BudgetSettings(Section):
@@ -35,4 +49,21 @@ class BudgetSettings(Section):
     )
     certificate: Duration = Field(
         default=Budgets().certificate, description="minimum remaining validity of every certificate"
+    )
+    loss: Ratio = Field(default=Budgets().loss, description="share of lost packets between pods")
+    rtt: Duration = Field(default=Budgets().rtt, description="99th percentile of the RTT between pods")
+    rtt_spread: Duration = Field(
+        default=Budgets().rtt_spread, description="median RTT of a node pair minus that of its peers"
+    )
+    jitter: Duration = Field(
+        default=Budgets().jitter, description="90th percentile of a node pair's RTT minus its minimum"
+    )
+    throughput_mbps: Annotated[int, IntRange(1, 1000)] = Field(
+        default=Budgets().throughput_mbps, description="minimum throughput of one connection between pods, in Mbit/s"
+    )
+    peer_throughput_ratio: Ratio = Field(
+        default=Budgets().peer_throughput_ratio, description="minimum ratio of a node pair's throughput to its peers'"
+    )
+    keepalive: Duration = Field(
+        default=Budgets().keepalive, description="longest TCP keepalive interval of the database and its clients"
     )

@@ -1,0 +1,191 @@
+"""Facts about paths that work, but badly: loss, delay, throughput, idle connections and the paths to the database."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from ipaddress import IPv4Address
+
+from analysis.facts.gap import Gap
+
+
+@dataclass(frozen=True)
+class NodePair:
+    """A direction between two nodes, each given as (region, name): between their pods or, with `on_host`, themselves."""
+
+    source: tuple[str, str]
+    target: tuple[str, str]
+    on_host: bool = False
+
+    @property
+    def regions(self) -> tuple[str, str]:
+        """The source and the target region."""
+        return self.source[0], self.target[0]
+
+
+@dataclass(frozen=True)
+class LossSample:
+    """One round of TCP flows, each from its own source port, and of UDP echoes.
+
+    Attributes:
+        delivered: the flows whose data was acknowledged.
+        delayed: those of them that lost a handshake packet or needed a second attempt.
+        stuck: the source ports that failed twice while others worked.
+        segments: the data packets of the delivered flows, with retransmissions. `lost_segments` is one-way loss.
+        datagrams: the UDP echo requests, each sent once. `lost_datagrams` is round-trip loss.
+    """
+
+    pair: NodePair
+    flows: int
+    delivered: int
+    delayed: int
+    stuck: tuple[int, ...]
+    segments: int
+    lost_segments: int
+    datagrams: int
+    lost_datagrams: int
+
+
+@dataclass(frozen=True)
+class PacketLoss:
+    """The loss samples. A pair that lost anything has a second, larger sample, and one between its nodes."""
+
+    samples: tuple[LossSample, ...] = ()
+    sent_bytes: int = 0
+    gaps: tuple[Gap, ...] = ()
+
+
+@dataclass(frozen=True)
+class RttSample:
+    """The round-trip times of TCP handshakes without a retransmission, in microseconds, as the kernel measured them."""
+
+    pair: NodePair
+    microseconds: tuple[int, ...]
+
+
+@dataclass(frozen=True)
+class ThroughputSample:
+    """The best of a pair's transfers, in bytes per second.
+
+    Attributes:
+        rate: over the time in which data was in flight.
+        steady: without the round trips of TCP slow start.
+        ceiling: also without the time spent waiting for the receiver to read. The path itself is not faster.
+        stalled: no transfer delivered a full-size segment.
+    """
+
+    pair: NodePair
+    rate: float
+    steady: float
+    ceiling: float
+    transfers: int = 1
+    stalled: bool = False
+
+
+@dataclass(frozen=True)
+class IdleSample:
+    """What happened when data was sent on idle connections.
+
+    Attributes:
+        seconds: how long they had carried no packet; None if none was established.
+        control: a new connection worked at the same time.
+    """
+
+    pair: NodePair
+    seconds: float | None
+    survived: bool
+    reset: bool
+    control: bool
+
+
+@dataclass(frozen=True)
+class IdleConnections:
+    """Connections that were opened at the start of the run and first used at its end."""
+
+    samples: tuple[IdleSample, ...] = ()
+    gaps: tuple[Gap, ...] = ()
+
+
+@dataclass(frozen=True)
+class ConntrackTable:
+    """A node's netfilter connection tracking. `timeout` is that of established TCP connections, in seconds."""
+
+    region: str
+    node: str
+    entries: int
+    limit: int
+    timeout: int
+    loose: bool
+
+
+@dataclass(frozen=True)
+class Conntrack:
+    """The nodes' connection tracking. `untracked` counts the nodes without the kernel module."""
+
+    tables: tuple[ConntrackTable, ...] = ()
+    untracked: int = 0
+    gaps: tuple[Gap, ...] = ()
+
+
+@dataclass(frozen=True)
+class PayloadAttempt:
+    """One connection to a database port; see `probes.agent.payloads.exchange_payload`."""
+
+    outcome: str
+    sent: int = 0
+    lost: int = 0
+    acked: int = 0
+    received: int = 0
+    unacked: bool = False
+    mss: int = 0
+
+
+@dataclass(frozen=True)
+class PayloadExchange:
+    """The connections from a probe pod to a port of a database pod, alternately with the full and a small MSS."""
+
+    pair: NodePair
+    pod: str
+    port: int
+    attempts: tuple[PayloadAttempt, ...]
+
+
+@dataclass(frozen=True)
+class DatabasePorts:
+    """Full-size exchanges with the database's own pods."""
+
+    exchanges: tuple[PayloadExchange, ...] = ()
+    sent_bytes: int = 0
+    gaps: tuple[Gap, ...] = ()
+
+
+@dataclass(frozen=True)
+class RouteLookup:
+    """The kernel's routing decision on `pair.source` for a database pod on `pair.target`, as by `ip route get`.
+
+    Attributes:
+        origin: the local pod whose packet is forwarded; None for the node's own.
+        ports: the TCP ports with this result.
+        route: "via GATEWAY dev DEVICE", or the type of a route or rule that discards the packet, such as "blackhole".
+        reference: the same for the probe pod on the target node; "" if there is none or the target is local.
+    """
+
+    pair: NodePair
+    pod: str
+    address: IPv4Address
+    origin: IPv4Address | None
+    ports: tuple[int, ...]
+    route: str
+    reference: str = ""
+
+    @property
+    def discarded(self) -> bool:
+        """Whether the kernel does not forward the packet."""
+        return "dev " not in self.route
+
+
+@dataclass(frozen=True)
+class DatabaseRoutes:
+    """The routing decisions of every node for the database pods."""
+
+    lookups: tuple[RouteLookup, ...] = ()
+    gaps: tuple[Gap, ...] = ()

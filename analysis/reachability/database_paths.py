@@ -1,0 +1,115 @@
+"""Judge the paths to the database's own pods and ports (NET-POD-022, NET-POD-023)."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+
+from analysis.core.formatting import format_list, qualify_name
+from analysis.core.layer import Layer
+from analysis.core.plan import Plan
+from analysis.core.verdict import Finding, Verdict, conclude
+from analysis.diagnosis.localization import count_cells, localize
+from analysis.facts import DatabasePorts, DatabaseRoutes, PayloadExchange, RouteLookup
+from analysis.facts.findings import gap_findings
+
+_SIZE_DEPENDENT = ["stalled", "answered", "stalled", "answered"]
+"""The outcomes with the full and a small MSS in turn, if only full-size segments are lost."""
+
+_SLOW_ONCE = ["stalled", "answered", "answered"]
+
+
+def judge_database_ports(plan: Plan, ports: DatabasePorts) -> Verdict:
+    """Verify that every node exchanges full-size segments with the database's ports, without loss (NET-POD-022)."""
+    violations, gaps = [], gap_findings(ports.gaps)
+    for port in sorted({each.port for each in ports.exchanges}):
+        violations += _port_violations(plan, port, [each for each in ports.exchanges if each.port == port])
+    answered = [each.attempts[-1] for each in ports.exchanges if _outcomes(each) in (["answered"], _SLOW_ONCE)]
+    failures = {
+        (qualify_name((each.pair.target[0], each.pod)), each.port, each.pair.source[0]): each.attempts[-1].outcome
+        for each in ports.exchanges
+        if _outcomes(each) not in (["answered"], _SLOW_ONCE, _SIZE_DEPENDENT)
+    }
+    gaps += (
+        Finding(f"{source} -> {pod}", "a response", f"port {port}: {outcome}")
+        for (pod, port, source), outcome in failures.items()
+    )
+    small = sorted({each.port for each in ports.exchanges if 0 < each.attempts[-1].received < each.attempts[-1].mss})
+    return conclude(
+        expected="full-size segments pass between every node and the database's ports, in both directions",
+        examined=len(answered),
+        what="connections",
+        measured=f"at least {min((each.acked for each in answered), default=0)} bytes sent and "
+        f"{min((each.received for each in answered), default=0)} received; "
+        f"{sum(each.lost for each in answered)} of {sum(each.sent for each in answered)} small segments lost",
+        violations=violations,
+        gaps=gaps,
+        warnings=[f"the response of port {port} does not fill a segment" for port in small],
+    )
+
+
+def _outcomes(exchange: PayloadExchange) -> list[str]:
+    return [attempt.outcome for attempt in exchange.attempts]
+
+
+def _port_violations(plan: Plan, port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
+    def pods(pairs: Sequence[object]) -> str:
+        chosen = set(pairs)
+        return format_list(sorted({qualify_name((e.pair.target[0], e.pod)) for e in exchanges if e.pair in chosen}))
+
+    for direction, unacked in (("to", True), ("from", False)):
+        stalls = count_cells(
+            (each.pair, _outcomes(each) == _SIZE_DEPENDENT and each.attempts[2].unacked == unacked, 1)
+            for each in exchanges
+        )
+        for place in localize(stalls):
+            observed = f"full-size segments {direction} port {port} of {pods(place.pairs)} are lost; small ones arrive"
+            cause = "a filter on the packet length, or a path MTU black hole for this port or pod"
+            yield Finding(place.name, "a complete exchange", observed, cause, Layer.MTU)
+    # Another node of the same region is the positive control: policy and firewalls treat the two alike.
+    reached = {(e.pair.source[0], e.pair.target, e.pod) for e in exchanges if e.attempts[0].outcome == "answered"}
+    blocked = count_cells(
+        (each.pair, _outcomes(each) == ["unreachable"], 1)
+        for each in exchanges
+        if (each.pair.source[0], each.pair.target, each.pod) in reached
+    )
+    for place in localize(blocked):
+        observed = f"no connection to port {port} of {pods(place.pairs)}, which other nodes of the region reach"
+        yield Finding(place.name, "a connection", observed, "a filter or route for this port or pod", Layer.POLICY)
+    lost = count_cells((each.pair, attempt.lost, attempt.sent) for each in exchanges for attempt in each.attempts)
+    for place in localize(lost, plan.budgets.loss):
+        observed = f"{place.failures} of {place.trials} segments to port {port} of {pods(place.pairs)} lost"
+        cause = "a policer or filter for this port or pod"
+        yield Finding(place.name, f"at most {plan.budgets.loss:.2%} loss", observed, cause, Layer.POLICY)
+
+
+def judge_database_routes(routes: DatabaseRoutes) -> Verdict:
+    """Verify that each node forwards packets for a database pod as it does for its neighbours (NET-POD-023)."""
+    # Where an eBPF data path bypasses the FIB, the kernel may refuse every lookup for a pod's packet.
+    forwarding = {each.pair.source for each in routes.lookups if each.origin and not each.discarded}
+    lookups = [each for each in routes.lookups if not each.origin or each.pair.source in forwarding]
+    wrong: defaultdict[tuple[str, str], list[RouteLookup]] = defaultdict(list)
+    for each in lookups:
+        if each.discarded or ("dev " in each.reference and each.route != each.reference):
+            wrong[each.pair.source].append(each)
+    violations = []
+    for node, found in wrong.items():
+        first = found[0]
+        targets = format_list(sorted({qualify_name((each.pair.target[0], each.pod)) for each in found}))
+        violations.append(
+            Finding(
+                f"{qualify_name(node)} -> {targets}",
+                first.reference if "dev " in first.reference else "a route that forwards",
+                f"the route {f'from {first.origin} ' if first.origin else ''}to {first.address} "
+                f"port {format_list(first.ports)} is {first.route}",
+                "a policy routing rule (`ip rule`) or a more specific route overrides the CNI's route",
+            )
+        )
+    return conclude(
+        expected="the kernel of every node selects the CNI's route for each database pod and port",
+        examined=len(lookups),
+        what="route lookups",
+        measured=f"{len({each.pair.source for each in lookups})} nodes, {len({each.address for each in lookups})} pods",
+        violations=violations,
+        gaps=gap_findings(routes.gaps),
+    )

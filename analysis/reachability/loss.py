@@ -1,0 +1,125 @@
+"""Judge packet loss and flows that fail by their source port (NET-POD-015, NET-POD-016)."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+
+from analysis.core.formatting import format_list
+from analysis.core.plan import Plan
+from analysis.core.statistics import upper_bound
+from analysis.core.verdict import Finding, Verdict, conclude
+from analysis.diagnosis.localization import Cells, count_cells, localize
+from analysis.facts import LossSample, NodePair, PacketLoss
+from analysis.facts.findings import gap_findings
+from analysis.reachability.node_pairs import group_by_regions, in_underlay, path_layer, unanswered
+
+CONFIDENCE = 0.99
+ECMP_PATHS = 16
+
+_KINDS: tuple[tuple[str, Callable[[LossSample], tuple[int, int]], int, str], ...] = (
+    (
+        "TCP segments",
+        lambda each: (each.lost_segments, each.segments),
+        1,
+        "a faulty or saturated link, a policer, or a filter that drops at random",
+    ),
+    (
+        "TCP handshakes",
+        lambda each: (each.delayed, each.delivered),
+        2,
+        "loss on the return path, a full conntrack table, or a limit on new connections",
+    ),
+    (
+        "UDP echoes",
+        lambda each: (each.lost_datagrams, each.datagrams) if each.lost_datagrams < each.datagrams else (0, 0),
+        2,
+        "a policer or filter for UDP, which also affects DNS",
+    ),
+)
+"""What was lost, its (losses, trials) in a sample, the packets of a trial, and the likely cause."""
+
+
+def judge_loss(plan: Plan, loss: PacketLoss) -> Verdict:
+    """Verify that no node, link or direction loses significantly more than the budget (NET-POD-015)."""
+    budget = plan.budgets.loss
+    violations: list[Finding] = []
+    explained: set[frozenset[tuple[str, str]]] = set()
+    gaps = gap_findings(loss.gaps) + _unanswered(plan, loss)
+    # A bad ECMP path also loses datagrams; NET-POD-016 reports it.
+    by_flow = {_ends(sample.pair) for sample in loss.samples if len(sample.stuck) > sample.delayed}
+    for what, count, packets, cause in _KINDS:
+        cells = count_cells((sample.pair, *count(sample)) for sample in loss.samples)
+        # One-way loss comes first, and also accounts for the round trips of both directions.
+        pods = {pair: cell for pair, cell in _pods(cells).items() if _ends(pair) not in explained}
+        pods = {pair: cell for pair, cell in pods.items() if packets == 1 or _ends(pair) not in by_flow}
+        for place in localize(pods, packets * budget, directed=packets == 1):
+            observed = f"{place.failures / place.trials:.1%} of {what} lost ({place.failures} of {place.trials})"
+            layer = path_layer(in_underlay(place, cells, packets * budget))
+            violations.append(Finding(place.name, f"at most {budget:.2%} in each direction", observed, cause, layer))
+            explained.update(map(_ends, place.pairs))
+    segments = _pods(count_cells((sample.pair, sample.lost_segments, sample.segments) for sample in loss.samples))
+    figures = []
+    for name, counts in group_by_regions(segments.items()).items():
+        lost, sent = map(sum, zip(*counts, strict=True))
+        figures.append(f"{name}: {lost} of {sent} lost, below {upper_bound(lost, sent, CONFIDENCE):.2%}")
+        if lost > budget * sent and not violations:
+            gaps.append(Finding(name, "a significant result", f"{lost} of {sent} segments lost, close to the budget"))
+    return conclude(
+        expected=f"no node, link or direction loses more than {budget:.2%} of the packets between pods",
+        examined=len(segments),
+        what="node pairs",
+        measured=f"at {CONFIDENCE:.0%} confidence, {'; '.join(figures)}",
+        violations=violations,
+        gaps=gaps,
+    )
+
+
+def judge_flows(plan: Plan, loss: PacketLoss) -> Verdict:
+    """Verify that no source port fails repeatedly while others between the same pods work (NET-POD-016)."""
+    flows, stuck, delayed = (Counter[frozenset[tuple[str, str]]]() for _ in range(3))
+    samples = [sample for sample in loss.samples if sample.delivered and not sample.pair.on_host]
+    for sample in samples:
+        flows[_ends(sample.pair)] += sample.flows
+        stuck[_ends(sample.pair)] += len(sample.stuck)
+        delayed[_ends(sample.pair)] += sample.delayed
+    # Random loss delays far more flows than it stops.
+    bad = {ends for ends, count in stuck.items() if count > max(1, delayed[ends])}
+    hosts = count_cells((each.pair, len(each.stuck), each.flows) for each in loss.samples if each.pair.on_host)
+    violations = []
+    for place in localize({sample.pair: (_ends(sample.pair) in bad, 1) for sample in samples}, directed=False):
+        links, pairs = set(map(_ends, place.pairs)), set(place.pairs)
+        example = next(sample for sample in samples if sample.pair in pairs and sample.stuck)
+        violations.append(
+            Finding(
+                place.name,
+                "every flow to be delivered",
+                f"{sum(stuck[ends] for ends in links)} of {sum(flows[ends] for ends in links)} flows failed twice, "
+                f"such as from {example.pair.source[1]} port {format_list(example.stuck[:2])} to {example.pair.target[1]}",
+                "one member of an ECMP group or link aggregation drops its flows",
+                path_layer(in_underlay(place, hosts, 0)),
+            )
+        )
+    fewest = min(flows.values(), default=0)
+    return conclude(
+        expected="TCP between two pods works from every source port",
+        examined=len(flows),
+        what="node pairs",
+        measured=f"at least {fewest} flows each, which find one bad path in {ECMP_PATHS} with a probability of "
+        f"{1 - (1 - 1 / ECMP_PATHS) ** fewest:.1%}",
+        violations=violations,
+        gaps=gap_findings(loss.gaps) + _unanswered(plan, loss),
+    )
+
+
+def _ends(pair: NodePair) -> frozenset[tuple[str, str]]:
+    return frozenset((pair.source, pair.target))
+
+
+def _pods(cells: Cells) -> Cells:
+    return {pair: cell for pair, cell in cells.items() if not pair.on_host}
+
+
+def _unanswered(plan: Plan, loss: PacketLoss) -> list[Finding]:
+    delivered = _pods(count_cells((sample.pair, sample.delivered, sample.flows) for sample in loss.samples))
+    return unanswered(plan, {pair: cell[0] > 0 for pair, cell in delivered.items()}, "no TCP flow was delivered")

@@ -1,0 +1,428 @@
+"""Gray failures on any CNI (NET-POD-015 to NET-POD-023): every ping works, and a database suffers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from datetime import timedelta
+
+from analysis.core.layer import Layer
+from analysis.core.plan import Cni
+from analysis.formation.members import database_of
+from lab.faults.expectations import DATABASE_POD_DOWN, MESH_PATHS, OVERLAY_DOWN, PATH_QUALITY
+from lab.faults.model import Control, Fault, FaultError, NftFilter, RunCommand, Step
+from lab.faults.steps.node import (
+    command_succeeds,
+    drop_in_region,
+    drop_on_node,
+    match_pod_traffic,
+    node_location,
+    table_is_loaded,
+)
+from lab.faults.steps.tun_relay import TunRelay, relay_is_active, tunnels_to
+from lab.topology import CILIUM_PORT, VXLAN_PORT, LabNode, LabRegion, LabTopology
+
+_THROUGHPUT = frozenset({"NET-POD-013", "NET-POD-019", "NET-MTU-003"})
+_RANDOM_LOSS = _THROUGHPUT | {"NET-POD-001", "NET-POD-003", "NET-POD-005", "NET-POD-022", "NET-MTU-001", "NET-MTU-002"}
+"""Checks that send three probes or fewer fail now and then."""
+
+_CONNTRACK = "/proc/sys/net/netfilter/nf_conntrack_"
+_DROP_INVALID = "  chain forward { type filter hook forward priority -10; ct state invalid counter drop; }"
+
+
+def faults(lab: LabTopology) -> Iterator[Fault]:
+    """Yield several samples of each kind, in different places."""
+    for kind in (_loss, _ecmp, _delay, _shaping, _state_tables, _database_ports, _database_routes):
+        yield from kind(lab)
+
+
+def _router(region: LabRegion) -> str:
+    return f"{region.name}/vpc"
+
+
+def _drop(location: str, match: str, hook: str = "forward") -> NftFilter:
+    return NftFilter(location, f"  chain {hook} {{ type filter hook {hook} priority -10; {match} counter drop; }}")
+
+
+def _percent(share: int) -> str:
+    return f"numgen random mod 100 < {share}"
+
+
+def _link(a: object, b: object) -> str:
+    return " <-> ".join(sorted((str(a), str(b))))
+
+
+def _filtered(
+    name: str, summary: str, requirement: str, layer: Layer, place: str, *steps: NftFilter, follows: frozenset[str]
+) -> Fault:
+    return Fault(name, summary, layer, requirement, steps, table_is_loaded(steps[-1].location), follows, place=place)
+
+
+def _loss(lab: LabTopology) -> Iterator[Fault]:
+    first, second, third = lab.regions[:3]
+    a, b, control_plane = first.nodes[1], third.nodes[1], second.nodes[0]
+    yield _filtered(
+        "loss-between-regions",
+        f"3% of the packets from {first.name} to {second.name} are lost",
+        "NET-POD-015",
+        Layer.UNDERLAY,
+        f"{first.name} -> {second.name}",
+        _drop(_router(first), f"ip daddr {second.plan.network} {_percent(3)}"),
+        follows=_RANDOM_LOSS,
+    )
+    yield _filtered(
+        "loss-on-one-node-pair",
+        f"5% of the pod packets from {a.name} to {b.name} are lost",
+        "NET-POD-015",
+        Layer.ENCAPSULATION,
+        f"{a.name} -> {b.name}",
+        drop_on_node(a, f"ip saddr {a.block} ip daddr {b.block} {_percent(5)}"),
+        follows=_RANDOM_LOSS,
+    )
+    yield _filtered(
+        "tcp-loss-to-control-plane-node",
+        f"4% of the TCP packets to the pods of {control_plane.name} are lost; ICMP and UDP are not",
+        "NET-POD-015",
+        Layer.ENCAPSULATION,
+        f"any node -> {control_plane.name}",
+        drop_on_node(control_plane, f"ip daddr {control_plane.block} meta l4proto tcp {_percent(4)}"),
+        follows=_THROUGHPUT,
+    )
+    yield _filtered(
+        "udp-loss-between-regions",
+        f"5% of the UDP packets from the pods of {third.name} to those of {first.name} are lost",
+        "NET-POD-015",
+        Layer.ENCAPSULATION,
+        _link(first.name, third.name),
+        *drop_in_region(third, f"{match_pod_traffic(third, first)} meta l4proto udp {_percent(5)}"),
+        follows=_RANDOM_LOSS - _THROUGHPUT,
+    )
+    yield _filtered(
+        "new-connections-dropped",
+        f"{b.name} drops 10% of the new pod connections, as with a conntrack table at its limit",
+        "NET-POD-015",
+        Layer.ENCAPSULATION,
+        b.name,
+        drop_on_node(b, f"meta l4proto tcp ct state new {_percent(10)}"),
+        follows=frozenset({"NET-POD-002", "NET-POD-005", "NET-POD-006", "NET-POD-022"}),
+    )
+
+
+def _ecmp(lab: LabTopology) -> Iterator[Fault]:
+    first, second, third = lab.regions[:3]
+    a, b = second.nodes[1], first.nodes[-2]
+    bad_path = "meta l4proto tcp jhash ip saddr . ip daddr . tcp sport . tcp dport mod 16 seed 7 == 3"
+    follows = OVERLAY_DOWN | PATH_QUALITY
+    yield _filtered(
+        "ecmp-path-between-regions",
+        f"one path in 16 from {second.name} to {third.name} drops its TCP flows",
+        "NET-POD-016",
+        Layer.ENCAPSULATION,
+        _link(second.name, third.name),
+        *drop_in_region(second, f"{match_pod_traffic(second, third)} {bad_path}"),
+        follows=follows,
+    )
+    yield _filtered(
+        "ecmp-path-of-one-node-pair",
+        f"one path in 16 from {a.name} to {b.name} drops its TCP flows",
+        "NET-POD-016",
+        Layer.ENCAPSULATION,
+        _link(a.name, b.name),
+        drop_on_node(a, f"ip saddr {a.block} ip daddr {b.block} {bad_path}"),
+        follows=follows,
+    )
+
+
+def _delay(lab: LabTopology) -> Iterator[Fault]:
+    first, second, third = lab.regions[:3]
+    port = VXLAN_PORT if lab.cni is Cni.CALICO_BGP else CILIUM_PORT
+    slow, jittery = second.nodes[1], third.nodes[0]
+    yield Fault(
+        name="delay-on-one-node",
+        summary=f"the tunnels of {slow.name} add 12 ms, which is within the budget but far above its peers",
+        layer=Layer.ENCAPSULATION,
+        requirement="NET-POD-017",
+        steps=(TunRelay(slow, f"iif lo ipproto udp dport {port}", delay=timedelta(milliseconds=12)),),
+        confirm=relay_is_active(slow),
+        follows=frozenset({"NET-POD-018", "NET-POD-019"}),
+        place=slow.name,
+    )
+    yield Fault(
+        name="delay-between-regions",
+        summary=f"all traffic from {first.name} to {third.name} takes 40 ms longer",
+        layer=Layer.UNDERLAY,
+        requirement="NET-POD-017",
+        steps=tuple(
+            TunRelay(node, f"iif lo to {third.plan.node_cidr}", delay=timedelta(milliseconds=40))
+            for node in first.nodes
+        ),
+        confirm=relay_is_active(first.nodes[-1]),
+        follows=_THROUGHPUT | {"NET-POD-012", "NET-POD-018", "NET-UNDR-009", "NET-UNDR-011"},
+        place=_link(first.name, third.name),
+    )
+    yield Fault(
+        name="jitter-on-one-link",
+        summary=f"the tunnels from {jittery.name} to {second.name} add 0 to 40 ms at random",
+        layer=Layer.ENCAPSULATION,
+        requirement="NET-POD-018",
+        steps=(TunRelay(jittery, tunnels_to(second, port), jitter=timedelta(milliseconds=40)),),
+        confirm=relay_is_active(jittery),
+        follows=frozenset({"NET-POD-015", "NET-POD-017", "NET-POD-019"}),
+        place=f"{jittery.name} <-> {second.name}",
+    )
+
+
+def _shaping(lab: LabTopology) -> Iterator[Fault]:
+    first, second, third = lab.regions[:3]
+    worker, control_plane = first.nodes[1], third.nodes[0]
+    for name, location, device, rate, place in (
+        ("uplink-shaped", node_location(worker), "eth0", "1mbit", f"{worker.name} -> any node"),
+        # Above the budget: only the comparison with its peers finds it.
+        ("downlink-shaped", _router(third), control_plane.alias, "20mbit", f"any node -> {control_plane.name}"),
+    ):
+        shaper = ("tbf", "rate", rate, "burst", "16kb", "latency", "400ms")
+        yield Fault(
+            name=name,
+            summary=f"{place} is limited to {rate.removesuffix('mbit')} Mbit/s",
+            layer=Layer.UNDERLAY,
+            requirement="NET-POD-019",
+            steps=(
+                RunCommand(
+                    location,
+                    ("tc", "qdisc", "add", "dev", device, "root", *shaper),
+                    ("tc", "qdisc", "del", "dev", device, "root"),
+                ),
+            ),
+            confirm=command_succeeds(location, ("sh", "-c", f"tc qdisc show dev {device} | grep tbf")),
+            follows=PATH_QUALITY if rate == "1mbit" else frozenset({"NET-POD-017", "NET-POD-018"}),
+            place=place,
+        )
+    node = second.nodes[-2]
+    yield _filtered(
+        "large-tcp-segments-dropped",
+        f"{node.name} drops TCP packets over 1200 bytes to its pods; large pings and datagrams pass",
+        "NET-POD-019",
+        Layer.MTU,
+        f"any node -> {node.name}",
+        drop_on_node(node, f"ip daddr {node.block} meta l4proto tcp meta length > 1200"),
+        follows=DATABASE_POD_DOWN | {"NET-POD-022"},
+    )
+
+
+@dataclass(frozen=True)
+class SetConntrack:
+    """Set conntrack sysctls of a network namespace, as (name without the prefix, value)."""
+
+    location: str
+    values: tuple[tuple[str, object], ...]
+
+    def apply(self, control: Control) -> list[tuple[str, object]]:
+        """Write the values and return the previous ones."""
+        saved: list[tuple[str, object]] = [
+            (name, control.run(self.location, ["cat", _CONNTRACK + name]).out.strip()) for name, _ in self.values
+        ]
+        self.heal(control, list(self.values))
+        return saved
+
+    def heal(self, control: Control, saved: list[tuple[str, object]]) -> None:
+        """Write the values."""
+        control.run(self.location, ["sh", "-ec", "; ".join(f"echo {v} > {_CONNTRACK}{name}" for name, v in saved)])
+
+
+@dataclass(frozen=True)
+class FillConntrack:
+    """Fill 85% of a node's table with marked UDP flows over loopback. Only the host can lower the table's limit."""
+
+    location: str
+
+    def apply(self, control: Control) -> None:
+        """Send one datagram for each entry."""
+        control.run(self.location, ["python3", "-I", "-S", "-c", _FILL_SCRIPT])
+
+    def heal(self, control: Control, saved: None) -> None:
+        """Delete the marked entries."""
+        control.run(self.location, ["python3", "-I", "-S", "-c", _FLUSH_SCRIPT])
+
+
+_MARK = 99
+_FILL_SCRIPT = f"""
+import socket
+sink, sock = socket.socket(type=socket.SOCK_DGRAM), socket.socket(type=socket.SOCK_DGRAM)
+sink.bind(("", 9))
+for n in range(int(open("{_CONNTRACK}max").read()) * 85 // 100):
+    sock.sendto(b"", ("127.%d.%d.%d" % (64 + (n >> 16), n >> 8 & 255, n & 255), 9))
+"""
+_FLUSH_SCRIPT = f"""
+import socket, struct
+sock = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 12)  # NETLINK_NETFILTER
+body = struct.pack("=BxxxHH", socket.AF_INET, 8, 8) + struct.pack("!I", {_MARK})  # CTA_MARK
+sock.send(struct.pack("=IHHII", 16 + len(body), 0x102, 5, 1, 0) + body)  # IPCTNL_MSG_CT_DELETE
+raise SystemExit(struct.unpack_from("=i", sock.recv(4096), 16)[0])
+"""
+
+
+def _state_tables(lab: LabTopology) -> Iterator[Fault]:
+    first, second, third = lab.regions[:3]
+
+    def forget(location: str, seconds: int) -> SetConntrack:
+        return SetConntrack(location, (("tcp_timeout_established", seconds), ("tcp_loose", 0)))
+
+    node = first.nodes[1]
+    yield Fault(
+        name="conntrack-timeout-short",
+        summary=f"conntrack on {node.name} forgets idle connections after 20 s",
+        layer=Layer.UNDERLAY,
+        requirement="NET-POD-021",
+        steps=(forget(node_location(node), 20),),
+        confirm=command_succeeds(node_location(node), ("grep", "-x", "20", f"{_CONNTRACK}tcp_timeout_established")),
+        follows=frozenset({"NET-POD-020"}),
+        place=node.name,
+    )
+    node = third.nodes[-2]
+    location, mark = node_location(node), f"udp dport 9 ip daddr 127.0.0.0/8 ct mark set {_MARK}"
+    yield Fault(
+        name="conntrack-table-nearly-full",
+        summary=f"the conntrack table of {node.name} is 85% full",
+        layer=Layer.UNDERLAY,
+        requirement="NET-POD-021",
+        steps=(
+            SetConntrack(location, (("udp_timeout", 600),)),
+            NftFilter(location, f"  chain output {{ type filter hook output priority 0; {mark}; }}"),
+            FillConntrack(location),
+        ),
+        confirm=command_succeeds(
+            location, ("sh", "-c", f"[ $(cat {_CONNTRACK}count) -gt $(($(cat {_CONNTRACK}max) * 4 / 5)) ]")
+        ),
+        place=node.name,
+    )
+    node = second.nodes[0]
+    yield Fault(
+        name="idle-pod-connections-dropped",
+        summary=f"{node.name} drops pod connections that were idle for 3 s",
+        layer=Layer.UNDERLAY,
+        requirement="NET-POD-020",
+        steps=(forget(node_location(node), 3), NftFilter(node_location(node), _DROP_INVALID)),
+        confirm=table_is_loaded(node_location(node)),
+        follows=frozenset({"NET-POD-021"}),
+        place=node.name,
+        options=("--soak", "5s"),
+    )
+    # The lab's own long-lived connections between the regions are exempt, so that it stays healthy.
+    middlebox = _DROP_INVALID.replace(
+        "ct state", f"ip daddr {third.plan.network} tcp dport > 20000 tcp sport > 20000 ct state"
+    )
+    yield Fault(
+        name="stateful-middlebox",
+        summary=f"a firewall between {second.name} and {third.name} drops connections that were idle for 3 s",
+        layer=Layer.UNDERLAY,
+        requirement="NET-POD-020",
+        steps=(
+            forget(_router(second), 3),
+            NftFilter(_router(second), middlebox),
+        ),
+        confirm=table_is_loaded(_router(second)),
+        place=_link(second.name, third.name),
+        options=("--soak", "5s"),
+    )
+
+
+def _database_node(region: LabRegion) -> LabNode:
+    return next(node for node in region.nodes if not node.is_control_plane)
+
+
+def _database_ports(lab: LabTopology) -> Iterator[Fault]:
+    first, second, third = lab.regions[:3]
+    database = database_of(lab.plan)
+    sql, http = database.sql_port, database.console_port
+    a, b, client = _database_node(second), _database_node(third), first.nodes[-1]
+    for name, node, match, layer, place, summary in (
+        (
+            "large-packets-to-sql-port",
+            a,
+            f"tcp dport {sql} meta length > 1200",
+            Layer.MTU,
+            a.name,
+            f"packets over 1200 bytes to port {sql}",
+        ),
+        (
+            "large-packets-from-sql-port",
+            b,
+            f"ip saddr {b.block} tcp sport {sql} meta length > 1200",
+            Layer.MTU,
+            f"any node -> {b.name}",
+            f"packets over 1200 bytes from port {sql}",
+        ),
+        (
+            "loss-on-http-port",
+            b,
+            f"ip daddr {b.block} tcp dport {http} {_percent(6)}",
+            Layer.POLICY,
+            f"any node -> {b.name}",
+            f"6% of the packets to port {http}",
+        ),
+        (
+            "sql-port-blocked-on-one-client-node",
+            client,
+            f"ip saddr {client.block} tcp dport {sql}",
+            Layer.POLICY,
+            f"{client.name} -> any node",
+            f"its pods' packets to port {sql}",
+        ),
+    ):
+        follows = DATABASE_POD_DOWN | MESH_PATHS - {"NET-POD-001", "NET-POD-002", "NET-POD-003"}
+        fault = _filtered(
+            name,
+            f"{node.name} drops {summary}",
+            "NET-POD-022",
+            layer,
+            place,
+            drop_on_node(node, match),
+            follows=follows,
+        )
+        yield replace(fault, database=True)
+
+
+@dataclass(frozen=True)
+class RuleForDatabasePod:
+    """Add a policy routing rule on a node. `{}` in `rule` stands for the address of a region's first database pod."""
+
+    node: LabNode
+    region: str
+    rule: str
+
+    def apply(self, control: Control) -> None:
+        """Add the rule."""
+        database = database_of(control.plan)
+        path = f"/api/v1/namespaces/{database.namespace(self.region)}/pods/{database.service}-0"
+        if not (pod := control.get(self.region, path)):
+            raise FaultError(f"{self.region}: {path} not found")
+        rule = self.rule.format(pod["status"]["podIP"]).split()
+        control.run(node_location(self.node), ["ip", "rule", "add", "preference", str(_MARK), *rule])
+
+    def heal(self, control: Control, saved: None) -> None:
+        """Delete the rule."""
+        control.run(node_location(self.node), ["ip", "rule", "del", "preference", str(_MARK)])
+
+
+def _database_routes(lab: LabTopology) -> Iterator[Fault]:
+    first, second, third = lab.regions[:3]
+    database = database_of(lab.plan)
+    a, b, c = _database_node(second), _database_node(third), first.nodes[0]
+    route = ("default", "via", str(first.subnet_of(c)[1]), "table", str(_MARK))
+    detour: Step = RunCommand(node_location(c), ("ip", "route", "add", *route), ("ip", "route", "del", *route))
+    for name, node, region, rule, target in (
+        ("rule-blackholes-database-pod", a, first, "to {} blackhole", first),
+        ("rule-prohibits-database-source", b, third, f"from {{}} to {second.plan.pod_cidr} prohibit", second),
+        ("rule-diverts-sql-port", c, third, f"to {{}} ipproto tcp dport {database.sql_port} lookup {_MARK}", third),
+    ):
+        yield Fault(
+            name=name,
+            summary=f"{node.name} has the routing rule `{rule.format('DATABASE_POD')}`",
+            layer=Layer.FIB,
+            requirement="NET-POD-023",
+            steps=(*([detour] if "lookup" in rule else []), RuleForDatabasePod(node, region.name, rule)),
+            confirm=command_succeeds(node_location(node), ("sh", "-c", f"ip rule | grep ^{_MARK}:")),
+            follows=DATABASE_POD_DOWN | {"NET-POD-022", "NET-ROUTE-008"},
+            database=True,
+            place=f"{node.name} -> {target.name}/{database.service}-0",
+        )

@@ -1,0 +1,177 @@
+"""Count lost TCP segments on many flows, and hold idle connections.
+
+The kernels at both ends acknowledge, retransmit and count, so a process that is short of CPU changes no result.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+import time
+from typing import Any
+
+from probes.agent.background import Daemon, query_daemon, start_daemon
+from probes.agent.linux import RESET_ON_CLOSE
+from probes.agent.sockets import family_of
+
+TCP_STATE = struct.Struct("=B23xI24xII40xI16xQQ8xII16xQQ32xI")
+TCP_STATE_FIELDS = (
+    *("state", "unacked", "last_data_ms", "last_ack_ms", "retransmits", "acked", "received"),
+    *("unsent", "min_rtt_us", "busy_us", "window_limited_us", "duplicates"),
+)
+"""The fields of struct tcp_info (linux/tcp.h, Linux 4.19) that `TCP_STATE` selects."""
+
+TCP_SYN_SENT, TCP_CLOSE = 2, 7
+FLOW_TICK = 0.01  # seconds; ACKs raise no event, so TCP_INFO is polled
+DSACK_WAIT = 0.25  # seconds
+
+
+def tcp_state(sock: socket.socket) -> dict[str, int]:
+    """Return `TCP_STATE_FIELDS`. Those that the kernel lacks are 0."""
+    info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, TCP_STATE.size)
+    return dict(zip(TCP_STATE_FIELDS, TCP_STATE.unpack(info.ljust(TCP_STATE.size, b"\0"))))  # noqa: B905 (3.8 has no strict)
+
+
+def send_segments(sock: socket.socket, data: bytes, size: int) -> None:
+    """Send data in packets of `size` bytes. MSG_EOR keeps the kernel from merging them."""
+    for offset in range(0, len(data), size):
+        sock.send(data[offset : offset + size], socket.MSG_EOR)
+
+
+class Flow:
+    """A connection to a sink, which sends `segments` packets once it is established."""
+
+    def __init__(self, target: Any, segments: int, port: int = 0) -> None:
+        self.target, self.segments = target, segments
+        self.sock = socket.socket(family_of(target[0]), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_ON_CLOSE)
+        self.syn_retransmits: int | None = None
+        self.delivered = False
+        self.since = time.monotonic()
+        try:
+            if port:
+                self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                self.sock.bind(("", port))
+        except OSError:
+            pass  # another flow has the port; this one then takes a different path
+        self.sock.connect_ex((target[0], target[1]))
+        self.port = self.sock.getsockname()[1]
+
+    def advance(self, timeout: float) -> bool:
+        """Take the next step, and return whether to keep waiting. Each step has `timeout` seconds."""
+        in_time = time.monotonic() < self.since + timeout  # read first: the process may be descheduled at any point
+        state = tcp_state(self.sock)
+        if state["state"] in (TCP_SYN_SENT, TCP_CLOSE):
+            return in_time and state["state"] == TCP_SYN_SENT
+        if self.syn_retransmits is None:
+            self.syn_retransmits = state["retransmits"]
+            try:
+                send_segments(self.sock, bytes(self.segments), 1)
+            except OSError:
+                return False
+            self.since = time.monotonic()
+            return True
+        self.delivered = not (state["unacked"] or state["unsent"])
+        return in_time and not self.delivered
+
+    def losses(self) -> int:
+        """Return the retransmitted data segments, except those that the receiver reported as duplicates (RFC 2883)."""
+        state = tcp_state(self.sock)
+        return max(0, state["retransmits"] - (self.syn_retransmits or 0) - state["duplicates"])
+
+
+def run_flows(flows: list[Flow], timeout: float) -> None:
+    """Advance the flows until each has been acknowledged, has failed or has timed out."""
+    while flows:
+        flows = [flow for flow in flows if flow.advance(timeout)]
+        time.sleep(FLOW_TICK if flows else 0)
+
+
+def flow_loss(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+    """Open `flows` connections to each sink in `targets`, [address, port], and send `segments` packets on each.
+
+    If some flows to a target fail within `timeout`, their source ports are tried once more. Returns for each target:
+    `delivered` flows; `delayed` ones, which lost a SYN or needed the second attempt; the source ports that failed
+    twice, `stuck`; and the data packets `sent` and `lost` by the delivered flows.
+    """
+    count, segments, timeout = operation["flows"], operation["segments"], operation["timeout"]
+    groups = [[Flow(target, segments) for _ in range(count)] for target in operation["targets"]]
+    run_flows([flow for group in groups for flow in group], timeout)
+    if any(flow.delivered and flow.losses() for group in groups for flow in group):
+        time.sleep(DSACK_WAIT)
+    results, repeated = [], []
+    for group in groups:
+        done = [flow for flow in group if flow.delivered]
+        lost = sum(flow.losses() for flow in done)
+        delayed = sum(bool(flow.syn_retransmits) for flow in done)
+        results.append({"delivered": len(done), "delayed": delayed, "sent": len(done) * segments + lost, "lost": lost})
+        for flow in group:
+            flow.sock.close()
+    for group, result in zip(groups, results):  # noqa: B905 (3.8 has no strict)
+        failed = [flow for flow in group if result["delivered"] and not flow.delivered]
+        repeated.append([Flow(flow.target, 1, flow.port) for flow in failed])
+    run_flows([flow for group in repeated for flow in group], timeout)
+    for group, result in zip(repeated, results):  # noqa: B905 (3.8 has no strict)
+        recovered = sum(flow.delivered for flow in group)
+        stuck: Any = [flow.port for flow in group if not flow.delivered]
+        result.update(delivered=result["delivered"] + recovered, delayed=result["delayed"] + recovered, stuck=stuck)
+        for flow in group:
+            flow.sock.close()
+    return {"targets": [dict(result, flows=count) for result in results]}
+
+
+class IdleConnections(Daemon):
+    """Two connections to each sink in `targets`, which carry nothing, not even keepalives, until they are checked."""
+
+    def __init__(self, spec: dict[str, Any]) -> None:
+        super().__init__(spec)
+        self.timeout = spec["timeout"]
+        self.groups = [[Flow(target, 1), Flow(target, 1)] for target in spec["targets"]]
+        self.opened = time.monotonic()
+        self.results: list[dict[str, Any]] | None = None
+
+    def handle_command(self, connection: socket.socket, command: bytes) -> None:
+        """Check the connections on the first "check"; a repeated request gets the same results."""
+        if command == b"check" and self.results is None:
+            self.results = self.check()
+        super().handle_command(connection, command)
+
+    def check(self) -> list[dict[str, Any]]:
+        """Send a byte on every connection, and on as many new ones as the positive control."""
+        states = [[tcp_state(flow.sock) for flow in group] for group in self.groups]
+        controls = [[Flow(flow.target, 1) for flow in group] for group in self.groups]
+        run_flows([flow for group in self.groups + controls for flow in group], self.timeout)
+        results = []
+        for group, before, control in zip(self.groups, states, controls):  # noqa: B905 (3.8 has no strict)
+            idle = [min(state["last_data_ms"], state["last_ack_ms"]) / 1000 for state in before if state["acked"]]
+            survived = any(flow.delivered for flow in group)
+            results.append(
+                {
+                    "idle": min(idle, default=0.0 if survived else None),
+                    "survived": survived,
+                    "reset": any(tcp_state(flow.sock)["state"] == TCP_CLOSE for flow in group),
+                    "control": any(flow.delivered for flow in control),
+                }
+            )
+            for flow in group + control:
+                flow.sock.close()
+        return results
+
+    def state(self) -> dict[str, Any]:
+        """Return the `age` of the connections in seconds, and the results by target once they were checked."""
+        return {"age": time.monotonic() - self.opened, "targets": self.results}
+
+
+def hold_idle(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+    """Start the daemon `name`, which holds idle connections to `targets`, unless it is running."""
+    return start_daemon(IdleConnections, operation)
+
+
+def check_idle(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+    """Use the connections of the daemon `name`.
+
+    Returns for each target: the seconds that they were `idle`, None if none was established; whether one `survived`
+    or was `reset`; and whether a new connection worked, `control`.
+    """
+    return query_daemon(operation["name"], b"check", max(0.001, deadline - time.monotonic()))

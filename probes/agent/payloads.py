@@ -1,0 +1,133 @@
+"""Exchange full-size segments with a server that is not a probe listener, without logging in."""
+
+from __future__ import annotations
+
+import socket
+import time
+from typing import Any
+
+from probes.agent.flows import DSACK_WAIT, FLOW_TICK, send_segments, tcp_state
+from probes.agent.sockets import BUFFER
+from probes.agent.tls import CONNECT_TIMEOUT
+
+SMALL_SEGMENTS, SMALL_SEGMENT_SIZE = 64, 4
+CONTROL_MSS = 536  # bytes; every IPv4 path carries it (RFC 9293, 3.7.1)
+MAX_RESPONSE = 20000  # bytes
+
+
+def payloads(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+    """Run `exchange_payload` concurrently for `targets`, with `timeout` for each wait.
+
+    After a stall, the exchange is repeated with a small MSS as the positive control, at full size, and with a small MSS
+    again. Returns {"targets": [[attempt, ...], ...]}.
+    """
+    import threading  # slow to import and rarely needed
+
+    results: list[list[dict[str, Any]]] = [[] for _ in operation["targets"]]
+
+    def attempt(target: dict[str, Any], attempts: list[dict[str, Any]]) -> None:
+        for mss in (0, CONTROL_MSS, 0, CONTROL_MSS):
+            attempts.append(exchange_payload(target, mss, operation["timeout"]))
+            if attempts[-1]["outcome"] != ("answered" if mss else "stalled"):
+                return
+
+    threads = [threading.Thread(target=attempt, args=item) for item in zip(operation["targets"], results)]  # noqa: B905 (3.8 has no strict)
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    return {"targets": results}
+
+
+def exchange_payload(target: dict[str, Any], mss: int, timeout: float) -> dict[str, Any]:
+    """Connect to `address` and `port`, send the `preamble` and wait for a byte, negotiate `tls`, send the `request`.
+
+    The last three are optional; the bytes are in hex. The first large message starts with `SMALL_SEGMENTS` packets,
+    which sample the loss rate. The ClientHello is padded to `size` bytes.
+
+    Returns:
+        `outcome`: "unreachable", "refused", "stalled", or "answered", which includes an error message and a reset;
+        the bytes `acked` and `received`; `unacked`, whether data was in flight at the end; the `mss`; and the small
+        packets `sent` and `lost`.
+    """
+    with socket.socket() as sock:
+        sock.settimeout(CONNECT_TIMEOUT + 0.5)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if mss:
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, mss)
+        result: dict[str, Any] = {"outcome": "answered", "sent": 0, "lost": 0}
+        try:
+            sock.connect((target["address"], target["port"]))
+        except OSError as error:
+            return dict(result, outcome="refused" if isinstance(error, ConnectionRefusedError) else "unreachable")
+        sock.settimeout(timeout)
+        try:
+            converse(sock, target, result, timeout)
+        except socket.timeout:
+            result["outcome"] = "stalled"
+        except OSError:
+            pass  # the server rejected the request
+        state = tcp_state(sock)
+        result["mss"] = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)
+        return dict(result, acked=state["acked"], received=state["received"], unacked=bool(state["unacked"]))
+
+
+def converse(sock: socket.socket, target: dict[str, Any], result: dict[str, Any], timeout: float) -> None:
+    """Send the target's messages, and read the response up to its end or `MAX_RESPONSE`. Raises OSError."""
+    request = bytes.fromhex(target.get("request", ""))
+    if target.get("preamble"):
+        sock.sendall(bytes.fromhex(target["preamble"]))
+        sock.recv(1)
+    if not target.get("tls"):
+        send_sampled(sock, request, result, timeout)
+    else:
+        import ssl
+
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # only sizes matter, and no secret is sent
+        # Servers ignore protocols that they do not know (RFC 7301, 3.2).
+        context.set_alpn_protocols(["http/1.1", "h2"] + ["meshproof-%0240d" % n for n in range(target["size"] // 250)])
+        incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        session = context.wrap_bio(incoming, outgoing)
+        while True:
+            try:
+                session.do_handshake()
+                break
+            except ssl.SSLWantReadError:
+                send_sampled(sock, outgoing.read(), result, timeout)
+                data = sock.recv(BUFFER)
+                if not data:
+                    return
+                incoming.write(data)
+        if request:
+            session.write(request)
+        try:
+            session.unwrap()
+        except ssl.SSLWantReadError:
+            pass  # close_notify is queued; a server may wait for it before it closes
+        sock.sendall(outgoing.read())
+    received = 0
+    while request and received < target.get("response", MAX_RESPONSE):
+        data = sock.recv(BUFFER)
+        if not data:
+            return
+        received += len(data)
+
+
+def send_sampled(sock: socket.socket, data: bytes, result: dict[str, Any], timeout: float) -> None:
+    """Send data. On the first call, start with small packets and count those that are lost."""
+    head = 0 if result["sent"] else SMALL_SEGMENTS * SMALL_SEGMENT_SIZE
+    if head:
+        before = state = tcp_state(sock)
+        send_segments(sock, data[:head], SMALL_SEGMENT_SIZE)
+        for _ in range(int(timeout / FLOW_TICK)):
+            state = tcp_state(sock)
+            if not (state["unacked"] or state["unsent"]):
+                break
+            time.sleep(FLOW_TICK)
+        if state["retransmits"] - state["duplicates"] > before["retransmits"] - before["duplicates"]:
+            time.sleep(DSACK_WAIT)
+            state = tcp_state(sock)
+        result["lost"] = max(0, state["retransmits"] - state["duplicates"] - before["retransmits"])
+        result["sent"] = SMALL_SEGMENTS + result["lost"]
+    sock.sendall(data[head:])

@@ -1,0 +1,163 @@
+"""Collect the fact families "database_ports" and "database_routes": the paths to the database's own pods.
+
+Nothing runs in a database pod and nothing logs in. Probe pods connect as clients, and nodes are asked for their routes.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import defaultdict
+from datetime import timedelta
+from typing import Any
+
+from analysis.core.plan import CLIENT, DATABASE, DatabasePlan, Plan
+from analysis.facts import (
+    COCKROACHDB,
+    DatabasePorts,
+    DatabaseRoutes,
+    Gap,
+    NodePair,
+    PayloadAttempt,
+    PayloadExchange,
+    RouteLookup,
+)
+from analysis.formation.members import database_of
+from kube.errors import ProbeError
+from probes.observers.database_pods import MemberPod, list_members
+from probes.observers.reachability.pairs import PACKET_BYTES, PairProber
+from probes.runtime.agent_client import Operation
+from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod, ProbeSet
+
+REQUEST_BYTES = 9700
+"""More than a jumbo frame, and less than PostgreSQL's limit for a StartupMessage."""
+
+EXCHANGE_BYTES = 2 * REQUEST_BYTES + 140 * PACKET_BYTES
+MAX_PODS = 3
+"""The database pods of each region that one node is checked against."""
+
+TIMEOUT_S = 3.0
+AGENT_TIMEOUT = timedelta(seconds=60)
+SSL_REQUEST = struct.pack("!II", 8, 80877103)
+
+Node = tuple[str, str]
+
+
+def observe_database_ports(mesh: Mesh, probe_set: ProbeSet) -> DatabasePorts:
+    """Exchange full-size segments from every node with the ports that the policy intent opens to clients."""
+    plan, prober = mesh.fleet.plan, PairProber(mesh, probe_set)
+    members = _members(mesh, prober)
+    targets: dict[Node, list[tuple[MemberPod, int]]] = {}
+    for count in range(MAX_PODS, 0, -1):
+        targets = {
+            node: [(pod, port) for pod in pods for port in _client_ports(plan, node[0], pod.region)]
+            for node, pods in _assign(prober.nodes(), members, count).items()
+        }
+        if sum(map(len, targets.values())) <= prober.affordable("database ports", EXCHANGE_BYTES):
+            break
+    else:
+        return DatabasePorts(gaps=(Gap("", "database ports", "traffic_limit is too low to cover every node"),))
+
+    def operations(source: ProbePod, _pairs: list[NodePair]) -> list[Operation]:
+        requests = [
+            {"address": str(pod.address), "port": port, **payload_request(database_of(plan), port)}
+            for pod, port in targets[source.region, source.node]
+        ]
+        return [{"op": "payloads", "targets": requests, "timeout": TIMEOUT_S}]
+
+    sources = [NodePair(node, node) for node in targets if targets[node]]
+    exchanges = [
+        PayloadExchange(
+            NodePair(own.source, (pod.region, pod.node)), pod.name, port, tuple(PayloadAttempt(**a) for a in attempts)
+        )
+        for (own,), results in prober.run("database ports", sources, operations, AGENT_TIMEOUT)
+        if not prober.failed("database ports", own, results)
+        for (pod, port), attempts in zip(targets[own.source], results[0]["targets"], strict=True)
+    ]
+    sent = sum(a.acked + a.received + 2 * a.sent * PACKET_BYTES for each in exchanges for a in each.attempts)
+    return DatabasePorts(tuple(exchanges), sent, tuple(prober.gaps))
+
+
+def payload_request(database: DatabasePlan, port: int) -> dict[str, Any]:
+    """Return the keys of the agent's `exchange_payload` that draw a large response from a port, without a login."""
+    tls = {"tls": True, "size": REQUEST_BYTES}
+    if database.engine == COCKROACHDB:  # the response is the certificate chain
+        return tls | ({"preamble": SSL_REQUEST.hex()} if port == database.sql_port else {})
+    if port != database.sql_port:
+        return tls | {"request": b"GET /metrics HTTP/1.0\r\n\r\n".hex()}
+    # NegotiateProtocolVersion repeats the names of unknown protocol options.
+    body = struct.pack("!I", 3 << 16) + b"user\0meshproof\0" + b"_pq_.meshproof".ljust(REQUEST_BYTES, b"_") + b"\0\0\0"
+    return {"request": (struct.pack("!I", 4 + len(body)) + body).hex(), "response": REQUEST_BYTES}
+
+
+def observe_database_routes(mesh: Mesh, probe_set: ProbeSet) -> DatabaseRoutes:
+    """Ask every node's kernel how it routes TCP to the database's ports: its own, and that of its pods."""
+    prober, ports = PairProber(mesh, probe_set), database_of(mesh.fleet.plan).ports
+    members = _members(mesh, prober)
+    probes = {node: prober.pod(node).address for node in prober.nodes()}
+    planned = {}
+    for node, pods in _assign(prober.nodes(on_host=True), members, MAX_PODS).items():
+        local = [pod for pod in members if (pod.region, pod.node) == node]
+        origins = dict.fromkeys((None, probes.get(node), *(pod.address for pod in local)))
+        planned[node] = [
+            (origin, pod) for origin in origins for pod in (members if local else pods) if origin != pod.address
+        ]
+
+    def operations(source: ProbePod, _pairs: list[NodePair]) -> list[Operation]:
+        lookups = [
+            [origin and str(origin), str(address), port]
+            for origin, pod in planned[source.region, source.node]
+            for address, port in (
+                *((pod.address, p) for p in ports),
+                (probes.get((pod.region, pod.node), pod.address), 0),
+            )
+        ]
+        return [{"op": "route_get", "lookups": lookups}]
+
+    found = []
+    sources = [NodePair(node, node, on_host=True) for node in planned]
+    for (own,), results in prober.run("routes to the database", sources, operations, AGENT_TIMEOUT):
+        if prober.failed("routes to the database", own, results):
+            continue
+        routes = iter(results[0]["routes"])
+        for origin, pod in planned[own.source]:
+            by_route: defaultdict[str, list[int]] = defaultdict(list)
+            for port in ports:
+                by_route[next(routes)].append(port)
+            target, reference = (pod.region, pod.node), next(routes)
+            reference = reference if target in probes and target != own.source else ""
+            assert pod.address is not None
+            found += [
+                RouteLookup(NodePair(own.source, target), pod.name, pod.address, origin, tuple(group), route, reference)
+                for route, group in by_route.items()
+            ]
+    return DatabaseRoutes(tuple(found), tuple(prober.gaps))
+
+
+def _members(mesh: Mesh, prober: PairProber) -> list[MemberPod]:
+    members: list[MemberPod] = []
+    for region, pods in mesh.each_region(lambda cluster: list_members(cluster, database_of(mesh.fleet.plan))):
+        if isinstance(pods, ProbeError) or not pods:
+            prober.gaps.append(Gap(region, "database pods", str(pods or "there are none")))
+        else:
+            members += (pod for pod in pods if pod.address)
+            prober.gaps += (Gap(region, f"pod {pod.name}", "it has no IP address") for pod in pods if not pod.address)
+    return members
+
+
+def _assign(nodes: list[Node], members: list[MemberPod], count: int) -> dict[Node, list[MemberPod]]:
+    """Give each node `count` pods of every region, or as many as its region needs to cover them all."""
+    assigned: dict[Node, list[MemberPod]] = {node: [] for node in nodes}
+    for source in dict.fromkeys(region for region, _ in nodes):
+        sources = [node for node in nodes if node[0] == source]
+        for region in dict.fromkeys(pod.region for pod in members):
+            pods = [pod for pod in members if pod.region == region]
+            share = min(len(pods), max(count, -(-len(pods) // len(sources))))
+            for index, node in enumerate(sources):
+                assigned[node] += (pods[(index * share + step) % len(pods)] for step in range(share))
+    return assigned
+
+
+def _client_ports(plan: Plan, source: str, target: str) -> list[int]:
+    allowed = plan.policy.ports((CLIENT, source), (DATABASE, target)) if plan.policy else None
+    return [port for port in database_of(plan).ports if allowed is None or port in allowed]

@@ -1,0 +1,76 @@
+"""Collect the fact family "loss": lost packets and failing flows between the pods of every node."""
+
+from __future__ import annotations
+
+from collections import Counter
+from datetime import timedelta
+from math import ceil
+
+from analysis.facts import LossSample, NodePair, PacketLoss, ProbeOutcome
+from probes.observers.reachability.pairs import PACKET_BYTES, PairProber
+from probes.runtime.agent_client import Operation, column
+from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod, ProbeSet
+
+FLOWS = 36
+"""From each end. 72 flows miss one bad path in 16 with a probability of (15/16)^72, which is below 1%."""
+
+SEGMENTS, DATAGRAMS = 3, 36
+SECOND_ROUND = (3 * FLOWS, 10, 10 * DATAGRAMS)
+"""Flows, segments of each and datagrams for a pair that lost something."""
+
+MAX_SEGMENTS = 30
+MAX_HOST_PAIRS = 8
+TIMEOUT_S = 1.8
+"""Allows for one SYN retransmission."""
+
+UDP_WINDOW = 18
+"""Small enough for the default receive buffer of a listener that all its peers probe while it is not scheduled."""
+
+
+def observe_loss(mesh: Mesh, probe_set: ProbeSet) -> PacketLoss:
+    """Sample every planned pair, then take a larger sample where anything was lost. Both samples count."""
+    prober = PairProber(mesh, probe_set)
+    pairs = prober.plan("loss", _cost(FLOWS, SEGMENTS, DATAGRAMS))
+    # Without any loss, 4.6 / budget packets bound the rate by the budget with 99% confidence.
+    fewest = min(Counter(pair.regions for pair in pairs if len(set(pair.regions)) > 1).values(), default=1)
+    segments = min(MAX_SEGMENTS, max(SEGMENTS, ceil(4.7 / mesh.fleet.plan.budgets.loss / fewest / FLOWS)))
+    if len(pairs) > prober.affordable("loss", _cost(FLOWS, segments, DATAGRAMS)):
+        segments = SEGMENTS
+    first = _sample(prober, pairs, FLOWS, segments, DATAGRAMS)
+    lossy = [sample.pair for sample in sorted(first, key=_losses, reverse=True) if _losses(sample)]
+    again = [*prober.between_hosts(lossy[:MAX_HOST_PAIRS]), *lossy]
+    again = again[: prober.affordable("loss repeats", _cost(*SECOND_ROUND))]
+    second = _sample(prober, again, *SECOND_ROUND)
+    sent = len(first) * _cost(FLOWS, segments, DATAGRAMS) + len(second) * _cost(*SECOND_ROUND)
+    return PacketLoss((*first, *second), sent, tuple(prober.gaps))
+
+
+def _cost(flows: int, segments: int, datagrams: int) -> int:
+    return PACKET_BYTES * (flows * (6 + 2 * segments) + 2 * datagrams)
+
+
+def _losses(sample: LossSample) -> int:
+    """A protocol that does not work at all needs no second sample."""
+    return sample.lost_segments + sample.delayed + len(sample.stuck) + sample.lost_datagrams % (sample.datagrams or 1)
+
+
+def _sample(prober: PairProber, planned: list[NodePair], flows: int, segments: int, datagrams: int) -> list[LossSample]:
+    def operations(_source: ProbePod, pairs: list[NodePair]) -> list[Operation]:
+        sinks = [prober.target(pair, "sink") for pair in pairs]
+        udp = {"kind": "udp", "timeout": TIMEOUT_S, "window": UDP_WINDOW, "max_failures": UDP_WINDOW}
+        return [
+            {"op": "flow_loss", "targets": sinks, "flows": flows, "segments": segments, "timeout": TIMEOUT_S},
+            {"op": "probe", "batches": [udp | {"targets": [prober.target(pair, "udp")] * datagrams} for pair in pairs]},
+        ]
+
+    samples = []
+    for pairs, results in prober.run("loss", planned, operations, timedelta(seconds=30)):
+        if prober.failed("loss", pairs[0], results):
+            continue
+        for pair, tcp, udp in zip(pairs, results[0]["targets"], results[1]["batches"], strict=True):
+            outcomes = Counter(column(udp, "outcome"))
+            echoes = udp["count"] - outcomes[ProbeOutcome.INCONCLUSIVE.value]
+            counts = tcp["flows"], tcp["delivered"], tcp["delayed"], tuple(tcp["stuck"]), tcp["sent"], tcp["lost"]
+            samples.append(LossSample(pair, *counts, echoes, echoes - outcomes[ProbeOutcome.OPEN.value]))
+    return samples

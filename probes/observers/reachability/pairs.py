@@ -1,0 +1,119 @@
+"""Run agent operations over node pairs, within a share of the traffic limit."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+from analysis.facts import Gap, NodePair
+from analysis.reachability.node_pairs import affordable_pairs
+from kube.cluster import MAX_CONCURRENT_EXECS, Cluster
+from kube.errors import ProbeError
+from probes.runtime.agent_client import Operation, run_probe
+from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
+
+PACKET_BYTES = 120
+"""A small packet with its tunnel headers."""
+
+SHARES = {
+    "throughput": 0.54,
+    "throughput repeats": 0.05,
+    "throughput ratio": 0.1,
+    "latency": 0.03,
+    "loss": 0.12,
+    "loss repeats": 0.06,
+    "database ports": 0.1,
+}
+"""The part of `traffic_limit` for each measurement. Fixed shares need no coordination between fact families."""
+
+NODES_PER_LANE = 16
+Results = Sequence[dict[str, Any]]
+
+
+class PairProber:
+    """Probes between the nodes of a probe set. `gaps` collects what could not be observed."""
+
+    def __init__(self, mesh: Mesh, probe_set: ProbeSet) -> None:
+        self._mesh = mesh
+        pods = (*first_on_each_node(probe_set), *probe_set.on_hosts())
+        self._pods = {((pod.region, pod.node), pod.on_host): pod for pod in pods}
+        self.gaps = list(probe_set.gaps)
+
+    def nodes(self, *, on_host: bool = False) -> list[tuple[str, str]]:
+        """Return the nodes that have a probe pod of that kind."""
+        return [node for node, host in self._pods if host == on_host]
+
+    def pod(self, node: tuple[str, str], *, on_host: bool = False) -> ProbePod:
+        """Return a node's probe pod. Raises KeyError."""
+        return self._pods[node, on_host]
+
+    def affordable(self, purpose: str, cost: float) -> int:
+        """Return how many probes of `cost` bytes fit in the purpose's share of the traffic limit."""
+        return int(self._mesh.fleet.plan.traffic_limit * SHARES[purpose] / cost)
+
+    def plan(self, purpose: str, cost: float) -> list[NodePair]:
+        """Return as many pairs as the traffic limit allows. If they cannot cover every node, record a gap instead."""
+        pairs = affordable_pairs(self.nodes(), self.affordable(purpose, cost))
+        if not pairs and len({region for region, _ in self.nodes()}) > 1:
+            self.gaps.append(Gap("", purpose, "traffic_limit is too low to cover every node", (purpose,)))
+        return pairs
+
+    def between_hosts(self, pairs: Iterable[NodePair]) -> list[NodePair]:
+        """Return the same pairs in the host network, as far as both nodes have a probe pod there."""
+        hosts = set(self.nodes(on_host=True))
+        return [replace(pair, on_host=True) for pair in pairs if {pair.source, pair.target} <= hosts]
+
+    def run(
+        self,
+        purpose: str,
+        pairs: Iterable[NodePair],
+        operations: Callable[[ProbePod, list[NodePair]], list[Operation]],
+        within: timedelta,
+        *,
+        in_turn: bool = False,
+    ) -> list[tuple[list[NodePair], Results]]:
+        """Send each source one request for its pairs, and return (pairs, results) for those that succeeded.
+
+        With `in_turn`, one in `NODES_PER_LANE` of a region's sources is active at a time, so that they hardly compete.
+        """
+        by_source: defaultdict[ProbePod, list[NodePair]] = defaultdict(list)
+        for pair in pairs:
+            by_source[self.pod(pair.source, on_host=pair.on_host)].append(pair)
+        lanes: list[list[ProbePod]] = []
+        for region in self._mesh.regions:
+            sources = [pod for pod in by_source if pod.region == region]
+            count = min(MAX_CONCURRENT_EXECS, 1 + len(sources) // NODES_PER_LANE) if in_turn else len(sources)
+            lanes += filter(None, (sources[index::count] for index in range(count)))
+
+        def run_lane(cluster: Cluster, lane: list[ProbePod]) -> list[Results | ProbeError]:
+            results: list[Results | ProbeError] = []
+            for pod in lane:
+                try:
+                    results.append(run_probe(cluster, pod, operations(pod, by_source[pod]), within=within).operations)
+                except ProbeError as error:
+                    results.append(error)
+            return results
+
+        done = []
+        for lane, outcome in self._mesh.each(lanes, lambda lane: lane[0].region, run_lane):
+            for pod, results in zip(lane, outcome if isinstance(outcome, list) else [outcome] * len(lane), strict=True):
+                if isinstance(results, ProbeError):
+                    self.gaps.append(Gap(pod.region, f"{purpose} from node {pod.node}", str(results), (purpose,)))
+                else:
+                    done.append((by_source[pod], results))
+        return done
+
+    def failed(self, purpose: str, pair: NodePair, results: Results) -> bool:
+        """Return whether one of the operations failed, and record that as a gap."""
+        errors = [result["error"] for result in results if "error" in result]
+        self.gaps += (Gap(pair.source[0], f"{purpose} from node {pair.source[1]}", e, (purpose,)) for e in errors[:1])
+        return bool(errors)
+
+    def target(self, pair: NodePair, port: str) -> list[Any]:
+        """Return [address, port, identity] of the target's "tcp", "udp" or "sink" listener."""
+        pod = self.pod(pair.target, on_host=pair.on_host)
+        return [str(pod.address), getattr(pod, f"{port}_port"), pod.identity]
