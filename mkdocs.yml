@@ -56,6 +56,7 @@ nav:
       - Areas:
           - reference/areas/underlay.md
           - reference/areas/routing.md
+          - reference/areas/gray-failures.md
           - reference/areas/mtu.md
           - reference/areas/mtu-encapsulation.md
           - reference/areas/dns.md

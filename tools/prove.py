@@ -3,9 +3,9 @@
     python tools/prove.py [--profile NAME ...] [--fault NAME ...] [--sample N] [--labs N] [--narrow] [--reports DIR]
                           [--resume [--any-code]]
 
-A fault is killed when its requirement is violated, at its `place` if it has one. Any other failing requirement outside `Fault.follows` is a false
-alarm. Results go to `reports/proof.json` and `reports/proof.md`, and the evidence of unexpected results to
-`reports/proof/PROFILE/FAULT/`. See docs/internals/fault-injection.md.
+A fault is killed when its requirement is violated, at its `place` if it has one. Any other failing requirement outside
+`Fault.follows` is a false alarm. Results go to `reports/proof.json` and `reports/proof.md`, and the evidence of
+unexpected results to `reports/proof/PROFILE/FAULT/`. See docs/internals/fault-injection.md.
 
 Exit code: 0 if all faults were killed without a false alarm and the root cause layer was correct for at least 95%; 1
 otherwise; 4 for an unknown fault or unreadable results; 130 if interrupted.

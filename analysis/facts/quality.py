@@ -10,7 +10,7 @@ from analysis.facts.gap import Gap
 
 @dataclass(frozen=True)
 class NodePair:
-    """A direction between two nodes, each given as (region, name): between their pods or, with `on_host`, themselves."""
+    """A direction between the pods of two nodes, each given as (region, name), or with `on_host` between the nodes."""
 
     source: tuple[str, str]
     target: tuple[str, str]

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from analysis.core.formatting import format_list, qualify_name
 from analysis.core.layer import Layer
 from analysis.core.plan import Plan
-from analysis.core.verdict import Finding, Verdict, conclude
+from analysis.core.verdict import Finding, Verdict, conclude, not_tested
 from analysis.diagnosis.localization import count_cells, localize
 from analysis.facts import DatabasePorts, DatabaseRoutes, PayloadExchange, RouteLookup
 from analysis.facts.findings import gap_findings
@@ -21,6 +21,9 @@ _SLOW_ONCE = ["stalled", "answered", "answered"]
 
 def judge_database_ports(plan: Plan, ports: DatabasePorts) -> Verdict:
     """Verify that every node exchanges full-size segments with the database's ports, without loss (NET-POD-022)."""
+    expected = "full-size segments pass between every node and the database's ports, in both directions"
+    if not ports.exchanges and not ports.gaps:
+        return not_tested(expected, "needs a flow from client to database in policy.allow", opt_in=True)
     violations, gaps = [], gap_findings(ports.gaps)
     for port in sorted({each.port for each in ports.exchanges}):
         violations += _port_violations(plan, port, [each for each in ports.exchanges if each.port == port])
@@ -36,7 +39,7 @@ def judge_database_ports(plan: Plan, ports: DatabasePorts) -> Verdict:
     )
     small = sorted({each.port for each in ports.exchanges if 0 < each.attempts[-1].received < each.attempts[-1].mss})
     return conclude(
-        expected="full-size segments pass between every node and the database's ports, in both directions",
+        expected=expected,
         examined=len(answered),
         what="connections",
         measured=f"at least {min((each.acked for each in answered), default=0)} bytes sent and "

@@ -59,7 +59,7 @@ def judge_conntrack(plan: Plan, conntrack: Conntrack) -> Verdict:
                 Finding(
                     node,
                     f"a timeout above the keepalive interval of {keepalive:.0f} s",
-                    f"nf_conntrack_tcp_timeout_established is {table.timeout} s, nf_conntrack_tcp_loose {table.loose:d}",
+                    f"nf_conntrack_tcp_timeout_established is {table.timeout} s (tcp_loose={table.loose:d})",
                     "the node forgets an idle connection before its next keepalive, and NAT and policy then drop it",
                 )
             )
@@ -74,7 +74,7 @@ def judge_conntrack(plan: Plan, conntrack: Conntrack) -> Verdict:
             )
     fullest = max((table.entries / table.limit for table in conntrack.tables if table.limit), default=0)
     return conclude(
-        expected=f"conntrack keeps idle connections for over {keepalive:.0f} s, and is at most {MAX_TABLE_USE:.0%} full",
+        expected=f"conntrack keeps idle flows for over {keepalive:.0f} s, and is at most {MAX_TABLE_USE:.0%} full",
         examined=len(conntrack.tables) + conntrack.untracked,
         what="nodes",
         measured=f"{format_values((table.timeout for table in conntrack.tables), 'timeout in s:')}; "

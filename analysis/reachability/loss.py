@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 
-from analysis.core.formatting import format_list
 from analysis.core.plan import Plan
 from analysis.core.statistics import upper_bound
 from analysis.core.verdict import Finding, Verdict, conclude
@@ -95,7 +94,7 @@ def judge_flows(plan: Plan, loss: PacketLoss) -> Verdict:
                 place.name,
                 "every flow to be delivered",
                 f"{sum(stuck[ends] for ends in links)} of {sum(flows[ends] for ends in links)} flows failed twice, "
-                f"such as from {example.pair.source[1]} port {format_list(example.stuck[:2])} to {example.pair.target[1]}",
+                f"such as from {example.pair.source[1]} port {example.stuck[0]} to {example.pair.target[1]}",
                 "one member of an ECMP group or link aggregation drops its flows",
                 path_layer(in_underlay(place, hosts, 0)),
             )

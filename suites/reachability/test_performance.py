@@ -55,6 +55,7 @@ def test_conntrack_outlasts_keepalive(plan, facts, require):
 
 
 @pytest.mark.requirement("NET-POD-022")
+@pytest.mark.tested_if("the policy intent, if there is one, admits clients to the database")
 def test_database_ports_carry_full_size_segments(plan, facts, require):
     require(judge_database_ports(plan, facts.database_ports))
 

@@ -91,7 +91,8 @@ while True:
     wait = max(0.0, queue[0][0] - time.monotonic()) if queue else None
     if select.select([tun], [], [], wait)[0]:
         packet = os.read(tun, 65536)
-        bisect.insort(queue, (time.monotonic() + delay + random.uniform(0, jitter), with_df(packet) if set_df else packet))
+        due = time.monotonic() + delay + random.uniform(0, jitter)
+        bisect.insort(queue, (due, with_df(packet) if set_df else packet))
     while queue and queue[0][0] <= time.monotonic():
         try:
             os.write(tun, queue.pop(0)[1])

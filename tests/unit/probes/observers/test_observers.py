@@ -9,7 +9,7 @@ from ipaddress import IPv4Address, IPv4Network
 import pytest
 
 from analysis.core.plan import Cni, EgressTarget
-from analysis.facts import Gap, OversizeFailure, ProbeOutcome, ProbeProtocol, Routing
+from analysis.facts import Gap, NodePair, OversizeFailure, ProbeOutcome, ProbeProtocol, Routing
 from gathering.cache import FactCache, FactFamily
 from kube.errors import ApiError, ExecFailed, PodGone
 from probes.observers import BY_CNI, COMMON, observe
@@ -21,6 +21,8 @@ from probes.observers.calico.routing import observe_routing, unsynchronized_peer
 from probes.observers.dns.discovery import find_cluster_dns
 from probes.observers.inventory import observe_inventory, read_pod, read_service
 from probes.observers.mtu.path_mtu import observe_mtu, read_path, select_pmtu_targets
+from probes.observers.reachability.idle import observe_idle
+from probes.observers.reachability.loss import observe_loss
 from probes.observers.reachability.matrix import observe_reachability
 from probes.observers.reachability.paths import observe_paths, responding_region
 from probes.observers.reachability.performance import (
@@ -456,6 +458,34 @@ def test_deleted_probe_pod_is_inconclusive(deployed):
     assert [agent.error for agent in facts.agents if not agent.loopback_ok] == [lost[0].detail]
 
 
+def test_loss_counts_every_flow_and_packet(deployed):
+    samples = observe_loss(*deployed).samples
+    assert [(each.delivered, each.lost_segments, each.datagrams, each.lost_datagrams) for each in samples] == [
+        (36, 0, 36, 0)
+    ] * 2
+    assert min(each.segments for each in samples) >= 4.6 / deployed[0].fleet.plan.budgets.loss
+
+
+@pytest.mark.parametrize("observe", [observe_loss, observe_performance])
+def test_traffic_limit_is_kept_and_reported(deployed, observe):
+    mesh, probe_set = deployed
+    mesh.fleet = replace(mesh.fleet, plan=replace(mesh.fleet.plan, traffic_limit=100_000))
+    facts = observe(mesh, probe_set)
+    assert facts.sent_bytes <= 100_000
+    assert "traffic_limit is too low to cover every node" in {gap.error for gap in facts.gaps}
+
+
+def test_repeated_idle_check_gets_the_first_result(deployed):
+    mesh, probe_set = deployed
+    try:
+        first, second = observe_idle(mesh, probe_set), observe_idle(mesh, probe_set)
+    finally:
+        for pod in probe_set.pods:
+            mesh.cluster(pod.region).local.run({"op": "stop", "name": f"{pod.name}-idle"})
+    assert first == second
+    assert [(each.survived, each.control) for each in first.samples] == [(True, True)] * 4
+
+
 def test_performance_measures_pods_and_nodes(deployed):
     facts = observe_performance(*deployed)
     assert [(pair.source_region, pair.target_region) for pair in facts.pairs] == [
@@ -567,7 +597,9 @@ def test_compares_rtt_over_same_protocol():
 
 
 def test_uses_fastest_transfer():
-    assert read_transfer({"rounds": [{"bytes": 10, "seconds": 2}, {"bytes": 10, "seconds": 1}]}) == (10.0, "")
+    rounds = [{"bytes": 1000, "rate": rate, "steady": rate + 1, "ceiling": rate + 2} for rate in (5, 10)]
+    sample = read_transfer(NodePair(("a", "n1"), ("b", "n2")), rounds)
+    assert (sample.rate, sample.steady, sample.ceiling, sample.transfers) == (10, 11, 12, 2)
     assert read_transfer({"error": "transfer: timed out"}) == (None, "transfer: timed out")
 
 

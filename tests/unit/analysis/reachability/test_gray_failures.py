@@ -1,0 +1,211 @@
+"""Sampling, statistics, localization and the judges of gray failures, on synthetic facts."""
+
+from collections import Counter
+from dataclasses import replace
+from ipaddress import IPv4Address
+from math import comb
+
+import pytest
+
+from analysis.core.layer import Layer
+from analysis.core.statistics import binomial_tail, upper_bound
+from analysis.core.verdict import Outcome
+from analysis.diagnosis.localization import localize
+from analysis.facts import (
+    Conntrack,
+    ConntrackTable,
+    DatabasePorts,
+    DatabaseRoutes,
+    IdleConnections,
+    IdleSample,
+    LossSample,
+    PacketLoss,
+    PathPerformance,
+    PayloadAttempt,
+    PayloadExchange,
+    RegionPairPerformance,
+    RouteLookup,
+    RttSample,
+    ThroughputSample,
+)
+from analysis.reachability.database_paths import judge_database_ports, judge_database_routes
+from analysis.reachability.idle import judge_conntrack, judge_idle
+from analysis.reachability.loss import judge_flows, judge_loss
+from analysis.reachability.node_pairs import affordable_pairs, plan_pairs
+from analysis.reachability.performance import judge_jitter, judge_latency, judge_node_throughput, judge_throughput
+from lab.topology import aws_calico
+
+PLAN = aws_calico("lab").plan
+A, B, C = (region.name for region in PLAN.regions)
+X, Y = (A, f"{A}-n1"), (B, f"{B}-n2")
+MET, VIOLATED, INCONCLUSIVE = Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE
+
+
+def nodes(*sizes):
+    return [(region, f"{region}-n{n}") for region, size in zip((A, B, C), sizes, strict=True) for n in range(size)]
+
+
+PAIRS = plan_pairs(nodes(4, 4, 4))
+
+
+def result(verdict):
+    return verdict.outcome, [each.subject for each in verdict.findings if each.cause]
+
+
+@pytest.mark.parametrize("sizes", [(1, 1, 1), (2, 7, 30), (500, 500, 500)])
+@pytest.mark.parametrize("peers", [1, 4])
+def test_every_node_sends_to_and_receives_from_every_other_region(sizes, peers):
+    pairs = plan_pairs(nodes(*sizes), peers)
+    wanted = {(node, region) for node in nodes(*sizes) for region in (A, B, C) if region != node[0]}
+    assert wanted <= {(pair.source, pair.target[0]) for pair in pairs} & {
+        (pair.target, pair.source[0]) for pair in pairs
+    }
+    assert len(pairs) <= 6 * (peers + 1) * max(sizes)
+
+
+@pytest.mark.parametrize(("limit", "planned"), [(120, 120), (119, 96), (24, 24), (23, 0)])
+def test_traffic_limit_reduces_peers_but_never_drops_a_node(limit, planned):
+    assert len(affordable_pairs(nodes(4, 4, 4), limit)) == planned
+
+
+@pytest.mark.parametrize("events", [0, 1, 3, 4, 12, 40, 41])
+def test_binomial_tail(events):
+    exact = sum(comb(40, k) * 0.1**k * 0.9 ** (40 - k) for k in range(events, 41))
+    assert binomial_tail(events, 40, 0.1) == pytest.approx(exact)
+
+
+def test_upper_bound_without_events():
+    assert upper_bound(0, 1000, 0.99) == pytest.approx(1 - 0.01 ** (1 / 1000), rel=1e-4)
+
+
+@pytest.mark.parametrize("size", [4, 40])
+@pytest.mark.parametrize(
+    ("fails", "places"),
+    [
+        (lambda p: X in (p.source, p.target), [X[1]]),
+        (lambda p: p.source == X, [f"{X[1]} -> any node"]),
+        (lambda p: p.target == X, [f"any node -> {X[1]}"]),
+        (lambda p: p.source == X and p.target[0] == B, [f"{X[1]} -> {B}"]),
+        (lambda p: (p.source, p.target) == (X, (B, f"{B}-n1")), [f"{X[1]} -> {B}-n1"]),
+        (lambda p: p.regions == (B, A), [f"{B} -> {A}"]),
+        (lambda p: p.regions == (B, A) and p.target != X, [f"{B} -> {A}"]),
+        (lambda p: set(p.regions) == {A, C}, [f"{A} <-> {C}"]),
+        (lambda p: p.source[0] == C != p.target[0], [f"{C} -> other regions"]),
+        (lambda p: p.regions == (C, A) or p.target == Y, [f"{C} -> {A}", f"any node -> {Y[1]}"]),
+    ],
+)
+def test_localization_names_the_fewest_places(size, fails, places):
+    found = localize({pair: (fails(pair), 1) for pair in plan_pairs(nodes(size, size, size))})
+    assert [place.name for place in found] == places
+
+
+def loss(changed, **values):
+    samples = (LossSample(pair, 36, 36, 0, (), 108, 0, 36, 0) for pair in PAIRS)
+    return PacketLoss(tuple(replace(each, **values) if changed(each.pair) else each for each in samples))
+
+
+@pytest.mark.parametrize(
+    ("changed", "values", "expected"),
+    [
+        (lambda p: p.source == X, {"lost_segments": 1}, (MET, [])),
+        (lambda p: p.regions == (A, B), {"lost_segments": 1}, (INCONCLUSIVE, [])),
+        (lambda p: p.regions == (A, B), {"lost_segments": 3}, (VIOLATED, [f"{A} -> {B}"])),
+        (lambda p: X in (p.source, p.target), {"delayed": 4}, (VIOLATED, [X[1]])),
+        (lambda p: X in (p.source, p.target), {"lost_datagrams": 4}, (VIOLATED, [X[1]])),
+        (lambda p: p.source == X, {"delivered": 0, "segments": 0, "lost_datagrams": 36}, (INCONCLUSIVE, [])),
+    ],
+)
+def test_loss_is_violated_only_if_significant(changed, values, expected):
+    assert result(judge_loss(PLAN, loss(changed, **values))) == expected
+
+
+@pytest.mark.parametrize(("delayed", "expected"), [(0, (VIOLATED, [X[1]])), (12, (MET, []))])
+def test_random_loss_is_not_a_bad_ecmp_path(delayed, expected):
+    facts = loss(lambda p: X in (p.source, p.target), stuck=(40000, 40002), delayed=delayed)
+    assert result(judge_flows(PLAN, facts)) == expected
+
+
+@pytest.mark.parametrize(
+    ("microseconds", "latency", "jitter"),
+    [([100] * 15 + [20000], [], []), ([9000] * 16, [X[1]], []), ([100, 100, 100, 20000] * 4, [], [X[1]])],
+)
+def test_latency_and_jitter_ignore_outliers(microseconds, latency, jitter):
+    rtts = (RttSample(p, tuple(microseconds) if X in (p.source, p.target) else (100,) * 16) for p in PAIRS)
+    facts = PathPerformance((), rtts=tuple(rtts))
+    assert (result(judge_latency(PLAN, facts))[1], result(judge_jitter(PLAN, facts))[1]) == (latency, jitter)
+
+
+@pytest.mark.parametrize(
+    ("rates", "transfers", "outcome"),
+    [
+        ((1e5, 1e5, 1e5), 2, VIOLATED),
+        ((5e6, 5e6, 5e6), 2, VIOLATED),
+        ((1e5, 1e5, 1e5), 1, INCONCLUSIVE),
+        ((1e5, 1e5, 4e7), 8, INCONCLUSIVE),  # a busy receiver
+        ((1e6, 4e7, 4e7), 1, MET),  # slow start on a long path
+    ],
+)
+def test_throughput_is_violated_only_if_the_path_is_slow(rates, transfers, outcome):
+    samples = (
+        ThroughputSample(p, *rates, transfers) if p.source == X else ThroughputSample(p, *[4e7] * 3) for p in PAIRS
+    )
+    assert judge_node_throughput(PLAN, PathPerformance((), transfers=tuple(samples))).outcome is outcome
+
+
+def test_busy_receiver_does_not_violate_the_throughput_ratio():
+    pairs = (RegionPairPerformance(a.name, b.name, 20, 1, 1, 5e6, 1e7, "", 9e6) for a, b in PLAN.ordered_pairs())
+    assert judge_throughput(PLAN, PathPerformance(tuple(pairs))).outcome is INCONCLUSIVE
+
+
+@pytest.mark.parametrize(("control", "expected"), [(True, (VIOLATED, [X[1]])), (False, (INCONCLUSIVE, []))])
+def test_dead_idle_connection_needs_a_positive_control(control, expected):
+    samples = (IdleSample(p, 25, X not in (p.source, p.target), False, control) for p in PAIRS)
+    assert result(judge_idle(PLAN, IdleConnections(tuple(samples)))) == expected
+
+
+def test_idle_verdict_gives_the_shortest_time():
+    samples = (IdleSample(p, 12 if p.source == X else 20, True, False, True) for p in PAIRS)
+    assert "idle for 12 s" in judge_idle(PLAN, IdleConnections(tuple(samples))).observed
+
+
+@pytest.mark.parametrize(
+    ("entries", "timeout", "outcome"), [(80, 7201, MET), (81, 7201, VIOLATED), (0, 7200, VIOLATED)]
+)
+def test_conntrack_limits(entries, timeout, outcome):
+    assert judge_conntrack(PLAN, Conntrack((ConntrackTable(*X, entries, 100, timeout, True),))).outcome is outcome
+
+
+@pytest.mark.parametrize(
+    ("outcomes", "outcome", "layer"),
+    [
+        ("stalled answered stalled answered", VIOLATED, Layer.MTU),
+        ("stalled answered answered", MET, None),
+        ("stalled answered stalled stalled", INCONCLUSIVE, None),
+        ("stalled stalled", INCONCLUSIVE, None),
+        ("refused", INCONCLUSIVE, None),
+        ("unreachable", VIOLATED, Layer.POLICY),
+    ],
+)
+def test_slow_database_is_not_a_path_fault(outcomes, outcome, layer):
+    exchanges = (
+        PayloadExchange(
+            p, "db-0", 26257, tuple(map(PayloadAttempt, (outcomes if p.source == X else "answered").split()))
+        )
+        for p in PAIRS
+        if p.target == Y
+    )
+    verdict = judge_database_ports(PLAN, DatabasePorts(tuple(exchanges)))
+    assert (verdict.outcome, verdict.layer) == (outcome, layer)
+
+
+def test_route_lookups():
+    def judge(own, forwarded):
+        address = IPv4Address("192.168.64.1")
+        lookups = (
+            RouteLookup(PAIRS[0], "db-0", address, origin, (26257,), route, "dev tunl0")
+            for origin, route in ((None, own), (address + 1, forwarded))
+        )
+        return judge_database_routes(DatabaseRoutes(tuple(lookups))).outcome
+
+    assert Counter(judge(route, route) for route in ("blackhole", "via 10.0.0.1 dev eth0")) == {VIOLATED: 2}
+    assert judge("dev tunl0", "rejected by rp_filter") is MET
