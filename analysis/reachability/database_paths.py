@@ -9,9 +9,9 @@ from analysis.core.formatting import format_list, qualify_name
 from analysis.core.layer import Layer
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_tested
-from analysis.diagnosis.localization import count_cells, localize
 from analysis.facts import DatabasePorts, DatabaseRoutes, PayloadExchange, RouteLookup
 from analysis.facts.findings import gap_findings
+from analysis.reachability.localization import count_cells, localize
 
 _SIZE_DEPENDENT = ["stalled", "answered", "stalled", "answered"]
 """The outcomes with the full and a small MSS in turn, if only full-size segments are lost."""
@@ -24,7 +24,8 @@ def judge_database_ports(plan: Plan, ports: DatabasePorts) -> Verdict:
     expected = "full-size segments pass between every node and the database's ports, in both directions"
     if not ports.exchanges and not ports.gaps:
         return not_tested(expected, "needs a flow from client to database in policy.allow", opt_in=True)
-    violations, gaps = [], gap_findings(ports.gaps)
+    violations: list[Finding] = []
+    gaps = gap_findings(ports.gaps)
     for port in sorted({each.port for each in ports.exchanges}):
         violations += _port_violations(plan, port, [each for each in ports.exchanges if each.port == port])
     answered = [each.attempts[-1] for each in ports.exchanges if _outcomes(each) in (["answered"], _SLOW_ONCE)]

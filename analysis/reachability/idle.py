@@ -6,9 +6,9 @@ from analysis.core.formatting import pluralize, qualify_name
 from analysis.core.measurements import format_values
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.diagnosis.localization import localize
 from analysis.facts import Conntrack, IdleConnections
 from analysis.facts.findings import gap_findings
+from analysis.reachability.localization import localize
 from analysis.reachability.node_pairs import path_layer, unanswered
 
 MAX_TABLE_USE = 0.8

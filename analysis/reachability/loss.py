@@ -8,9 +8,9 @@ from collections.abc import Callable
 from analysis.core.plan import Plan
 from analysis.core.statistics import upper_bound
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.diagnosis.localization import Cells, count_cells, localize
 from analysis.facts import LossSample, NodePair, PacketLoss
 from analysis.facts.findings import gap_findings
+from analysis.reachability.localization import Cells, count_cells, localize
 from analysis.reachability.node_pairs import group_by_regions, in_underlay, path_layer, unanswered
 
 CONFIDENCE = 0.99

@@ -12,8 +12,8 @@ from analysis.core.formatting import NodeKey
 from analysis.core.layer import Layer
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding
-from analysis.diagnosis.localization import Cells, Place, localize
 from analysis.facts import NodePair
+from analysis.reachability.localization import Cells, Place, localize
 
 Value = TypeVar("Value")
 

@@ -13,9 +13,9 @@ from analysis.core.layer import Layer
 from analysis.core.plan import Budgets, Plan
 from analysis.core.statistics import percentile
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.diagnosis.localization import localize
 from analysis.facts import NodePair, PathPerformance, RegionPairPerformance, RttSample, ThroughputSample
 from analysis.facts.findings import gap_findings
+from analysis.reachability.localization import localize
 from analysis.reachability.node_pairs import group_by_regions, in_underlay, path_layer, unanswered, unmeasured_regions
 
 RTT_SPREAD_RATIO = 0.25

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import select
 import socket
 import struct
@@ -72,7 +71,7 @@ def transfer_once(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
         state = tcp_state(sock)
     # The kernel's busy time excludes the time that this process waited for a CPU.
     busy = min(seconds, state["busy_us"] / 1e6 + JIFFY) if state["busy_us"] else seconds
-    steady = max(busy - (1 + math.log2(1 + arrived / INITIAL_WINDOW)) * state["min_rtt_us"] / 1e6, busy / 100)
+    steady = max(busy - (1 + (arrived // INITIAL_WINDOW).bit_length()) * state["min_rtt_us"] / 1e6, busy / 100)
     return {
         "bytes": arrived,
         "seconds": seconds,

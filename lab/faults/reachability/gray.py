@@ -327,7 +327,7 @@ def _state_tables(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _database_node(region: LabRegion) -> LabNode:
-    return next(node for node in region.nodes if not node.is_control_plane)
+    return next((node for node in region.nodes if not node.is_control_plane), region.nodes[0])
 
 
 def _database_ports(lab: LabTopology) -> Iterator[Fault]:

@@ -10,7 +10,6 @@ import pytest
 from analysis.core.layer import Layer
 from analysis.core.statistics import binomial_tail, upper_bound
 from analysis.core.verdict import Outcome
-from analysis.diagnosis.localization import localize
 from analysis.facts import (
     Conntrack,
     ConntrackTable,
@@ -30,6 +29,7 @@ from analysis.facts import (
 )
 from analysis.reachability.database_paths import judge_database_ports, judge_database_routes
 from analysis.reachability.idle import judge_conntrack, judge_idle
+from analysis.reachability.localization import localize
 from analysis.reachability.loss import judge_flows, judge_loss
 from analysis.reachability.node_pairs import affordable_pairs, plan_pairs
 from analysis.reachability.performance import judge_jitter, judge_latency, judge_node_throughput, judge_throughput

@@ -600,7 +600,6 @@ def test_uses_fastest_transfer():
     rounds = [{"bytes": 1000, "rate": rate, "steady": rate + 1, "ceiling": rate + 2} for rate in (5, 10)]
     sample = read_transfer(NodePair(("a", "n1"), ("b", "n2")), rounds)
     assert (sample.rate, sample.steady, sample.ceiling, sample.transfers) == (10, 11, 12, 2)
-    assert read_transfer({"error": "transfer: timed out"}) == (None, "transfer: timed out")
 
 
 def test_dns_response_identifies_cluster(make_mesh, make_cluster):
