@@ -323,7 +323,7 @@ class RegionPairPerformance:
     """Pod-to-pod and node-to-node latency and throughput from one region to another.
 
     RTTs are medians of `samples` probes, in seconds. Throughput is in bytes per second. None means not measured.
-    `pod_ceiling` is explained in `ThroughputSample`.
+    `pod_ceiling` is the pod throughput without the time spent waiting for the receiver to read.
     """
 
     source_region: str

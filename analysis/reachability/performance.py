@@ -170,7 +170,8 @@ def judge_node_throughput(plan: Plan, performance: PathPerformance) -> Verdict:
         f"{budgets.peer_throughput_ratio:.0%} of the median of its peers",
         examined=len(samples),
         what="node pairs",
-        measured="; ".join(
+        measured="with slow start, "
+        + "; ".join(
             f"{name}: lowest {_mbit(min(values))}, median {_mbit(median(values))} of {len(values)}"
             for name, values in rates.items()
         ),

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
+from analysis.core.formatting import qualify_name
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni
 from analysis.formation.members import database_of
@@ -23,8 +24,10 @@ from lab.faults.steps.tun_relay import TunRelay, relay_is_active, tunnels_to
 from lab.topology import CILIUM_PORT, VXLAN_PORT, LabNode, LabRegion, LabTopology
 
 _THROUGHPUT = frozenset({"NET-POD-013", "NET-POD-019", "NET-MTU-003"})
-_RANDOM_LOSS = _THROUGHPUT | {"NET-POD-001", "NET-POD-003", "NET-POD-005", "NET-POD-022", "NET-MTU-001", "NET-MTU-002"}
-"""Checks that send three probes or fewer fail now and then."""
+_RANDOM_LOSS = MESH_PATHS | _THROUGHPUT | {"NET-POD-006", "NET-POD-008", "NET-POD-022", "NET-MTU-005", "NET-MTU-009"}
+"""Checks that send a few packets on a lossy path fail now and then."""
+
+_LOSSY_UNDERLAY = _RANDOM_LOSS | {f"NET-UNDR-{number:03}" for number in (6, 7, 8, 9, 10, 11, 14)}
 
 _CONNTRACK = "/proc/sys/net/netfilter/nf_conntrack_"
 _DROP_INVALID = "  chain forward { type filter hook forward priority -10; ct state invalid counter drop; }"
@@ -34,6 +37,10 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
     """Yield several samples of each kind, in different places."""
     for kind in (_loss, _ecmp, _delay, _shaping, _state_tables, _database_ports, _database_routes):
         yield from kind(lab)
+
+
+def _name(node: LabNode) -> str:
+    return qualify_name((node.region, node.name))
 
 
 def _router(region: LabRegion) -> str:
@@ -68,23 +75,23 @@ def _loss(lab: LabTopology) -> Iterator[Fault]:
         Layer.UNDERLAY,
         f"{first.name} -> {second.name}",
         _drop(_router(first), f"ip daddr {second.plan.network} {_percent(3)}"),
-        follows=_RANDOM_LOSS,
+        follows=_LOSSY_UNDERLAY,
     )
     yield _filtered(
         "loss-on-one-node-pair",
-        f"5% of the pod packets from {a.name} to {b.name} are lost",
+        f"5% of the pod packets from {_name(a)} to {_name(b)} are lost",
         "NET-POD-015",
         Layer.ENCAPSULATION,
-        f"{a.name} -> {b.name}",
+        f"{_name(a)} -> {_name(b)}",
         drop_on_node(a, f"ip saddr {a.block} ip daddr {b.block} {_percent(5)}"),
         follows=_RANDOM_LOSS,
     )
     yield _filtered(
         "tcp-loss-to-control-plane-node",
-        f"4% of the TCP packets to the pods of {control_plane.name} are lost; ICMP and UDP are not",
+        f"4% of the TCP packets to the pods of {_name(control_plane)} are lost; ICMP and UDP are not",
         "NET-POD-015",
         Layer.ENCAPSULATION,
-        f"any node -> {control_plane.name}",
+        f"any node -> {_name(control_plane)}",
         drop_on_node(control_plane, f"ip daddr {control_plane.block} meta l4proto tcp {_percent(4)}"),
         follows=_THROUGHPUT,
     )
@@ -99,10 +106,10 @@ def _loss(lab: LabTopology) -> Iterator[Fault]:
     )
     yield _filtered(
         "new-connections-dropped",
-        f"{b.name} drops 10% of the new pod connections, as with a conntrack table at its limit",
+        f"{_name(b)} drops 10% of the new pod connections, as with a conntrack table at its limit",
         "NET-POD-015",
         Layer.ENCAPSULATION,
-        b.name,
+        _name(b),
         drop_on_node(b, f"meta l4proto tcp ct state new {_percent(10)}"),
         follows=frozenset({"NET-POD-002", "NET-POD-005", "NET-POD-006", "NET-POD-022"}),
     )
@@ -124,10 +131,10 @@ def _ecmp(lab: LabTopology) -> Iterator[Fault]:
     )
     yield _filtered(
         "ecmp-path-of-one-node-pair",
-        f"one path in 16 from {a.name} to {b.name} drops its TCP flows",
+        f"one path in 16 from {_name(a)} to {_name(b)} drops its TCP flows",
         "NET-POD-016",
         Layer.ENCAPSULATION,
-        _link(a.name, b.name),
+        _link(_name(a), _name(b)),
         drop_on_node(a, f"ip saddr {a.block} ip daddr {b.block} {bad_path}"),
         follows=follows,
     )
@@ -139,13 +146,13 @@ def _delay(lab: LabTopology) -> Iterator[Fault]:
     slow, jittery = second.nodes[1], third.nodes[0]
     yield Fault(
         name="delay-on-one-node",
-        summary=f"the tunnels of {slow.name} add 12 ms, which is within the budget but far above its peers",
+        summary=f"the tunnels of {_name(slow)} add 12 ms, which is within the budget but far above its peers",
         layer=Layer.ENCAPSULATION,
         requirement="NET-POD-017",
         steps=(TunRelay(slow, f"iif lo ipproto udp dport {port}", delay=timedelta(milliseconds=12)),),
         confirm=relay_is_active(slow),
         follows=frozenset({"NET-POD-018", "NET-POD-019"}),
-        place=slow.name,
+        place=_name(slow),
     )
     yield Fault(
         name="delay-between-regions",
@@ -162,13 +169,13 @@ def _delay(lab: LabTopology) -> Iterator[Fault]:
     )
     yield Fault(
         name="jitter-on-one-link",
-        summary=f"the tunnels from {jittery.name} to {second.name} add 0 to 40 ms at random",
+        summary=f"the tunnels from {_name(jittery)} to {second.name} add 0 to 40 ms at random",
         layer=Layer.ENCAPSULATION,
         requirement="NET-POD-018",
         steps=(TunRelay(jittery, tunnels_to(second, port), jitter=timedelta(milliseconds=40)),),
         confirm=relay_is_active(jittery),
         follows=frozenset({"NET-POD-015", "NET-POD-017", "NET-POD-019"}),
-        place=f"{jittery.name} <-> {second.name}",
+        place=f"{_name(jittery)} <-> {second.name}",
     )
 
 
@@ -176,9 +183,9 @@ def _shaping(lab: LabTopology) -> Iterator[Fault]:
     first, second, third = lab.regions[:3]
     worker, control_plane = first.nodes[1], third.nodes[0]
     for name, location, device, rate, place in (
-        ("uplink-shaped", node_location(worker), "eth0", "1mbit", f"{worker.name} -> any node"),
+        ("uplink-shaped", node_location(worker), "eth0", "1mbit", f"{_name(worker)} -> any node"),
         # Above the budget: only the comparison with its peers finds it.
-        ("downlink-shaped", _router(third), control_plane.alias, "20mbit", f"any node -> {control_plane.name}"),
+        ("downlink-shaped", _router(third), control_plane.alias, "20mbit", f"any node -> {_name(control_plane)}"),
     ):
         shaper = ("tbf", "rate", rate, "burst", "16kb", "latency", "400ms")
         yield Fault(
@@ -200,10 +207,10 @@ def _shaping(lab: LabTopology) -> Iterator[Fault]:
     node = second.nodes[-2]
     yield _filtered(
         "large-tcp-segments-dropped",
-        f"{node.name} drops TCP packets over 1200 bytes to its pods; large pings and datagrams pass",
+        f"{_name(node)} drops TCP packets over 1200 bytes to its pods; large pings and datagrams pass",
         "NET-POD-019",
         Layer.MTU,
-        f"any node -> {node.name}",
+        f"any node -> {_name(node)}",
         drop_on_node(node, f"ip daddr {node.block} meta l4proto tcp meta length > 1200"),
         follows=DATABASE_POD_DOWN | {"NET-POD-022"},
     )
@@ -270,19 +277,19 @@ def _state_tables(lab: LabTopology) -> Iterator[Fault]:
     node = first.nodes[1]
     yield Fault(
         name="conntrack-timeout-short",
-        summary=f"conntrack on {node.name} forgets idle connections after 20 s",
+        summary=f"conntrack on {_name(node)} forgets idle connections after 20 s",
         layer=Layer.UNDERLAY,
         requirement="NET-POD-021",
         steps=(forget(node_location(node), 20),),
         confirm=command_succeeds(node_location(node), ("grep", "-x", "20", f"{_CONNTRACK}tcp_timeout_established")),
         follows=frozenset({"NET-POD-020"}),
-        place=node.name,
+        place=_name(node),
     )
     node = third.nodes[-2]
     location, mark = node_location(node), f"udp dport 9 ip daddr 127.0.0.0/8 ct mark set {_MARK}"
     yield Fault(
         name="conntrack-table-nearly-full",
-        summary=f"the conntrack table of {node.name} is 85% full",
+        summary=f"the conntrack table of {_name(node)} is 85% full",
         layer=Layer.UNDERLAY,
         requirement="NET-POD-021",
         steps=(
@@ -293,18 +300,18 @@ def _state_tables(lab: LabTopology) -> Iterator[Fault]:
         confirm=command_succeeds(
             location, ("sh", "-c", f"[ $(cat {_CONNTRACK}count) -gt $(($(cat {_CONNTRACK}max) * 4 / 5)) ]")
         ),
-        place=node.name,
+        place=_name(node),
     )
     node = second.nodes[0]
     yield Fault(
         name="idle-pod-connections-dropped",
-        summary=f"{node.name} drops pod connections that were idle for 3 s",
+        summary=f"{_name(node)} drops pod connections that were idle for 3 s",
         layer=Layer.UNDERLAY,
         requirement="NET-POD-020",
         steps=(forget(node_location(node), 3), NftFilter(node_location(node), _DROP_INVALID)),
         confirm=table_is_loaded(node_location(node)),
         follows=frozenset({"NET-POD-021"}),
-        place=node.name,
+        place=_name(node),
         options=("--soak", "5s"),
     )
     # The lab's own long-lived connections between the regions are exempt, so that it stays healthy.
@@ -341,7 +348,7 @@ def _database_ports(lab: LabTopology) -> Iterator[Fault]:
             a,
             f"tcp dport {sql} meta length > 1200",
             Layer.MTU,
-            a.name,
+            _name(a),
             f"packets over 1200 bytes to port {sql}",
         ),
         (
@@ -349,7 +356,7 @@ def _database_ports(lab: LabTopology) -> Iterator[Fault]:
             b,
             f"ip saddr {b.block} tcp sport {sql} meta length > 1200",
             Layer.MTU,
-            f"any node -> {b.name}",
+            f"any node -> {_name(b)}",
             f"packets over 1200 bytes from port {sql}",
         ),
         (
@@ -357,7 +364,7 @@ def _database_ports(lab: LabTopology) -> Iterator[Fault]:
             b,
             f"ip daddr {b.block} tcp dport {http} {_percent(6)}",
             Layer.POLICY,
-            f"any node -> {b.name}",
+            f"any node -> {_name(b)}",
             f"6% of the packets to port {http}",
         ),
         (
@@ -365,14 +372,14 @@ def _database_ports(lab: LabTopology) -> Iterator[Fault]:
             client,
             f"ip saddr {client.block} tcp dport {sql}",
             Layer.POLICY,
-            f"{client.name} -> any node",
+            f"{_name(client)} -> any node",
             f"its pods' packets to port {sql}",
         ),
     ):
         follows = DATABASE_POD_DOWN | MESH_PATHS - {"NET-POD-001", "NET-POD-002", "NET-POD-003"}
         fault = _filtered(
             name,
-            f"{node.name} drops {summary}",
+            f"{_name(node)} drops {summary}",
             "NET-POD-022",
             layer,
             place,
@@ -417,12 +424,12 @@ def _database_routes(lab: LabTopology) -> Iterator[Fault]:
     ):
         yield Fault(
             name=name,
-            summary=f"{node.name} has the routing rule `{rule.format('DATABASE_POD')}`",
+            summary=f"{_name(node)} has the routing rule `{rule.format('DATABASE_POD')}`",
             layer=Layer.FIB,
             requirement="NET-POD-023",
             steps=(*([detour] if "lookup" in rule else []), RuleForDatabasePod(node, region.name, rule)),
             confirm=command_succeeds(node_location(node), ("sh", "-c", f"ip rule | grep ^{_MARK}:")),
             follows=DATABASE_POD_DOWN | {"NET-POD-022", "NET-ROUTE-008"},
             database=True,
-            place=f"{node.name} -> {target.name}/{database.service}-0",
+            place=f"{_name(node)} -> {target.name}/{database.service}-0",
         )

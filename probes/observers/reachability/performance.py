@@ -64,7 +64,7 @@ class PathMeasurement:
         rtts: the round-trip times of successful probes in seconds, by protocol.
         throughput: bytes per second of the fastest transfer, None if not measured.
         errors: the reasons for missing values.
-        ceiling: see `ThroughputSample`.
+        ceiling: the throughput without the time spent waiting for the receiver to read.
     """
 
     rtts: dict[str, list[float]]
@@ -186,7 +186,9 @@ def _compare_with_nodes(transfers: Transfers, measured: dict[PodPair, PathMeasur
     pods = transfers.run("pairs", {p: goals.get(p, 0) for p in paths if not p.on_host}, size, TRANSFER_SECONDS)
     for pair, path in paths.items():
         if sample := hosts.get(pair) or pods.get(pair):
-            path.throughput, path.ceiling = sample.rate, sample.ceiling * sample.rate / max(1, sample.steady)
+            # Both sides of the ratio include slow start, so only the time spent waiting for the receiver is taken out.
+            rate, steady, ceiling = (max(1, value) for value in (sample.rate, sample.steady, sample.ceiling))
+            path.throughput, path.ceiling = sample.rate, 1 / (1 / rate - 1 / steady + 1 / ceiling)
         else:
             path.errors.append(transfers.errors.get(pair, "no transfer"))
 
