@@ -42,6 +42,10 @@ class Metric:
     limit: float | None = None
 
 
+SCALE_NODES = 500
+SCALE_PROFILES = {"calico": "aws-calico", "cilium": "azure-cilium"}
+NETWORK_AREAS = ("NET-ADDR", "NET-UNDR", "NET-ROUTE", "NET-POD", "NET-MTU", "NET-DNS", "MESH-CP")
+
 METRICS = {
     "suites_s": Metric("non-disruptive checks on a running lab, the baseline's requirements", speedup=2.5),
     "suites_cpu_s": Metric("CPU time of the machine in that run"),
@@ -53,6 +57,16 @@ METRICS = {
     "remote_all_cpu_s": Metric("CPU time of the machine in that run"),
     "probes_per_s": Metric("TCP probes between 12 pods", speedup=2),
     "epoll_per_s": Metric("connections of a bare epoll loop between the same pods"),
+    **{
+        f"scale_{cni}_{unit}": metric
+        for cni in SCALE_PROFILES
+        for unit, metric in {
+            "s": Metric(f"3 regions of {SCALE_NODES} nodes, synthetic facts: planned, written and judged", limit=60),
+            "mb": Metric("peak memory in that time", limit=2000),
+            "probes": Metric("probes between those nodes"),
+            "growth": Metric("their number divided by that for half the nodes; 2 is linear", limit=2.05),
+        }.items()
+    },
     "verify_s": Metric("`make verify` with outages: one profile now, both in the baseline", speedup=0.8),
     "kubeadm_up_s": Metric("`meshproof lab up lab:kubeadm`", limit=90),
 }
@@ -63,6 +77,12 @@ _BASELINE_PROBES = (
 )
 
 FAILED = ("violated", "inconclusive")
+
+# Read VmHWM in the child, because ru_maxrss includes the parent's memory from before the exec.
+_WITH_PEAK = (
+    "import atexit, runpy, sys; atexit.register(lambda: print(open('/proc/self/status').read()));"
+    "runpy.run_module(sys.argv.pop(1), run_name='__main__')"
+)
 
 Samples = dict[str, list[float]]
 
@@ -111,6 +131,34 @@ class Bench:
             output = CURRENT.run(CURRENT.python, "-m", "tools.bench_probes", str(lab)).output
         yield self.after, json.loads(output)
 
+    def scale(self) -> Iterator[tuple[Samples, Mapping[str, float]]]:
+        """Write a synthetic recording of a large mesh and replay it in one process. The replay must pass."""
+        for cni, profile in SCALE_PROFILES.items():
+            areas = (*NETWORK_AREAS, "NET-POL") if profile == AWS_CALICO else NETWORK_AREAS
+            with tempfile.TemporaryDirectory(prefix="meshproof-bench-") as scratch:
+                run = partial(CURRENT.run, CURRENT.python, "-c", _WITH_PEAK)
+                half, whole = (
+                    run("tests.unit.analysis.large_world", profile, str(nodes), f"{scratch}/{nodes}")
+                    for nodes in (SCALE_NODES // 2, SCALE_NODES)
+                )
+                replay = run(
+                    *("pytest", "suites/", "-m", "not disruptive", "-n", "0", "-q"),
+                    *("--replay", f"{scratch}/{SCALE_NODES}", "--reports", f"{scratch}/reports"),
+                    *(f"--requirement={area}" for area in areas),
+                    accept=(0, 11),  # 11: some requirements need a live run
+                )
+                counts = json.loads(Path(scratch, "reports/latest/compliance.json").read_text())["counts"]
+            if counts["inconclusive"]:
+                raise BenchError(f"the synthetic facts of {profile} are incomplete:\n{replay.output[-4000:]}")
+            probes = int(whole.output.split()[0])
+            sample = {
+                "s": whole.wall_s + replay.wall_s,
+                "mb": max(int(each.output.rpartition("VmHWM:")[2].split()[0]) for each in (whole, replay)) / 1000,
+                "probes": probes,
+                "growth": probes / int(half.output.split()[0]),
+            }
+            yield self.after, {f"scale_{cni}_{unit}": value for unit, value in sample.items()}
+
     def verify(self) -> Iterator[tuple[Samples, Mapping[str, float]]]:
         """Time `make verify` with the defaults of each tree."""
         for checkout, samples in ((self.baseline, self.before), (CURRENT, self.after)):
@@ -128,6 +176,7 @@ BENCHMARKS: dict[str, Callable[[Bench], Iterator[tuple[Samples, Mapping[str, flo
     "suites": partial(Bench.suites, name="suites"),
     "remote": partial(Bench.suites, name="remote"),
     "probes": Bench.probes,
+    "scale": Bench.scale,
     "verify": Bench.verify,
     "kubeadm": Bench.kubeadm,
 }

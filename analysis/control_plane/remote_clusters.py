@@ -15,6 +15,9 @@ from analysis.core.formatting import (
 )
 from analysis.core.measurements import format_counts, format_groups, format_values
 from analysis.core.plan import Plan, RegionPlan, mesh_name, regions_by_mesh_name
+from analysis.core.sampling import (
+    coverage_note,
+)
 from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import (
@@ -28,6 +31,9 @@ from analysis.facts import (
     Service,
 )
 from analysis.facts.findings import OUTCOME_TEXT, describe_nodes, gap_findings, node_gap
+from analysis.facts.shared_rows import (
+    reporting_nodes,
+)
 from analysis.routing.expected import planned_nodes
 
 CLUSTERMESH_APISERVER = "clustermesh-apiserver"
@@ -402,10 +408,11 @@ def judge_endpoints_open(plan: Plan, inventory: Inventory, federation: Federatio
         for remote in plan.others(node.region)
         if (node.region, node.name, mesh_name(remote)) not in probed
     ]
+    pairs = {((probe.region, probe.node), (probe.remote, f"{probe.address}:{probe.port}")) for probe in probes}
     return conclude(
         expected="every node can connect to all configured addresses of the remote datastores",
         examined=len(conclusive),
-        what="TCP connections to remote datastores",
+        what=f"TCP connections to remote datastores{coverage_note(pairs)}",
         measured=format_values(f"{probe.address}:{probe.port} {probe.outcome.value}" for probe in conclusive),
         violations=[
             Finding(
@@ -440,7 +447,7 @@ class _AgentConnections:
         self._links = {(link.region, link.node, link.remote): link for link in links}
         self._reported = {(link.region, link.node) for link in federation.remotes}
         unreported = [gap for gap in federation.gaps if "remotes" in gap.parts]
-        others = {(known.region, known.node) for known in federation.nodes}
+        others = reporting_nodes(federation.nodes)
         self._reported |= {key for key in others if not any(gap.names_node(*key) for gap in unreported)}
 
     def has_reported(self, node: NodeKey) -> bool:
@@ -474,9 +481,8 @@ def _observed_regions(federation: Federation) -> set[str]:
 
     A region with datastore contents, no connections and no relevant gap has no remote clusters.
     """
-    reported = {
-        item.region for family in (federation.remotes, federation.settings, federation.nodes) for item in family
-    }
+    reported = {item.region for family in (federation.remotes, federation.settings) for item in family}
+    reported |= {region for region, _ in reporting_nodes(federation.nodes)}
     incomplete = {gap.region for gap in federation.gaps if gap.concerns("remotes", "settings", "nodes")}
     read = {content.region for content in federation.contents} - incomplete
     return reported | read

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Network
+from itertools import product
 
 from analysis.control_plane.remote_clusters import cilium_kubectl
 from analysis.core.cidr import covers
@@ -15,6 +16,11 @@ from analysis.core.suggestions import did_you_mean
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Addressing, Federation, Inventory, KnownNode, Node
 from analysis.facts.findings import describe_nodes, gap_findings, node_gap
+from analysis.facts.shared_rows import (
+    distinct_rows,
+    equivalent_nodes,
+    node_tables,
+)
 from analysis.routing.expected import planned_nodes
 
 _MISNAMED = "a cluster's name differs from the plan or duplicates another cluster's"
@@ -31,39 +37,36 @@ def judge_known_nodes(plan: Plan, inventory: Inventory, addressing: Addressing, 
         # The node list shows neither the CIDRs of multi-pool IPAM nor the addresses that a VPC allocates.
         if block.node is not None and not block.pool and block.cidr.num_addresses > 1:
             blocks[block.region, block.node].add(block.cidr)
-    lists = _node_lists(federation)
+    lists = node_tables(federation.nodes, list)
     deviations: list[tuple[NodeKey, tuple[str, str, str, str | None]]] = []
     examined = 0
     nodes = planned_nodes(plan, inventory)
-    for agent in nodes:
-        key = (agent.region, agent.name)
-        if key not in lists:
-            continue
+    for agents in equivalent_nodes(((node.region, node.name) for node in nodes), lists):
+        key = agents[0]
         entries = {(regions[known.cluster].name, known.name): known for known in lists[key] if known.cluster in regions}
-        others = [node for node in nodes if node.region != agent.region]
-        examined += len(others)
+        others = [node for node in nodes if node.region != key[0]]
+        examined += len(agents) * len(others)
         for node in others:
             target = qualify_name((node.region, node.name))
             entry = entries.get((node.region, node.name))
             if entry is None:
-                deviations.append((key, (target, "listed", "not in the agent's list", _NOT_SYNCED)))
+                deviations += product(agents, [(target, "listed", "not in the agent's list", _NOT_SYNCED)])
                 continue
-            deviations += [
-                (key, (target, *mismatch)) for mismatch in _node_mismatches(entry, node, blocks[node.region, node.name])
-            ]
+            mismatches = _node_mismatches(entry, node, blocks[node.region, node.name])
+            deviations += product(agents, [(target, *mismatch) for mismatch in mismatches])
         for entry in lists[key]:
             name = f"{entry.cluster}/{entry.name}"
             if entry.cluster not in regions:
                 actual = f"unknown cluster{did_you_mean(entry.cluster, regions)}"
-                deviations.append((key, (name, "nodes of planned clusters only", actual, _MISNAMED)))
+                deviations += product(agents, [(name, "nodes of planned clusters only", actual, _MISNAMED)])
             elif (regions[entry.cluster].name, entry.name) not in present and not inventory.gaps:
                 actual = "listed, but the cluster has no such node"
-                deviations.append((key, (name, "not listed", actual, _MISSED_DELETION)))
+                deviations += product(agents, [(name, "not listed", actual, _MISSED_DELETION)])
     return conclude(
         expected="every agent lists every remote node with its cluster name, current address and pod CIDRs",
         examined=examined,
         what="remote node entries",
-        measured=format_groups((entry.cluster, entry.address) for entry in federation.nodes),
+        measured=format_groups((entry.cluster, entry.address) for entry, _ in distinct_rows(federation.nodes)),
         violations=[
             Finding(f"agents on {describe_nodes(agents, inventory)}: node {target}", expected, observed, cause)
             for agents, failures in group_by_location(deviations)
@@ -80,32 +83,30 @@ def judge_known_nodes(plan: Plan, inventory: Inventory, addressing: Addressing, 
 def judge_tunnel_peers(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
     """Verify that every agent has tunnel peers in each remote node subnet and none outside the plan (NET-ROUTE-015)."""
     regions = regions_by_mesh_name(plan)
-    lists = _node_lists(federation)
+    lists = node_tables(federation.nodes, list)
     deviations: list[tuple[NodeKey, tuple[str, str, str]]] = []
     nodes = planned_nodes(plan, inventory)
     subnets = plan.node_cidrs
     examined = 0
-    for agent in nodes:
-        key = (agent.region, agent.name)
-        if key not in lists:
-            continue
-        remote = [entry for entry in lists[key] if entry.address is not None and not _is_local(entry, agent, regions)]
-        examined += len(remote)
-        for other in plan.others(agent.region):
+    for agents in equivalent_nodes(((node.region, node.name) for node in nodes), lists):
+        key = agents[0]
+        remote = [entry for entry in lists[key] if entry.address is not None and not _is_local(entry, key[0], regions)]
+        examined += len(agents) * len(remote)
+        for other in plan.others(key[0]):
             if not any(covers(other.node_cidrs, entry.address) for entry in remote):
                 actual = f"no node in {format_list(other.node_cidrs)}, the node subnet of {other.name}"
                 cause = "packets from that region are not recognized as pod traffic"
-                deviations.append((key, (actual, "peers in the node subnets of all other regions", cause)))
+                deviations += product(agents, [(actual, "peers in the node subnets of all other regions", cause)])
         for entry in remote:
             if not any(entry.address in subnet for subnet in subnets):
                 actual = f"{entry.address} ({entry.cluster}/{entry.name})"
                 cause = "a host outside the mesh is treated as a node"
-                deviations.append((key, (actual, "peers in planned node subnets only", cause)))
+                deviations += product(agents, [(actual, "peers in planned node subnets only", cause)])
     return conclude(
         expected="every agent has tunnel peers in each remote node subnet and none outside the planned subnets",
         examined=examined,
         what="remote tunnel peers",
-        measured=format_groups((entry.cluster, entry.address) for entry in federation.nodes),
+        measured=format_groups((entry.cluster, entry.address) for entry, _ in distinct_rows(federation.nodes)),
         violations=[
             Finding(f"agents on {describe_nodes(agents, inventory)}", expected, observed, cause)
             for agents, failures in group_by_location(deviations)
@@ -183,36 +184,35 @@ def _unconfirmed_shortfalls(federation: Federation) -> Iterator[Finding]:
 
 def judge_node_health(plan: Plan, inventory: Inventory, federation: Federation) -> Verdict:
     """Verify that cilium-health on every node reaches every other node (MESH-CP-015)."""
-    results: defaultdict[NodeKey, dict[tuple[str, str], tuple[bool | None, str]]] = defaultdict(dict)
-    for item in federation.health:
-        results[item.region, item.node][item.cluster, item.name] = (item.reachable, item.detail)
+    results = node_tables(
+        federation.health, lambda rows: {(row.cluster, row.name): (row.reachable, row.detail) for row in rows}
+    )
     names = {region.name: mesh_name(region) for region in plan.regions}
     nodes = planned_nodes(plan, inventory)
     deviations: list[tuple[NodeKey, tuple[str, str]]] = []
     details: dict[tuple[str, str], str] = {}
     pending: list[tuple[NodeKey, NodeKey]] = []
     examined = 0
-    for agent in nodes:
-        key = (agent.region, agent.name)
-        for node in nodes if key in results else ():
-            if node is agent:
-                continue
-            examined += 1
-            reachable, detail = results[key].get((names[node.region], node.name), (None, ""))
-            if reachable is None and (names[node.region], node.name) in results[key]:
-                pending.append((key, (node.region, node.name)))
-            elif not reachable:
-                failure = (
-                    qualify_name((node.region, node.name)),
-                    "not a probe target" if reachable is None else "not reachable",
-                )
-                deviations.append((key, failure))
+    keys = [(node.region, node.name) for node in nodes]
+    for group in equivalent_nodes(keys, results):
+        table, members = results[group[0]], set(group)
+        for node in keys:
+            examined += len(group) - (node in members)
+            reachable, detail = table.get((names[node[0]], node[1]), (None, ""))
+            others = [] if reachable else [agent for agent in group if agent != node]
+            if reachable is None and (names[node[0]], node[1]) in table:
+                pending += product(others, [node])
+            elif others:
+                failure = qualify_name(node), "not a probe target" if reachable is None else "not reachable"
+                deviations += product(others, [failure])
                 details.setdefault(failure, detail)
     return conclude(
         expected=f"cilium-health reaches all {len(nodes)} nodes from every agent",
         examined=examined,
         what="node-to-node health probes",
-        measured=format_groups(((item.cluster, item.name) for item in federation.health if item.reachable), "reached"),
+        measured=format_groups(
+            ((item.cluster, item.name) for item, _ in distinct_rows(federation.health) if item.reachable), "reached"
+        ),
         violations=[
             Finding(
                 f"{describe_nodes(agents, inventory)} -> {target}",
@@ -254,15 +254,8 @@ def _node_mismatches(entry: KnownNode, node: Node, blocks: set[IPv4Network]) -> 
     return mismatches
 
 
-def _node_lists(federation: Federation) -> dict[NodeKey, list[KnownNode]]:
-    lists: defaultdict[NodeKey, list[KnownNode]] = defaultdict(list)
-    for entry in federation.nodes:
-        lists[entry.region, entry.node].append(entry)
-    return dict(lists)
-
-
-def _is_local(entry: KnownNode, agent: Node, regions: Mapping[str, RegionPlan]) -> bool:
-    return entry.cluster in regions and regions[entry.cluster].name == agent.region
+def _is_local(entry: KnownNode, region: str, regions: Mapping[str, RegionPlan]) -> bool:
+    return entry.cluster in regions and regions[entry.cluster].name == region
 
 
 def _agent_gaps(nodes: list[Node], observed: set[NodeKey], what: str, federation: Federation) -> list[Finding]:

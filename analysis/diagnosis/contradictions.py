@@ -6,25 +6,28 @@ stale forwarding state and fails at the next change. Both are derived from facts
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Iterator
+from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 
-from analysis.core.cidr import PrefixTable, covers
-from analysis.core.formatting import NodeKey, format_list, pluralize, qualify_name
+from analysis.core.cidr import covers
+from analysis.core.formatting import format_list, pluralize, qualify_name
 from analysis.core.plan import Plan, RegionPlan, mesh_name
 from analysis.diagnosis.partition import cross_region_probes
 from analysis.facts import (
     Addressing,
     Federation,
-    FibRoute,
     Forwarding,
     Inventory,
     ProbeProtocol,
     ReachabilityMatrix,
     Routing,
 )
-from analysis.routing.expected import RemoteBlock, remote_blocks
+from analysis.facts.shared_rows import (
+    distinct_rows,
+    node_tables,
+)
+from analysis.routing.expected import remote_blocks, remote_filter
+from analysis.routing.routes import prefix_table
 
 MAX_LISTED_PAIRS = 3
 
@@ -174,7 +177,7 @@ def _control_state(
             state.healthy.append(f"every node of {local.name} has a route to every block of {remote_region.name}")
     health = [
         item.reachable
-        for item in observed.federation.health
+        for item, _ in distinct_rows(observed.federation.health)
         if item.region == local.name and item.cluster == mesh_name(remote_region)
     ]
     if health and all(health):
@@ -218,31 +221,25 @@ class _RemoteRoutes:
     def __init__(self, plan: Plan, observed: MeshFacts) -> None:
         self._observed = observed
         self._blocks = {} if plan.vpc_routes_pods else remote_blocks(plan, observed.inventory, observed.addressing)
-        tables: defaultdict[NodeKey, list[FibRoute]] = defaultdict(list)
-        for route in observed.forwarding.routes:
-            if route.prefix.prefixlen:  # the default route leads out of the mesh
-                tables[route.region, route.node].append(route)
-        self._tables = {node: PrefixTable((route.prefix, route) for route in routes) for node, routes in tables.items()}
+        self._tables = node_tables(observed.forwarding.routes, prefix_table, remote_filter(plan))
 
     def count_missing(self, local: RegionPlan, remote_region: RegionPlan) -> int | None:
         """Count the (node, remote block) pairs without a route; None if no FIB or no block was observed."""
-        pairs = list(self._pairs(local, remote_region))
-        if not pairs:
+        blocks = [block for block in self._blocks.get(local.name, ()) if block.region == remote_region.name]
+        tables = Counter(table for (region, _), table in self._tables.items() if region == local.name)
+        if not (blocks and tables):
             return None
-        return sum(not any(route.kind == "unicast" for route in table.longest(block.cidr)) for table, block in pairs)
+        return sum(
+            nodes
+            for table, nodes in tables.items()
+            for block in blocks
+            if not any(route.kind == "unicast" for route in table.longest(block.cidr))
+        )
 
     def has_transit_path(self, local: RegionPlan, remote_region: RegionPlan) -> bool:
         """Return whether BGP has failed over to a path through a third region."""
         return any(
             route.best and route.from_bgp and len(route.as_path) > 1 and covers(remote_region.pod_cidrs, route.prefix)
-            for route in self._observed.routing.routes
+            for route, _ in distinct_rows(self._observed.routing.routes)
             if route.region == local.name
         )
-
-    def _pairs(
-        self, local: RegionPlan, remote_region: RegionPlan
-    ) -> Iterator[tuple[PrefixTable[FibRoute], RemoteBlock]]:
-        blocks = [block for block in self._blocks.get(local.name, ()) if block.region == remote_region.name]
-        for (region, _), table in self._tables.items():
-            if region == local.name:
-                yield from ((table, block) for block in blocks)

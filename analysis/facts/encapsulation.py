@@ -6,6 +6,9 @@ from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address
 
+from analysis.core.sampling import (
+    NodeSample,
+)
 from analysis.facts.gap import Gap
 from analysis.facts.reachability import ProbeEndpoint
 
@@ -145,6 +148,7 @@ class EncapsulationFacts:
     Attributes:
         external_hosts: names of the external hosts available as senders.
         skip_reason: the reason that packets cannot be crafted in this environment; empty if they can.
+        node_sample: the pairs of nodes that exchanged crafted packets; None for all.
     """
 
     tunnels: tuple[TunnelInterface, ...] = ()
@@ -154,3 +158,4 @@ class EncapsulationFacts:
     skip_reason: str = ""
     encryption: tuple[EncryptionCapture, ...] = ()
     gaps: tuple[Gap, ...] = ()
+    node_sample: NodeSample | None = None

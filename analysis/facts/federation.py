@@ -11,6 +11,9 @@ from ipaddress import IPv4Address, IPv4Network
 
 from analysis.facts.gap import Gap
 from analysis.facts.reachability import ProbeOutcome
+from analysis.facts.shared_rows import (
+    Rows,
+)
 
 
 @dataclass(frozen=True)
@@ -245,9 +248,9 @@ class Federation:
     trials: tuple[AccessTrial, ...] = ()
     connects: tuple[DatastoreProbe, ...] = ()
     contents: tuple[DatastoreContent, ...] = ()
-    nodes: tuple[KnownNode, ...] = ()
+    nodes: Rows[KnownNode] = ()
     identities: tuple[IdentityCount, ...] = ()
-    health: tuple[NodeHealth, ...] = ()
+    health: Rows[NodeHealth] = ()
     services: tuple[GlobalService, ...] = ()
     balance: tuple[LoadBalancingTrial, ...] = ()
     gaps: tuple[Gap, ...] = ()

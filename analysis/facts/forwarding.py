@@ -6,6 +6,9 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 
 from analysis.facts.gap import Gap
+from analysis.facts.shared_rows import (
+    Rows,
+)
 
 FROM_CILIUM_MAPS = "cilium"
 """`FibRoute.protocol` of entries that come from Cilium's BPF maps instead of the kernel routing table."""
@@ -54,7 +57,7 @@ class NetworkDevice:
 
 @dataclass(frozen=True)
 class FilterSet:
-    """An ipset or nftables set that Felix has programmed on a node."""
+    """An ipset or nftables set that Felix has programmed on a node. In `SharedRows` it has one row per member."""
 
     region: str
     node: str
@@ -66,7 +69,7 @@ class FilterSet:
 class Forwarding:
     """The FIBs, network devices and IP sets of all nodes."""
 
-    routes: tuple[FibRoute, ...]
+    routes: Rows[FibRoute]
     links: tuple[NetworkDevice, ...]
-    filter_sets: tuple[FilterSet, ...] = ()
+    filter_sets: Rows[FilterSet] = ()
     gaps: tuple[Gap, ...] = ()

@@ -12,6 +12,9 @@ from operator import attrgetter
 from typing import TypeVar
 
 from analysis.core.cidr import IpAddress
+from analysis.core.sampling import (
+    NodeSample,
+)
 from analysis.facts.gap import Gap
 from analysis.facts.quality import RttSample, ThroughputSample
 
@@ -206,7 +209,7 @@ class Sampling:
 
     Attributes:
         seed: reproduces the sample, given the same endpoints.
-        node_pairs: the number of ordered pairs of distinct nodes, all of which the sample covers.
+        node_pairs: the number of ordered pairs of distinct nodes that the sample covers.
         pod_pairs: the number of ordered pod pairs in the sample.
         all_pod_pairs: the number of ordered pod pairs in the full matrix.
     """
@@ -222,7 +225,8 @@ class ReachabilityMatrix:
     """Probe results for every ordered pair of endpoints and every protocol.
 
     Probes run from pod to pod and, if node probes are enabled, from node to node. With `sampling`, only some pod pairs
-    were probed, but they cover every ordered pair of nodes. `ipv6` is the pods' matrix over IPv6, with dual stack.
+    were probed, but they cover every ordered pair of nodes or, with `node_sample`, every pair of that sample. `ipv6` is
+    the pods' matrix over IPv6, with dual stack.
     """
 
     endpoints: tuple[ProbeEndpoint, ...]
@@ -232,6 +236,7 @@ class ReachabilityMatrix:
     gaps: tuple[Gap, ...] = ()
     sampling: Sampling | None = None
     ipv6: ReachabilityMatrix | None = None
+    node_sample: NodeSample | None = None
 
     def select(self, scope: ProbeScope, protocol: ProbeProtocol) -> ProbeSelection:
         """Return the probes of a scope and protocol."""
@@ -259,19 +264,12 @@ class ReachabilityMatrix:
 
     @cached_property
     def _selections(self) -> Mapping[tuple[ProbeScope | None, ProbeProtocol], ProbeSelection]:
-        # Pods on one node share their scopes, so compute a row per node instead of per pod.
-        locations = [(endpoint.region, endpoint.node, endpoint.on_host) for endpoint in self.endpoints]
-        examples = dict(zip(locations, self.endpoints, strict=True))
-        by_location = {
-            location: [scope_of(source, target) for target in self.endpoints] for location, source in examples.items()
-        }
-        scopes = [by_location[location] for location in locations]
         indexes: dict[tuple[ProbeScope | None, ProbeProtocol], list[int]] = {
             (scope, protocol): [] for scope in (*ProbeScope, None) for protocol in ProbeProtocol
         }
         rows = zip(self.columns.source, self.columns.target, self.columns.protocol, strict=True)
         for index, (source, target, protocol) in enumerate(rows):
-            indexes[scopes[source][target], protocol].append(index)
+            indexes[scope_of(self.endpoints[source], self.endpoints[target]), protocol].append(index)
         return {key: ProbeSelection(self.probes, self.columns, selected) for key, selected in indexes.items()}
 
 

@@ -6,6 +6,9 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 
 from analysis.facts.gap import Gap
+from analysis.facts.shared_rows import (
+    Rows,
+)
 
 
 @dataclass(frozen=True)
@@ -72,5 +75,5 @@ class Routing:
     """The BGP sessions and RIBs of all nodes."""
 
     sessions: tuple[BgpSession, ...]
-    routes: tuple[RibRoute, ...]
+    routes: Rows[RibRoute]
     gaps: tuple[Gap, ...] = ()

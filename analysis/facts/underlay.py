@@ -7,6 +7,9 @@ from enum import Enum
 from ipaddress import IPv4Address
 
 from analysis.core.fleet import VantageKind
+from analysis.core.sampling import (
+    NodeSample,
+)
 from analysis.facts.gap import Gap
 from analysis.facts.reachability import ProbeEndpoint, ProbeOutcome, ProbeProtocol
 
@@ -117,3 +120,5 @@ class Underlay:
     settings: tuple[KernelSetting, ...] = ()
     clocks: tuple[ClockOffset, ...] = ()
     gaps: tuple[Gap, ...] = ()
+    node_sample: NodeSample | None = None
+    """The pairs of nodes in `port_probes`; None for all."""

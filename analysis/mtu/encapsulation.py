@@ -10,11 +10,18 @@ from base64 import b64decode
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import IPv4Address
+from itertools import permutations
+from operator import itemgetter
 
 from analysis.core.cidr import covers
 from analysis.core.formatting import NodeKey, format_list, group_by_location, qualify_name
 from analysis.core.measurements import format_counts, format_values
 from analysis.core.plan import Encapsulation, Plan
+from analysis.core.sampling import (
+    coverage_note,
+    group_pairs,
+    required_pairs,
+)
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable, not_tested
 from analysis.facts import (
     Addressing,
@@ -67,11 +74,12 @@ def judge_encapsulated(plan: Plan, inventory: Inventory, facts: EncapsulationFac
                 df_set.add((source, target))
             for deviation in _deviations(encapsulation, packet, nodes.get(source), nodes.get(target), devices[target]):
                 deviations[deviation].add((source, target))
+    pairs = {(a, b) for each in facts.captures for a, b in permutations((_node(each.source), _node(each.target)))}
     return conclude(
         expected=f"packets between clusters use {ENCAPSULATION_NAMES[encapsulation]}, "
         "with node addresses in the outer header",
         examined=examined,
-        what="captured cross-cluster packets",
+        what=f"captured cross-cluster packets{coverage_note(pairs)}",
         measured=format_counts(
             _outer_header(packet) for each in facts.captures for packet in each.packets if packet.marked
         ),
@@ -269,6 +277,7 @@ def judge_tunnel_passes(plan: Plan, inventory: Inventory, facts: EncapsulationFa
     dropped = [packet for packet in sent if packet.arrived is False and packet.reached]
     # If no packet arrived anywhere, a probe error is more likely than a filter.
     control_passed = any(packet.arrived or packet.reached for packet in sent)
+    probed = set(_node_pairs(sent))
     findings = [
         Finding(
             f"{describe_nodes(sources, inventory)} -> {describe_nodes(targets, inventory)}",
@@ -276,16 +285,16 @@ def judge_tunnel_passes(plan: Plan, inventory: Inventory, facts: EncapsulationFa
             "tunnel packets lost in transit",
             "a security group or firewall blocks the tunnel protocol",
         )
-        for sources, targets in group_by_location(_node_pairs(lost))
+        for sources, targets in group_pairs(facts.node_sample, _node_pairs(lost), probed, itemgetter(0))
     ]
-    probed = set(_node_pairs(sent))
     seen = {node for pair in probed for node in pair}
     planned = _planned_node_keys(plan, inventory)
-    unprobed = ((a, b) for a in planned for b in planned if a != b and {a, b} <= seen and (a, b) not in probed)
+    present = [node for node in planned if node in seen]
+    unprobed = (pair for pair in required_pairs(facts.node_sample, present, present, probed) if pair not in probed)
     return conclude(
         expected=expected,
         examined=len(sent),
-        what="ordered node pairs",
+        what=f"ordered node pairs{coverage_note(probed)}",
         measured=format_values((packet.address for packet in sent if packet.arrived or packet.reached), "received at"),
         violations=findings if control_passed else (),
         gaps=[
@@ -317,7 +326,7 @@ def judge_tunnel_passes(plan: Plan, inventory: Inventory, facts: EncapsulationFa
         warnings=[
             f"{describe_nodes(sources, inventory)} -> "
             f"{describe_nodes(targets, inventory)}: the receiver drops tunnel packets"
-            for sources, targets in group_by_location(_node_pairs(dropped))
+            for sources, targets in group_pairs(facts.node_sample, _node_pairs(dropped), probed, itemgetter(0))
         ],
     )
 

@@ -14,6 +14,9 @@ from analysis.core.formatting import format_list, format_megabytes, missing_regi
 from analysis.core.layer import Layer
 from analysis.core.measurements import format_counts, format_values
 from analysis.core.plan import Encapsulation, Plan
+from analysis.core.sampling import (
+    coverage_note,
+)
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import (
     Addressing,
@@ -97,7 +100,7 @@ def judge_mtu_headroom(plan: Plan, mtu: Mtu) -> Verdict:
     return conclude(
         expected=f"the pod MTU plus {overhead} bytes of overhead ({protocols}) fits the underlay PMTU",
         examined=sum(path.effective_mtu is not None for path in pod_paths),
-        what="cross-region pod paths",
+        what=_describe_paths(pod_paths),
         measured=f"largest pod MTU {max((path.effective_mtu or 0 for path in pod_paths), default=0)}, "
         f"overhead {overhead}",
         violations=_merge_deviations(deviations, pod_paths),
@@ -135,7 +138,7 @@ def judge_pod_pmtu(plan: Plan, mtu: Mtu) -> Verdict:
         expected="packets of exactly the pod MTU pass between all regions with DF set; larger ones are rejected",
         examined=examined,
         measured=f"path MTU {format_list(sorted({path.largest for path in pod_paths if path.largest}))} bytes",
-        what="cross-region pod paths",
+        what=_describe_paths(pod_paths),
         violations=_merge_deviations(deviations, pod_paths),
         gaps=gaps,
         warnings=[
@@ -512,6 +515,11 @@ def _cross_region_paths(plan: Plan, mtu: Mtu, *, on_host: bool) -> list[PathMtu]
         and path.source.region != path.target.region
         and {path.source.region, path.target.region} <= names
     ]
+
+
+def _describe_paths(paths: Iterable[PathMtu]) -> str:
+    pairs = {((path.source.region, path.source.node), (path.target.region, path.target.node)) for path in paths}
+    return f"cross-region pod paths{coverage_note(pairs)}"
 
 
 def _unprobed_pairs(plan: Plan, paths: Iterable[PathMtu]) -> list[Finding]:

@@ -10,11 +10,19 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from operator import itemgetter
 
 from analysis.core.cidr import IpAddress
 from analysis.core.formatting import NodeKey, describe_members, format_list, group_by_location, pluralize, qualify_name
 from analysis.core.measurements import format_counts, format_durations, format_values
 from analysis.core.plan import Encapsulation, Plan
+from analysis.core.sampling import (
+    NodePair,
+    coverage_note,
+    format_share,
+    group_pairs,
+    required_pairs,
+)
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import (
     Inventory,
@@ -104,10 +112,12 @@ def judge_node_pairs(plan: Plan, inventory: Inventory, matrix: ReachabilityMatri
     probed = {nodes[index] for index, endpoint in enumerate(matrix.endpoints) if not endpoint.on_host}
     planned = {region.name for region in plan.regions}
     planned_nodes = [node for node in all_nodes if node[0] in planned]
+    senders, attempted = [node for node in planned_nodes if node in probed], connected | failed | inconclusive
+    required = required_pairs(matrix.node_sample, senders, senders, attempted)
     return conclude(
         expected="pods on any two nodes of different clusters reach each other, control-plane nodes included",
         examined=len(connected | failed),
-        what="ordered cross-cluster node pairs",
+        what=f"ordered cross-cluster node pairs{coverage_note(attempted)}",
         measured=format_counts(f"{source[0]} -> {target[0]}" for source, target in connected),
         violations=_truncate(
             [
@@ -118,7 +128,7 @@ def judge_node_pairs(plan: Plan, inventory: Inventory, matrix: ReachabilityMatri
                     "no probe succeeded over any protocol",
                     view.underlay_hint({(a, b) for a in sources for b in targets}),
                 )
-                for sources, targets in group_by_location(broken)
+                for sources, targets in group_pairs(matrix.node_sample, broken, attempted, itemgetter(0))
             ],
             "groups of node pairs",
         ),
@@ -139,7 +149,10 @@ def judge_node_pairs(plan: Plan, inventory: Inventory, matrix: ReachabilityMatri
                 )
                 for sources, targets in group_by_location(sorted(inconclusive))
             ),
-            *_unprobed_nodes(planned_nodes, probed, connected | failed | inconclusive),
+            *_unprobed_nodes(
+                (pair for pair in required if pair[0][0] != pair[1][0] and pair not in attempted),
+                "one to every node of the other clusters, or to a sample of them",
+            ),
         ],
         warnings=view.sampling_warnings(),
     )
@@ -296,7 +309,9 @@ class _MatrixView:
             outcomes[probe.source, probe.target].append(probe)
 
         def finding(sources: Iterable[int], targets: Sequence[int]) -> Finding:
-            pairs = [(source, target) for source in sorted(sources) for target in targets]
+            pairs = [
+                (source, target) for source in sorted(sources) for target in targets if (source, target) in outcomes
+            ]
             return Finding(
                 f"{self.describe(sorted(sources))} -> {self.describe(targets)}",
                 f"a response over {tally.protocol.value.upper()}",
@@ -304,7 +319,7 @@ class _MatrixView:
                 self._likely_cause(pairs, tally),
             )
 
-        groups = group_by_location(outcomes)
+        groups = group_pairs(self._matrix.node_sample, outcomes, tally.probes.pairs, self.regions.__getitem__)
         # Diagnosing a group is expensive, so do it only for those that are reported.
         findings = [finding(sources, targets) for sources, targets in groups[:MAX_FINDINGS]]
         return findings + _overflow(len(groups), "groups of pod pairs")
@@ -364,8 +379,10 @@ class _MatrixView:
         pods = len(self._on_host) - sum(self._on_host)
         probes = self._matrix.columns
         probed = {ends for ends in zip(probes.source, probes.target, strict=True) if not self._on_host[ends[0]]}
-        share = 100 * len(probed) / max(1, pods * (pods - 1))
-        return f" (sampled: all node pairs, {share:.{0 if share >= 1 else 2}f}% of pod pairs)"
+        if self._matrix.node_sample:
+            nodes = [self._key(index, node=True) for index in range(len(self.regions))]
+            return coverage_note({(nodes[source], nodes[target]) for source, target in probed})
+        return f" (sampled: all node pairs, {format_share(len(probed), pods * (pods - 1))} of pod pairs)"
 
     def sampling_warnings(self) -> list[str]:
         """Return a warning about sampling, which only a met verdict would otherwise mention."""
@@ -382,19 +399,9 @@ class _MatrixView:
             (end.region, end.node): end for end in self._matrix.endpoints if end.region in planned and not end.on_host
         }
         probed = {(self._key(a, node=True), self._key(b, node=True)) for a, b in tally.probes.pairs}
-        missing = {
-            a: [b for b, target in pods.items() if scope_of(source, target) is tally.scope and (a, b) not in probed]
-            for a, source in pods.items()
-        }
-        return [
-            Finding(
-                f"probes from {qualify_name(a)}",
-                "a sample with every ordered pair of nodes",
-                f"none to {format_list(map(qualify_name, targets))}",
-            )
-            for a, targets in missing.items()
-            if targets
-        ]
+        required = required_pairs(self._matrix.node_sample, list(pods), list(pods), probed)
+        missing = ((a, b) for a, b in required if (a, b) not in probed and scope_of(pods[a], pods[b]) is tally.scope)
+        return _unprobed_nodes(missing, "a sample that covers these nodes")
 
     def retry_warnings(self) -> list[str]:
         endpoints = self._matrix.endpoints
@@ -478,20 +485,14 @@ def _summarize_failures(probes: Sequence[Probe]) -> str:
     return text + (f" ({details.most_common(1)[0][0]})" if details else "")
 
 
-def _unprobed_nodes(
-    nodes: Iterable[NodeKey], probed: set[NodeKey], pairs: set[tuple[NodeKey, NodeKey]]
-) -> list[Finding]:
-    """Return gaps for cross-cluster node pairs that have probe pods but were not probed."""
-    senders = [node for node in nodes if node in probed]
-    missing = {a: [b for b in senders if b[0] != a[0] and (a, b) not in pairs] for a in senders}
+def _unprobed_nodes(pairs: Iterable[NodePair], expected: str) -> list[Finding]:
+    """Return one gap per source for node pairs that have probe pods but were not probed."""
+    missing: defaultdict[NodeKey, list[str]] = defaultdict(list)
+    for source, target in pairs:
+        missing[source].append(qualify_name(target))
     return [
-        Finding(
-            f"probes from {qualify_name(a)}",
-            "one to every node of the other clusters",
-            f"none to {format_list(map(qualify_name, targets))}",
-        )
-        for a, targets in missing.items()
-        if targets
+        Finding(f"probes from {qualify_name(source)}", expected, f"none to {format_list(targets)}")
+        for source, targets in missing.items()
     ]
 
 

@@ -1,12 +1,12 @@
 """Sample the pod pairs to probe when the full connectivity matrix is too large.
 
 Pod pairs grow quadratically, but pods on one node share its routes, tunnels and packet filters. A sample therefore
-omits pod pairs and never a node pair. It is deterministic for a given seed.
+omits pod pairs, and covers all node pairs or those of `analysis.core.sampling`. It is deterministic for a given seed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass
 from math import lcm
 from random import Random
@@ -27,7 +27,9 @@ class PairSelection:
     sampling: Sampling | None = None
 
 
-def choose_pairs(nodes: Sequence[Hashable], *, limit: int, seed: str) -> PairSelection:
+def choose_pairs(
+    nodes: Sequence[Hashable], *, limit: int, seed: str, node_pairs: Iterable[tuple[Hashable, Hashable]] | None = None
+) -> PairSelection:
     """Select all ordered pod pairs or, if there are more than `limit`, a sample of about that size.
 
     A sample covers every ordered pair of distinct nodes and uses every pod as source and target, even if that exceeds
@@ -37,19 +39,27 @@ def choose_pairs(nodes: Sequence[Hashable], *, limit: int, seed: str) -> PairSel
         nodes: the node of each pod.
         limit: the maximum number of pairs in a full matrix.
         seed: the random seed, such as the run id.
+        node_pairs: the only node pairs to cover, with as few pod pairs as use every pod. Each node must be a source.
     """
     pod_count = len(nodes)
     possible = pod_count * (pod_count - 1)
-    if possible <= limit:
+    if possible <= limit and node_pairs is None:
         return PairSelection(tuple((*range(source + 1, pod_count), *range(source)) for source in range(pod_count)))
     pods_of: dict[Hashable, list[int]] = {}
     for pod, node in enumerate(nodes):
         pods_of.setdefault(node, []).append(pod)
     groups = list(pods_of.values())
-    chosen = _sample(groups, limit, Random(seed))  # noqa: S311 - not used for security
+    if node_pairs is None:
+        peers = [[b for b in range(len(groups)) if b != a] for a in range(len(groups))]
+    else:
+        numbers = {node: number for number, node in enumerate(pods_of)}
+        peers, limit = [[] for _ in groups], 0
+        for source, target in node_pairs:
+            peers[numbers[source]].append(numbers[target])
+    chosen = _sample(groups, peers, limit, Random(seed))  # noqa: S311 - not used for security
     return PairSelection(
         tuple(_rotate_targets(source, targets) for source, targets in enumerate(chosen)),
-        Sampling(seed, len(groups) * (len(groups) - 1), sum(map(len, chosen)), possible),
+        Sampling(seed, sum(map(len, peers)), sum(map(len, chosen)), possible),
     )
 
 
@@ -57,21 +67,21 @@ def _rotate_targets(source: int, targets: list[int]) -> tuple[int, ...]:
     return tuple(sorted(targets, key=lambda target: (target < source, target)))
 
 
-def _sample(groups: Sequence[Sequence[int]], limit: int, random: Random) -> list[list[int]]:
+def _sample(
+    groups: Sequence[Sequence[int]], peers: Sequence[Sequence[int]], limit: int, random: Random
+) -> list[list[int]]:
     """Return the targets of each pod, using each node's pods round-robin from a random offset."""
     targets: list[list[int]] = [[] for group in groups for _pod in group]
-    peers = len(groups) - 1
-    if not peers:
+    if not any(peers):
         return targets
     max_pods = max(map(len, groups))
     # Pod pairs per node pair: at least enough to use every pod of the largest node.
-    quota = max(1, limit // (len(groups) * peers), -(-max_pods // peers))
+    quota = max(1, limit // sum(map(len, peers)), -(-max_pods // min(map(len, peers))))
     sender = [random.randrange(len(group)) for group in groups]
     receiver = [random.randrange(len(group)) for group in groups]
     for a, sources in enumerate(groups):
-        for b, sinks in enumerate(groups):
-            if a == b:
-                continue
+        for b in peers[a]:
+            sinks = groups[b]
             pairs = min(quota, len(sources) * len(sinks))
             # Pairs repeat after `cycle` steps, so each cycle shifts the targets by one. The last, possibly incomplete
             # cycle is not shifted, which keeps the load even for the next node pair.

@@ -13,6 +13,9 @@ from analysis.core.plan import BgpTopology, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import BgpPeering, BgpSession, Inventory, MeshConfiguration, Node, Routing
 from analysis.facts.findings import describe_nodes, gap_findings, node_gap
+from analysis.facts.shared_rows import (
+    reporting_nodes,
+)
 from analysis.policy.selectors.parser import SelectorError, parse_selector
 from analysis.routing.expected import (
     ExpectedSession,
@@ -430,7 +433,7 @@ class _SessionIndex:
         self._sessions: defaultdict[tuple[str, str], list[BgpSession]] = defaultdict(list)
         for session in routing.sessions:
             self._sessions[session.region, session.node].append(session)
-        self._with_routes = {(route.region, route.node) for route in routing.routes}
+        self._with_routes = reporting_nodes(routing.routes)
         self._gaps = routing.gaps
 
     def is_observed(self, node: Node) -> bool:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network
 from itertools import combinations, product
 
-from analysis.core.cidr import covers, parse_ipv4
+from analysis.core.cidr import covers, overlaps, parse_ipv4
 from analysis.core.plan import BgpTopology, Plan, RegionPlan
-from analysis.facts import Addressing, Inventory, Node
+from analysis.facts import Addressing, FibRoute, Inventory, Node, RibRoute
 
 TUNNEL_ADDRESS_ANNOTATIONS = (
     "projectcalico.org/IPv4IPIPTunnelAddr",
@@ -74,7 +74,8 @@ def expected_ibgp_sessions(plan: Plan, inventory: Inventory) -> Iterator[Expecte
     """
     for region in plan.regions:
         local = list_border_nodes(plan, inventory, region.name)
-        clients = [node for node in inventory.nodes if node.region == region.name and node not in local]
+        names = {node.name for node in local}
+        clients = [node for node in inventory.nodes if node.region == region.name and node.name not in names]
         for node, reflector in product(clients, local) if clients else combinations(local, 2):
             yield ExpectedSession(node, reflector, region.as_number)
 
@@ -95,6 +96,15 @@ def remote_blocks(plan: Plan, inventory: Inventory, addressing: Addressing) -> d
         endpoints = (addresses.get((region, name)) for name in names)
         blocks.append(RemoteBlock(region, cidr, tuple(sorted(set(names))), frozenset(filter(None, endpoints))))
     return {planned: [block for block in blocks if block.region != planned] for planned in pod_cidrs}
+
+
+def remote_filter(plan: Plan) -> Callable[[FibRoute | RibRoute], bool]:
+    """Return a predicate for the routes that overlap the pod or service CIDRs of another region."""
+    remote = {
+        region.name: [cidr for other in plan.others(region.name) for cidr in (*other.pod_cidrs, other.service_cidr)]
+        for region in plan.regions
+    }
+    return lambda route: route.region not in remote or overlaps(remote[route.region], route.prefix)
 
 
 def natively_routed_cidrs(plan: Plan, region: RegionPlan) -> tuple[IPv4Network, ...]:

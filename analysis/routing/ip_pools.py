@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from ipaddress import IPv4Network, collapse_addresses
 
-from analysis.core.cidr import covers
+from analysis.core.cidr import covers, overlaps
 from analysis.core.formatting import NodeKey, format_list, group_by_location, missing_region_gaps, qualify_name
 from analysis.core.layer import Layer
 from analysis.core.measurements import format_groups, format_values
@@ -15,6 +15,7 @@ from analysis.facts import (
     Addressing,
     AddressPool,
     Components,
+    FilterSet,
     Forwarding,
     Inventory,
     MeshConfiguration,
@@ -22,6 +23,10 @@ from analysis.facts import (
 )
 from analysis.facts.findings import gap_findings, node_gap
 from analysis.facts.forwarding import CALICO_BPF_HOSTS
+from analysis.facts.shared_rows import (
+    equivalent_nodes,
+    node_tables,
+)
 from analysis.routing.expected import planned_nodes
 
 TUNNEL_SOURCE_SETS = {
@@ -204,13 +209,28 @@ def judge_tunnel_sources(
     by_deviation: defaultdict[tuple[str, str, str | None], list[NodeKey]] = defaultdict(list)
     # The BPF route map lists every address of a node.
     public = {IPv4Network(node.external_ip) for node in inventory.nodes if node.external_ip}
-    for ip_set in forwarding.filter_sets:
-        if ip_set.name not in (*names, CALICO_BPF_HOSTS) or ip_set.region not in planned:
-            continue
-        observed_nodes.add((ip_set.region, ip_set.node))
-        members = tuple(each for each in ip_set.members if ip_set.name != CALICO_BPF_HOSTS or each not in public)
-        for finding in _source_deviations("", members, plan, inventory, ip_set.region):
-            by_deviation[finding.expected, finding.observed, finding.cause].append((ip_set.region, ip_set.node))
+    remote = {name: [cidr for other in plan.others(name) for cidr in other.node_cidrs] for name in planned}
+
+    def merge(rows: list[FilterSet]) -> dict[str, list[IPv4Network]]:
+        sets: defaultdict[str, list[IPv4Network]] = defaultdict(list)
+        for row in rows:
+            if row.name in (*names, CALICO_BPF_HOSTS):
+                sets[row.name] += (each for each in row.members if row.name != CALICO_BPF_HOSTS or each not in public)
+        return sets
+
+    def can_deviate(row: FilterSet) -> bool:
+        """Members in the local subnets cannot, and differ between nodes, because none lists itself."""
+        if row.name not in (*names, CALICO_BPF_HOSTS) or row.region not in planned:
+            return False
+        local = all(covers(plan.region(row.region).node_cidrs, each) for each in row.members)
+        return not (row.members and local) or overlaps(remote[row.region], *row.members)
+
+    tables = node_tables(forwarding.filter_sets, merge, can_deviate)
+    for nodes in equivalent_nodes((node for node in tables if node[0] in planned), tables):
+        for members in tables[nodes[0]].values():
+            observed_nodes.update(nodes)
+            for finding in _source_deviations("", tuple(members), plan, inventory, nodes[0][0]):
+                by_deviation[finding.expected, finding.observed, finding.cause] += nodes
     violations += [
         Finding(f"the packet filter of {format_list(sorted(map(qualify_name, nodes)))}", expected, observed, cause)
         for (expected, observed, cause), nodes in by_deviation.items()

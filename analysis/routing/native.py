@@ -12,16 +12,17 @@ from analysis.core.plan import Cni, Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import FibRoute, Forwarding, Inventory, ProbeProtocol, ProbeScope, ReachabilityMatrix, Underlay
 from analysis.facts.findings import describe_nodes, gap_findings, node_gap
+from analysis.facts.shared_rows import (
+    node_tables,
+)
 from analysis.reachability.matrix import DIRECT_PATH_TTL
-from analysis.routing.expected import planned_nodes
+from analysis.routing.expected import planned_nodes, remote_filter
 
 
 def judge_node_routes(plan: Plan, inventory: Inventory, forwarding: Forwarding, *, services: bool = False) -> Verdict:
     """Verify that every node routes the remote pod or service CIDRs to a gateway (NET-ROUTE-008, NET-ROUTE-011)."""
     kind = "service" if services else "pod"
-    tables = defaultdict(list)
-    for route in forwarding.routes:
-        tables[route.region, route.node].append(route)
+    tables = node_tables(forwarding.routes, list, remote_filter(plan))
     nodes = planned_nodes(plan, inventory)
     required = [
         ((node.region, node.name), cidr)

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network
+from itertools import product
 
 from analysis.core.cidr import ADDRESS_BITS, PrefixTable, covers
 from analysis.core.formatting import NodeKey, format_list, group_by_location, missing_region_gaps, qualify_name
@@ -27,7 +28,20 @@ from analysis.facts import (
 )
 from analysis.facts.findings import describe_nodes, gap_findings, node_gap
 from analysis.facts.forwarding import FROM_CILIUM_MAPS
-from analysis.routing.expected import RemoteBlock, address_hosts, is_reflector, remote_blocks
+from analysis.facts.shared_rows import (
+    distinct_rows,
+    equivalent_nodes,
+    node_tables,
+    reporting_nodes,
+)
+from analysis.routing.expected import (
+    RemoteBlock,
+    address_hosts,
+    is_reflector,
+    planned_nodes,
+    remote_blocks,
+    remote_filter,
+)
 from analysis.routing.native import judge_node_routes
 
 BGP_PROTOCOLS = frozenset({"bird", "12", "bgp"})
@@ -46,15 +60,16 @@ def judge_remote_routes(
     if plan.vpc_routes_pods:
         return judge_node_routes(plan, inventory, forwarding)
     fib = _Fib(plan, inventory, addressing, forwarding, routing)
-    deviations, prefixes = [], set()
-    for node, block, covering, more_specific in fib.block_routes():
+    deviations: list[_Deviation] = []
+    prefixes = set()
+    for nodes, block, covering, more_specific in fib.block_routes():
         if covering is None:
-            deviations.append((node, (block, "no route")))
+            deviations += product(nodes, [(block, "no route")])
             continue
         prefixes.add(covering.prefix)
         discarding = [route for route in (covering, *more_specific) if route.kind != "unicast"]
         if discarding:
-            deviations.append((node, (block, _describe_kind(discarding[0]))))
+            deviations += product(nodes, [(block, _describe_kind(discarding[0]))])
     return conclude(
         expected="every node has a route to every remote IPAM block",
         examined=fib.pairs,
@@ -78,9 +93,9 @@ def judge_next_hops(
     unknown: list[tuple[NodeKey, RemoteBlock]] = []
     next_hops: set[tuple[IPv4Network, IPv4Address | None]] = set()
     examined = 0
-    for node, block, route in fib.forwarding_routes():
-        examined += 1
-        endpoints = fib.next_hops(route)
+    for nodes, block, route in fib.forwarding_routes():
+        examined += len(nodes)
+        endpoints = fib.next_hops(nodes[0], route)
         next_hops.update((route.prefix, address) for address in endpoints)
         # Calico IPAM can borrow an address from another node's block.
         allowed = fib.address_hosts.get(route.prefix) or block.endpoints
@@ -88,12 +103,14 @@ def judge_next_hops(
         if unexpected and (block.endpoints or any(address not in fib.hosts for address in unexpected)):
             covers_block = route.prefix.prefixlen <= block.cidr.prefixlen
             qualifier = "" if covers_block else f"more specific route {route.prefix} has "
-            deviations.append((node, (block, f"{qualifier}next hop {format_list(map(fib.describe_host, unexpected))}")))
+            problem = f"{qualifier}next hop {format_list(map(fib.describe_host, unexpected))}"
+            deviations += product(nodes, [(block, problem)])
         elif not block.endpoints or (None in endpoints and route.prefix.prefixlen <= block.cidr.prefixlen):
-            unknown.append((node, block))
+            unknown += product(nodes, [block])
     stale = [
         (node, (block, f"next hop {format_list(map(fib.describe_host, hops))}"))
-        for node, block, hops in fib.stale_routes()
+        for nodes, block, hops in fib.stale_routes()
+        for node in nodes
     ]
     return conclude(
         expected="the next hop of every remote block is the node that owns it",
@@ -130,22 +147,27 @@ def judge_tunnel_devices(plan: Plan, inventory: Inventory, addressing: Addressin
     fib = _Fib(plan, inventory, addressing, forwarding, Routing((), ()))
     deviations: list[_Deviation] = []
     unknown: dict[tuple[str, str, str], None] = {}
-    devices = []
+    devices: Counter[str] = Counter()
     examined = 0
-    for node, block, route in fib.forwarding_routes():
-        examined += 1
+    mismatches: dict[tuple[NodeKey, str], list[tuple[NodeKey, str | None]]] = {}
+    for nodes, block, route in fib.forwarding_routes():
+        examined += len(nodes)
         for _, device in route.gateways:
-            kind = kinds.get((*node, device))
-            devices.append(device)
-            if kind is None:
-                unknown[(*node, device)] = None
-            elif kind not in (plan.encapsulation.value, plan.encryption.value):
-                deviations.append((node, (block, f"output device {device} ({kind or 'not a tunnel'})")))
+            devices[device] += len(nodes)
+            if (nodes[0], device) not in mismatches:
+                found = ((node, kinds.get((*node, device))) for node in nodes)
+                tunnels = plan.encapsulation.value, plan.encryption.value
+                mismatches[nodes[0], device] = [(node, kind) for node, kind in found if kind not in tunnels]
+            for node, kind in mismatches[nodes[0], device]:
+                if kind is None:
+                    unknown[(*node, device)] = None
+                else:
+                    deviations.append((node, (block, f"output device {device} ({kind or 'not a tunnel'})")))
     return conclude(
         expected=expected,
         examined=examined,
         what="routes to remote blocks",
-        measured=format_counts(devices, "via"),
+        measured=format_counts(devices.elements(), "via"),
         violations=fib.findings(
             deviations,
             f"an output device of type {plan.encapsulation.value}",
@@ -181,16 +203,17 @@ def judge_service_routes(
         for region in plan.regions
         if region.name in advertised and region.service_cidr not in advertised[region.name]
     ]
-    tables = _tables(forwarding)
     fib = _Fib(plan, inventory, Addressing((), ()), forwarding, routing)
+    tables = fib.tables
     deviations: list[tuple[NodeKey, tuple[str, str]]] = []
     gaps = gap_findings([*inventory.gaps, *configuration.gaps])
     deviations += (
-        ((route.region, route.node), (other.name, f"{_describe_kind(route)} for {route.prefix}"))
-        for route in forwarding.routes
+        (node, (other.name, f"{_describe_kind(route)} for {route.prefix}"))
+        for route, nodes in distinct_rows(forwarding.routes)
         if route.kind != "unicast"
         for other in plan.others(route.region)
         if route.prefix != other.service_cidr and route.prefix.subnet_of(other.service_cidr)
+        for node in nodes
     )
     examined = 0
     for node in inventory.nodes:
@@ -206,7 +229,7 @@ def judge_service_routes(
             elif route.kind != "unicast":
                 deviations.append((key, (region.name, _describe_kind(route))))
             else:
-                hops = fib.next_hops(route)
+                hops = fib.next_hops(key, route)
                 if None in hops:
                     gaps.append(node_gap(node, f"the next hop of {region.service_cidr}", routing.gaps))
                 misrouted = [
@@ -244,10 +267,12 @@ def _judge_no_service_routes(
     for region in plan.regions:
         cidrs[region.service_cidr].append(region.name)
     planned = {region.name for region in plan.regions}
-    observed = {(route.region, route.node) for route in forwarding.routes if route.protocol != FROM_CILIUM_MAPS}
+    observed: set[NodeKey] = set()
     nodes = [node for node in inventory.nodes if node.region in planned]
     deviations: list[tuple[NodeKey, tuple[str, str]]] = []
-    for route in forwarding.routes:
+    for route, holders in distinct_rows(forwarding.routes):
+        if route.protocol != FROM_CILIUM_MAPS:
+            observed.update(holders)
         if route.kind != "unicast" or route.region not in planned or route.prefix == DEFAULT_ROUTE:
             continue
         for cidr, owners in cidrs.items():
@@ -258,12 +283,8 @@ def _judge_no_service_routes(
                 description = (
                     f"a route via {hops}" if hops else f"a route on {format_list(name for _, name in route.gateways)}"
                 )
-                deviations.append(
-                    (
-                        (route.region, route.node),
-                        (f"{route.prefix}, in the service CIDR of {format_list(owners)}", description),
-                    )
-                )
+                target = f"{route.prefix}, in the service CIDR of {format_list(owners)}"
+                deviations += product(holders, [(target, description)])
     return conclude(
         expected="no cluster advertises its service CIDR, and no node has a route to a remote service CIDR",
         examined=sum((node.region, node.name) in observed for node in nodes),
@@ -300,14 +321,15 @@ def _judge_no_service_routes(
 def judge_no_local_service_routes(plan: Plan, inventory: Inventory, forwarding: Forwarding) -> Verdict:
     """Verify that no node installs a BGP route to its own cluster's service CIDR (NET-ROUTE-012)."""
     cidrs = {region.name: region.service_cidr for region in plan.regions}
-    observed = _tables(forwarding)
+    observed = reporting_nodes(forwarding.routes)
     deviations = [
-        ((route.region, route.node), (str(route.prefix), route.kind))
-        for route in forwarding.routes
+        (node, (str(route.prefix), route.kind))
+        for route, holders in distinct_rows(forwarding.routes)
         if route.protocol in BGP_PROTOCOLS
         and route.region in cidrs
         and route.prefix != DEFAULT_ROUTE
         and route.prefix.overlaps(cidrs[route.region])
+        for node in holders
     ]
     nodes = [node for node in inventory.nodes if node.region in cidrs]
     return conclude(
@@ -340,19 +362,20 @@ def judge_exchanged_prefixes(plan: Plan, inventory: Inventory, addressing: Addre
     redistributed = _kernel_imports(routing)
     deviations: list[tuple[NodeKey, tuple[IPv4Network, str, str]]] = []
     sources: defaultdict[IPv4Network, set[IPv4Address]] = defaultdict(set)
-    learned = [route for route in routing.routes if route.from_bgp and route.region in as_numbers]
-    for route in learned:
+    rib = distinct_rows(routing.routes)
+    learned = [(route, nodes) for route, nodes in rib if route.from_bgp and route.region in as_numbers]
+    for route, holders in learned:
         origin = route.as_path[-1] if route.as_path else as_numbers[route.region]
         reason = prefixes.validate(route, origin)
         if reason:
-            deviations.append(((route.region, route.node), (route.prefix, f"from AS {origin}", reason)))
+            deviations += product(holders, [(route.prefix, f"from AS {origin}", reason)])
             if route.learned_from:
                 sources[route.prefix].add(route.learned_from)
     return conclude(
         expected="only pod and service prefixes in use are exchanged, each advertised by its own cluster",
-        examined=len(learned),
+        examined=sum(len(holders) for _, holders in learned),
         what="routes learned by BGP",
-        measured=format_groups((f"AS {route.as_path[-1]}", route.prefix) for route in learned if route.as_path),
+        measured=format_groups((f"AS {route.as_path[-1]}", route.prefix) for route, _ in learned if route.as_path),
         violations=[
             Finding(
                 f"{prefix} on {describe_nodes(nodes, inventory)}",
@@ -391,16 +414,16 @@ def judge_direct_paths(plan: Plan, inventory: Inventory, addressing: Addressing,
     services = {region.service_cidr: region.name for region in plan.regions}
     redistributed = _kernel_imports(routing)
     deviations: list[tuple[NodeKey, tuple[str, tuple[int, ...], IPv4Network]]] = []
-    as_paths = []
-    for route in routing.routes:
+    as_paths: Counter[tuple[int, ...]] = Counter()
+    for route, holders in distinct_rows(routing.routes):
         if not (route.best and route.from_bgp):
             continue
         owner = next(iter(owners.exact(route.prefix)), services.get(route.prefix))
         if owner is None or owner == route.region or (route.region, owner) not in direct:
             continue
-        as_paths.append(route.as_path)
+        as_paths[route.as_path] += len(holders)
         if len(route.as_path) != int(asns.get(route.region) != asns[owner]):
-            deviations.append(((route.region, route.node), (owner, route.as_path, route.prefix)))
+            deviations += product(holders, [(owner, route.as_path, route.prefix)])
     violations = []
     for nodes, details in group_by_location(deviations):
         by_path: defaultdict[tuple[str, tuple[int, ...]], list[IPv4Network]] = defaultdict(list)
@@ -418,9 +441,9 @@ def judge_direct_paths(plan: Plan, inventory: Inventory, addressing: Addressing,
         ]
     return conclude(
         expected="the best path to every remote prefix has no transit AS",
-        examined=len(as_paths),
+        examined=as_paths.total(),
         what="best paths to remote prefixes",
-        measured=format_values((f"[{' '.join(map(str, path))}]" for path in set(as_paths)), "AS paths"),
+        measured=format_values((f"[{' '.join(map(str, path))}]" for path in as_paths), "AS paths"),
         violations=violations,
         gaps=[*gap_findings([*inventory.gaps, *addressing.gaps]), *_rib_gaps(inventory, routing)],
     )
@@ -435,9 +458,21 @@ _Locate = Callable[[NodeKey, RemoteBlock], Layer | None]
 """Returns the layer in which a node's incorrect route to a block originates; None if unknown."""
 
 
+@dataclass(frozen=True)
+class _NodeRoutes:
+    """A FIB, its more specific routes by remote block, and its routes in remote pod CIDRs that match no block."""
+
+    table: PrefixTable[FibRoute]
+    more_specific: dict[IPv4Network, list[FibRoute]] = field(default_factory=dict)
+    unmatched: list[FibRoute] = field(default_factory=list)
+
+
 @dataclass
 class _Fib:
-    """Compares each node's FIB with the remote IPAM blocks and, where available, with its RIB."""
+    """Compares each node's FIB with the remote IPAM blocks and, where available, with its RIB.
+
+    Nodes that share their routes to other regions are compared once, as a group.
+    """
 
     plan: Plan
     inventory: Inventory
@@ -462,7 +497,7 @@ class _Fib:
         """The InternalIP of the node that hosts each pod or tunnel address, by its /32."""
         return address_hosts(self.plan, self.inventory)
 
-    def next_hops(self, route: FibRoute) -> Sequence[IPv4Address | None]:
+    def next_hops(self, node: NodeKey, route: FibRoute) -> Sequence[IPv4Address | None]:
         """Return a route's underlay next hops, with None for each unresolved one.
 
         Without encapsulation BIRD resolves a next hop in another subnet recursively (RFC 4271, 5.1.3), so the kernel
@@ -471,81 +506,90 @@ class _Fib:
         hops = _endpoints(route)
         if self.plan.encapsulation is not Encapsulation.NONE or route.tunnel_endpoints:
             return hops
-        learned = self._learned.get(((route.region, route.node), route.prefix))
+        learned = self._learned.get(node, {}).get(route.prefix)
         if learned is None:
             return [hop if hop in self.hosts else None for hop in hops]
         return [learned.next_hop if hop not in self.hosts and learned.gateway in (hop, None) else hop for hop in hops]
 
     @cached_property
-    def _learned(self) -> dict[tuple[NodeKey, IPv4Network], RibRoute]:
-        """The best BGP route of each node to each prefix."""
-        best = (route for route in self.routing.routes if route.best and route.from_bgp)
-        return {((route.region, route.node), route.prefix): route for route in best}
+    def _learned(self) -> dict[NodeKey, dict[IPv4Network, RibRoute]]:
+        """The best BGP route of each node to each remote prefix."""
+        return node_tables(
+            self.routing.routes,
+            lambda routes: {route.prefix: route for route in routes if route.best and route.from_bgp},
+            remote_filter(self.plan),
+        )
 
     @cached_property
-    def _tables(self) -> dict[NodeKey, PrefixTable[FibRoute]]:
-        return _tables(self.forwarding)
+    def _routes(self) -> dict[NodeKey, _NodeRoutes]:
+        return node_tables(self.forwarding.routes, self._index, remote_filter(self.plan))
 
     @cached_property
-    def _nodes(self) -> list[NodeKey]:
-        planned = {region.name for region in self.plan.regions}
-        keys = [(node.region, node.name) for node in self.inventory.nodes if node.region in planned]
-        return [key for key in keys if key in self._tables]
+    def tables(self) -> dict[NodeKey, PrefixTable[FibRoute]]:
+        """Each observed node's FIB, for looking up remote prefixes."""
+        return {node: routes.table for node, routes in self._routes.items()}
+
+    def _groups(self, nodes: Iterable[NodeKey]) -> list[list[NodeKey]]:
+        rib = self._learned if self.plan.encapsulation is Encapsulation.NONE else {}
+        return equivalent_nodes(nodes, self._routes, rib)
 
     @cached_property
-    def _specific_routes(self) -> tuple[dict[tuple[NodeKey, IPv4Network], list[FibRoute]], list[FibRoute]]:
-        """More specific routes by (node, remote block), and routes in remote pod CIDRs that match no block."""
-        block_tables = {
-            region: PrefixTable((block.cidr, block) for block in blocks) for region, blocks in self.blocks.items()
-        }
-        cidrs = {
-            region.name: PrefixTable(
-                (cidr, min(other.block_sizes)) for other in self.plan.others(region.name) for cidr in other.pod_cidrs
+    def _remote(self) -> dict[str, tuple[PrefixTable[int], PrefixTable[RemoteBlock]]]:
+        """By local region, the remote pod CIDRs with their shortest block prefix length, and the remote blocks."""
+        return {
+            region: (
+                PrefixTable(
+                    (cidr, min(other.block_sizes)) for other in self.plan.others(region) for cidr in other.pod_cidrs
+                ),
+                PrefixTable((block.cidr, block) for block in blocks),
             )
-            for region in self.plan.regions
+            for region, blocks in self.blocks.items()
         }
-        more_specific: defaultdict[tuple[NodeKey, IPv4Network], list[FibRoute]] = defaultdict(list)
-        unmatched: list[FibRoute] = []
-        for route in self.forwarding.routes:
-            if route.region not in cidrs or route.prefix.prefixlen < min(
-                (*cidrs[route.region].longest(route.prefix), 33)
-            ):
+
+    def _index(self, routes: Sequence[FibRoute]) -> _NodeRoutes:
+        indexed = _NodeRoutes(prefix_table(routes))
+        for route in routes:
+            if route.region not in self._remote:
                 continue
-            covering = block_tables[route.region].longest(route.prefix)
+            cidrs, blocks = self._remote[route.region]
+            if route.prefix.prefixlen < min((*cidrs.longest(route.prefix), 33)):
+                continue
+            covering = blocks.longest(route.prefix)
             if not covering:
-                unmatched.append(route)
+                indexed.unmatched.append(route)
             elif covering[0].cidr != route.prefix:
-                more_specific[(route.region, route.node), covering[0].cidr].append(route)
-        return more_specific, unmatched
+                indexed.more_specific.setdefault(covering[0].cidr, []).append(route)
+        return indexed
 
-    def block_routes(self) -> Iterator[tuple[NodeKey, RemoteBlock, FibRoute | None, Sequence[FibRoute]]]:
-        """Yield (node, remote block, longest covering route or None, more specific routes)."""
+    def block_routes(self) -> Iterator[tuple[Sequence[NodeKey], RemoteBlock, FibRoute | None, Sequence[FibRoute]]]:
+        """Yield (nodes, remote block, longest covering route or None, more specific routes)."""
         self.pairs = 0
-        more_specific, _ = self._specific_routes
-        for key in self._nodes:
-            table = self._tables[key]
-            for block in self.blocks[key[0]]:
-                self.pairs += 1
-                yield key, block, _lowest_metric(table.longest(block.cidr)), more_specific.get((key, block.cidr), ())
+        for nodes in self._groups((node.region, node.name) for node in planned_nodes(self.plan, self.inventory)):
+            routes = self._routes[nodes[0]]
+            for block in self.blocks[nodes[0][0]]:
+                self.pairs += len(nodes)
+                covering = _lowest_metric(routes.table.longest(block.cidr))
+                yield nodes, block, covering, routes.more_specific.get(block.cidr, ())
 
-    def forwarding_routes(self) -> Iterator[tuple[NodeKey, RemoteBlock, FibRoute]]:
+    def forwarding_routes(self) -> Iterator[tuple[Sequence[NodeKey], RemoteBlock, FibRoute]]:
         """Yield the unicast routes to all or part of each remote block."""
-        for key, block, covering, more_specific in self.block_routes():
+        for nodes, block, covering, more_specific in self.block_routes():
             for route in (covering, *more_specific):
                 if route is not None and route.kind == "unicast":
-                    yield key, block, route
+                    yield nodes, block, route
 
-    def stale_routes(self) -> Iterator[tuple[NodeKey, RemoteBlock, list[IPv4Address]]]:
-        """Yield (node, placeholder block, next hops) for unicast routes to unallocated parts of remote pod CIDRs."""
+    def stale_routes(self) -> Iterator[tuple[Sequence[NodeKey], RemoteBlock, list[IPv4Address]]]:
+        """Yield (nodes, placeholder block, next hops) for unicast routes to unallocated parts of remote pod CIDRs."""
         unowned = {block.cidr for block in self.addressing.blocks if block.node is None}
-        _, unmatched = self._specific_routes
-        for route in unmatched:
-            if route.kind == "unicast" and route.prefix not in unowned:
+        for nodes in self._groups(self._routes):
+            for route in self._routes[nodes[0]].unmatched:
+                if route.kind != "unicast" or route.prefix in unowned:
+                    continue
                 region = next(other.name for other in self.plan.regions if covers(other.pod_cidrs, route.prefix))
-                hops = [hop for hop in self.next_hops(route) if hop is not None]
+                hops = [hop for hop in self.next_hops(nodes[0], route) if hop is not None]
                 if route.prefix in self.address_hosts and self.address_hosts[route.prefix].issuperset(hops):
                     continue  # a pod keeps its address when the block loses its affinity
-                yield (route.region, route.node), RemoteBlock(region, route.prefix, ("no node",), frozenset()), hops
+                yield nodes, RemoteBlock(region, route.prefix, ("no node",), frozenset()), hops
 
     @property
     def gaps(self) -> list[Finding]:
@@ -556,7 +600,7 @@ class _Fib:
             *(
                 node_gap(node, "routes", self.forwarding.gaps)
                 for node in self.inventory.nodes
-                if (node.region, node.name) not in self._tables
+                if (node.region, node.name) not in self.tables
             ),
         ]
 
@@ -569,15 +613,12 @@ class _Fib:
         """Return the FIB layer for a redistributed kernel route, and the RIB layer for another BGP route."""
         if block.cidr in self._kernel_imports:
             return Layer.FIB
-        routes = self._tables[node].longest(block.cidr)
+        routes = self.tables[node].longest(block.cidr)
         return Layer.RIB if routes and all(route.protocol in BGP_PROTOCOLS for route in routes) else None
 
     @cached_property
     def _rib(self) -> dict[NodeKey, set[IPv4Network]]:
-        prefixes: defaultdict[NodeKey, set[IPv4Network]] = defaultdict(set)
-        for route in self.routing.routes:
-            prefixes[route.region, route.node].add(route.prefix)
-        return dict(prefixes)
+        return node_tables(self.routing.routes, lambda rib: {route.prefix for route in rib}, remote_filter(self.plan))
 
     @cached_property
     def _kernel_imports(self) -> dict[IPv4Network, list[NodeKey]]:
@@ -597,7 +638,8 @@ class _Fib:
             for block, problem in details:
                 groups[block.region, problem].append(block)
             for (_, problem), blocks in groups.items():
-                layers = {locate(node, block) for node in nodes for block in blocks}
+                alike = equivalent_nodes(nodes, self._routes, self._rib)
+                layers = {locate(group[0], block) for group in alike for block in blocks}
                 findings.append(
                     Finding(
                         f"{describe_nodes(nodes, self.inventory)} -> {self.describe_blocks(blocks)}",
@@ -628,7 +670,8 @@ class _Fib:
         """Return the likely cause of missing routes. The advertiser is suspected only if no affected RIB has them."""
         if problem != "no route":
             return "the routing agent cannot resolve the route's next hop" if "unreachable" in problem else None
-        learned = {(node[0], block.cidr) for node in nodes for block in blocks if (node, block.cidr) in self._learned}
+        ribs = [(group[0][0], self._learned[group[0]]) for group in equivalent_nodes(nodes, self._learned)]
+        learned = {(region, block.cidr) for region, rib in ribs for block in blocks if block.cidr in rib}
         if not learned:
             return _not_learned_cause(nodes, blocks)
         if any(
@@ -646,7 +689,9 @@ class _Fib:
     def _felix_only_pools(self) -> list[AddressPool]:
         """VXLAN pools into which BIRD has installed no route on any node of their cluster."""
         installed = {
-            (route.region, route.prefix) for route in self.forwarding.routes if route.protocol in BGP_PROTOCOLS
+            (route.region, route.prefix)
+            for route, _ in distinct_rows(self.forwarding.routes)
+            if route.protocol in BGP_PROTOCOLS
         }
         return [
             pool
@@ -716,14 +761,9 @@ class _PlannedPrefixes:
         return "outside all planned CIDRs"
 
 
-def _tables(forwarding: Forwarding) -> dict[NodeKey, PrefixTable[FibRoute]]:
-    """Index each observed node's FIB. The default route is omitted because it leads out of the mesh."""
-    routes: defaultdict[NodeKey, list[tuple[IPv4Network, FibRoute]]] = defaultdict(list)
-    for route in forwarding.routes:
-        entries = routes[route.region, route.node]
-        if route.prefix != DEFAULT_ROUTE:
-            entries.append((route.prefix, route))
-    return {node: PrefixTable(entries) for node, entries in routes.items()}
+def prefix_table(routes: Iterable[FibRoute]) -> PrefixTable[FibRoute]:
+    """Index a node's FIB. The default route is omitted because it leads out of the mesh."""
+    return PrefixTable((route.prefix, route) for route in routes if route.prefix.prefixlen)
 
 
 def _lowest_metric(routes: Sequence[FibRoute]) -> FibRoute | None:
@@ -752,9 +792,9 @@ def _not_learned_cause(nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock])
 def _kernel_imports(routing: Routing) -> dict[IPv4Network, list[NodeKey]]:
     """Map each prefix that BIRD imported from a kernel to the nodes that imported it."""
     importers: defaultdict[IPv4Network, list[NodeKey]] = defaultdict(list)
-    for route in routing.routes:
+    for route, nodes in distinct_rows(routing.routes):
         if route.protocol.startswith(KERNEL_PROTOCOL) and not route.from_bgp:
-            importers[route.prefix].append((route.region, route.node))
+            importers[route.prefix] += nodes
     return dict(importers)
 
 
@@ -763,7 +803,7 @@ def _redistribution_cause(nodes: Sequence[NodeKey]) -> str:
 
 
 def _rib_gaps(inventory: Inventory, routing: Routing) -> list[Finding]:
-    observed = {(route.region, route.node) for route in routing.routes}
+    observed = reporting_nodes(routing.routes)
     return [
         node_gap(node, "the RIB", routing.gaps) for node in inventory.nodes if (node.region, node.name) not in observed
     ]

@@ -7,11 +7,12 @@ listener, and fails from the internet. A timeout from the internet counts only i
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from ipaddress import IPv4Address, IPv4Network
 from itertools import combinations
+from operator import itemgetter
 from statistics import median
 from typing import TypeAlias
 
@@ -20,6 +21,13 @@ from analysis.core.fleet import VantageKind
 from analysis.core.formatting import NodeKey, format_list, group_by_location, qualify_name
 from analysis.core.measurements import format_counts, format_durations, format_groups, format_values
 from analysis.core.plan import DatabasePlan, Plan
+from analysis.core.sampling import (
+    NodePair,
+    NodeSample,
+    coverage_note,
+    group_pairs,
+    required_pairs,
+)
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable, not_tested
 from analysis.facts import (
     ClockOffset,
@@ -80,11 +88,9 @@ def judge_node_pings(plan: Plan, inventory: Inventory, matrix: ReachabilityMatri
         if outcome is not ProbeOutcome.OPEN and probe.source not in healthy:
             outcome = ProbeOutcome.INCONCLUSIVE
         pings[(source.region, source.node), (target.region, target.node)] = outcome, probe.detail
-    nodes = planned_nodes(plan, inventory)
-    pairs = [(a, b) for a in nodes for b in nodes if a.region != b.region]
-    results = {
-        ((a.region, a.name), (b.region, b.name)): pings.get(((a.region, a.name), (b.region, b.name))) for a, b in pairs
-    }
+    nodes = [(node.region, node.name) for node in planned_nodes(plan, inventory)]
+    pairs = required_pairs(matrix.node_sample, nodes, nodes, pings)
+    results = {(a, b): pings.get((a, b)) for a, b in pairs if a[0] != b[0]}
     failed = [
         (source, (target, result[0]))
         for (source, target), result in results.items()
@@ -93,7 +99,7 @@ def judge_node_pings(plan: Plan, inventory: Inventory, matrix: ReachabilityMatri
     return conclude(
         expected="every node replies to pings from every node of the other regions at its private address",
         examined=sum(result is not None for result in results.values()),
-        what="ordered cross-region node pairs",
+        what=f"ordered cross-region node pairs{coverage_note(results)}",
         measured=format_durations(matrix.select(ProbeScope.BETWEEN_HOSTS, ProbeProtocol.ICMP).rtt, "RTT"),
         violations=[
             Finding(
@@ -102,7 +108,7 @@ def judge_node_pings(plan: Plan, inventory: Inventory, matrix: ReachabilityMatri
                 OUTCOME_TEXT[outcome],
                 "a route, peering or security group blocks traffic between the VPCs, or the node is down",
             )
-            for sources, targets, outcome in _group_failures(failed)
+            for sources, targets, outcome in _group_failures(failed, matrix.node_sample, results)
         ],
         gaps=[
             *gap_findings([*inventory.gaps, *matrix.gaps]),
@@ -123,10 +129,11 @@ def judge_private_paths(plan: Plan, underlay: Underlay) -> Verdict:
             for hop in trace.hops:
                 if hop is not None and not is_private(hop, plan):
                     public[pair].setdefault(hop, trace)
+    traced = {((t.source.region, t.source.node), (t.target.region, t.target.node)) for t in underlay.traces}
     return conclude(
         expected="no responding hop between two regions has a public address",
         examined=sum(trace.reached for pair in pairs for trace in by_pair[pair]),
-        what="cross-region traceroutes",
+        what=f"cross-region traceroutes{coverage_note(traced)}",
         measured=format_values((hop for trace in underlay.traces for hop in trace.hops), "hops"),
         violations=[
             Finding(
@@ -197,7 +204,8 @@ def judge_reflector_ports(
         plan,
         inventory,
         underlay,
-        lambda spec: spec.role is PortRole.BGP and (spec.source.region, spec.source.node) in reflector_nodes,
+        (PortRole.BGP,),
+        sources=reflector_nodes,
         amend=amend,
         expected="the BGP port is not filtered between route reflectors of different regions",
         what="cross-region connections between route reflectors",
@@ -211,7 +219,7 @@ def judge_mesh_ports(plan: Plan, inventory: Inventory, underlay: Underlay) -> Ve
         plan,
         inventory,
         underlay,
-        lambda spec: spec.role is PortRole.MESH_CONTROL_PLANE,
+        (PortRole.MESH_CONTROL_PLANE,),
         expected="the mesh's control-plane port is not filtered between any node and the other regions",
         what="connections to remote mesh control planes",
         extra_gaps=port_plan.gaps,
@@ -226,7 +234,7 @@ def judge_cluster_ports(plan: Plan, inventory: Inventory, underlay: Underlay) ->
         plan,
         inventory,
         underlay,
-        lambda spec: spec.role in CLUSTER_PORT_ROLES and spec.source.region == spec.target.region,
+        CLUSTER_PORT_ROLES,
         expected="kubelet, API server, etcd and CNI ports are not filtered within a cluster",
         what="intra-cluster node connections",
     )
@@ -236,20 +244,34 @@ def _judge_port_probes(
     plan: Plan,
     inventory: Inventory,
     underlay: Underlay,
-    selects: Callable[[PortProbeSpec], bool],
+    roles: Collection[PortRole],
     *,
+    sources: Collection[NodeKey] | None = None,
     expected: str,
     what: str,
     extra_gaps: Iterable[Finding] = (),
     amend: Callable[[PortProbeSpec, ProbeOutcome], ProbeOutcome] = lambda _spec, outcome: outcome,
 ) -> Verdict:
-    """Judge the planned port probes that `selects` accepts. `amend` can correct an outcome from other facts."""
+    """Judge the port probes of `roles` from `sources`, by default all nodes. `amend` can correct an outcome."""
     observed = {
         (probe.source.address, probe.target.address, probe.role, probe.port): (probe.outcome, probe.detail)
         for probe in underlay.port_probes
+        if probe.role in roles
     }
+    probed: defaultdict[PortRole, set[NodePair]] = defaultdict(set)
+    for probe in underlay.port_probes:
+        probed[probe.role].add(((probe.source.region, probe.source.node), (probe.target.region, probe.target.node)))
+    specs = (
+        spec
+        for each in plan_port_probes(plan, inventory).connections
+        if each.role in roles
+        for spec in each.probe_specs(
+            required_pairs(underlay.node_sample, list(each.sources), list(each.targets), probed[each.role])
+        )
+        if sources is None or (spec.source.region, spec.source.node) in sources
+    )
     results: dict[tuple[NodeKey, NodeKey, str], tuple[ProbeOutcome, str] | None] = {}
-    for spec in filter(selects, plan_port_probes(plan, inventory).probe_specs):
+    for spec in specs:
         source, target = spec.source, spec.target
         key = (source.region, source.node), (target.region, target.node), f"{spec.role.value}, {spec.port}"
         result = observed.get((source.address, target.address, spec.role, spec.port))
@@ -267,7 +289,7 @@ def _judge_port_probes(
     return conclude(
         expected=expected,
         examined=sum(result is not None for result in results.values()),
-        what=what,
+        what=what + (coverage_note({(a, b) for a, b, _ in results}) if underlay.node_sample else ""),
         measured=format_groups((port, result[0].value) for (_, _, port), result in results.items() if result),
         violations=[
             Finding(
@@ -277,7 +299,9 @@ def _judge_port_probes(
                 "a security group or host firewall blocks the port",
             )
             for port, failures in failed.items()
-            for sources, targets, outcome in _group_failures(failures)
+            for sources, targets, outcome in _group_failures(
+                failures, underlay.node_sample, ((a, b) for a, b, other in results if other == port)
+            )
         ],
         gaps=[
             *gap_findings(inventory.gaps),
@@ -295,8 +319,16 @@ PairResult: TypeAlias = tuple[ProbeOutcome, str] | None
 
 def _group_failures(
     failed: Iterable[tuple[NodeKey, tuple[NodeKey, ProbeOutcome]]],
+    sample: NodeSample | None,
+    probed: Iterable[NodePair],
 ) -> Iterator[tuple[frozenset[NodeKey], list[NodeKey], ProbeOutcome]]:
     """Group failed probes into (sources, targets, outcome)."""
+    if sample:
+        failures, pairs = list(failed), list(probed)
+        for outcome in dict.fromkeys(outcome for _, (_, outcome) in failures):
+            alike = ((source, target) for source, (target, other) in failures if other is outcome)
+            yield from ((*ends, outcome) for ends in group_pairs(sample, alike, pairs, itemgetter(0)))
+        return
     for sources, group in group_by_location(failed):
         for outcome in dict.fromkeys(outcome for _target, outcome in group):
             yield sources, [target for target, other in group if other is outcome], outcome

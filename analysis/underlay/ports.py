@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from ipaddress import IPv4Address
+from itertools import islice, product
 
 from analysis.core.fleet import VantageKind
+from analysis.core.formatting import NodeKey
 from analysis.core.plan import Cni, Plan
+from analysis.core.sampling import (
+    NodePair,
+    NodeSample,
+    select_pairs,
+)
 from analysis.core.verdict import Finding, Verdict, not_applicable, not_tested
 from analysis.facts import Inventory, Node, PortRole, ProbeEndpoint, Service
 from analysis.routing.expected import list_border_nodes
@@ -44,12 +51,33 @@ class PortProbeSpec:
 
 
 @dataclass(frozen=True)
+class PortConnections:
+    """Connections that each of `sources`, which are nodes of one region, needs to each of `targets` but itself."""
+
+    sources: Mapping[NodeKey, ProbeEndpoint]
+    targets: Mapping[NodeKey, ProbeEndpoint]
+    role: PortRole
+    ports: tuple[int, ...]
+    via_load_balancer: bool = False
+
+    @property
+    def region_pairs(self) -> set[tuple[str, str]]:
+        """The (source, target) regions of the connections."""
+        return {(a[0], b[0]) for a in islice(self.sources, 2) for b in self.targets if a != b}
+
+    def probe_specs(self, pairs: Iterable[NodePair]) -> Iterator[PortProbeSpec]:
+        """Yield a probe per port for these pairs of a source and a target."""
+        for (a, b), port in product(pairs, self.ports):
+            yield PortProbeSpec(self.sources[a], self.targets[b], self.role, port, self.via_load_balancer)
+
+
+@dataclass(frozen=True)
 class PortPlan:
     """The planned port probes and their targets.
 
     Attributes:
         endpoints: all nodes with an InternalIP.
-        probe_specs: the probes that nodes send.
+        connections: the connections that nodes need.
         control_planes: addresses of the control plane nodes.
         mesh_node_ports: NodePorts of clustermesh-apiserver in all regions.
         unexposed_regions: Cilium regions where that Service has no known NodePort or load balancer.
@@ -58,12 +86,17 @@ class PortPlan:
     """
 
     endpoints: tuple[ProbeEndpoint, ...]
-    probe_specs: tuple[PortProbeSpec, ...]
+    connections: tuple[PortConnections, ...]
     control_planes: frozenset[IPv4Address]
     mesh_node_ports: tuple[int, ...]
     unexposed_regions: tuple[str, ...]
     database: tuple[int, ...]
     managed_regions: tuple[str, ...] = ()
+
+    def probe_specs(self, sample: NodeSample | None = None) -> Iterator[PortProbeSpec]:
+        """Yield the probes that nodes send: one per connection, or per sampled connection."""
+        for each in self.connections:
+            yield from each.probe_specs(select_pairs(sample, list(each.sources), list(each.targets)))
 
     @property
     def gaps(self) -> list[Finding]:
@@ -103,10 +136,8 @@ def plan_port_probes(plan: Plan, inventory: Inventory) -> PortPlan:
         if node.internal_ip is not None
     ]
     servers = _node_endpoints(endpoints, (node for node in inventory.nodes if node.label(CONTROL_PLANE) is not None))
-    route_reflectors = {
-        region.name: _node_endpoints(endpoints, list_border_nodes(plan, inventory, region.name))
-        for region in plan.regions
-    }
+    borders = (node for region in plan.regions for node in list_border_nodes(plan, inventory, region.name))
+    reflectors = _node_endpoints(endpoints, borders)
     typha = {
         (pod.region, pod.node) for pod in inventory.pods if TYPHA_LABEL in pod.labels and pod.host_network and pod.node
     }
@@ -115,45 +146,42 @@ def plan_port_probes(plan: Plan, inventory: Inventory) -> PortPlan:
         for service in inventory.services
         if service.name == CLUSTERMESH_SERVICE and (service.node_ports or service.balancers)
     }
-    specs: list[PortProbeSpec] = []
+    connections: list[PortConnections] = []
     calico, cilium = plan.cni is Cni.CALICO_BGP, plan.cni is Cni.CILIUM_CLUSTERMESH
-    for source in endpoints:
-        local = [target for target in endpoints if target.region == source.region and target != source]
-        remote = [target for target in endpoints if target.region != source.region]
-        specs += _probe_specs(source, local, PortRole.KUBELET)
-        specs += _probe_specs(source, (target for target in local if target in servers), PortRole.API_SERVER)
-        if source in servers:
-            specs += _probe_specs(source, (target for target in local if target in servers), PortRole.ETCD)
+
+    def require(
+        sources: Iterable[ProbeEndpoint],
+        targets: Iterable[ProbeEndpoint],
+        role: PortRole,
+        ports: tuple[int, ...] | None = None,
+        *,
+        balanced: bool = False,
+    ) -> None:
+        senders, receivers = ({(end.region, end.node): end for end in ends} for ends in (sources, targets))
+        connections.append(PortConnections(senders, receivers, role, PORTS[role] if ports is None else ports, balanced))
+
+    for region in dict.fromkeys(end.region for end in endpoints):
+        local = [end for end in endpoints if end.region == region]
+        local_servers = [end for end in servers if end.region == region]
+        require(local, local, PortRole.KUBELET)
+        require(local, local_servers, PortRole.API_SERVER)
+        require(local_servers, local_servers, PortRole.ETCD)
         if calico:
-            specs += _probe_specs(
-                source, (target for target in local if (target.region, target.node) in typha), PortRole.TYPHA
-            )
-            specs += _probe_specs(
-                source, (target for target in remote if target in route_reflectors[target.region]), PortRole.BGP
-            )
-            specs += _probe_specs(
-                source,
-                (target for target in remote if target in servers),
-                PortRole.MESH_CONTROL_PLANE,
-                PORTS[PortRole.API_SERVER],
-            )
+            require(local, (end for end in local if (region, end.node) in typha), PortRole.TYPHA)
+            require(local, (end for end in reflectors if end.region != region), PortRole.BGP)
+            remote_servers = (end for end in servers if end.region != region)
+            require(local, remote_servers, PortRole.MESH_CONTROL_PLANE, PORTS[PortRole.API_SERVER])
         elif cilium:
-            specs += _probe_specs(source, local, PortRole.HEALTH)
-            for target in remote:
-                if target.region in mesh_services:
-                    specs += _probe_specs(
-                        source, (target,), PortRole.MESH_CONTROL_PLANE, mesh_services[target.region].node_ports
-                    )
-            specs += (
-                PortProbeSpec(source, target, PortRole.MESH_CONTROL_PLANE, port, via_load_balancer=True)
-                for region, service in mesh_services.items()
-                if region != source.region
-                for target in _load_balancer_endpoints(service)
-                for port in service.ports
-            )
+            require(local, local, PortRole.HEALTH)
+            for other, service in mesh_services.items():
+                if other != region:
+                    remote = (end for end in endpoints if end.region == other)
+                    require(local, remote, PortRole.MESH_CONTROL_PLANE, service.node_ports)
+                    balancers = _load_balancer_endpoints(service)
+                    require(local, balancers, PortRole.MESH_CONTROL_PLANE, service.ports, balanced=True)
     return PortPlan(
         endpoints=tuple(endpoints),
-        probe_specs=tuple(specs),
+        connections=tuple(each for each in connections if each.ports and each.region_pairs),
         control_planes=frozenset(target.address for target in servers),
         mesh_node_ports=tuple(sorted({port for service in mesh_services.values() for port in service.node_ports})),
         unexposed_regions=tuple(region.name for region in plan.regions if cilium and region.name not in mesh_services),
@@ -172,13 +200,6 @@ def skip_mesh_ports(plan: Plan, port_plan: PortPlan) -> Verdict | None:
     if len(port_plan.managed_regions) == len(plan.regions):
         return not_tested(expected, MANAGED, opt_in=True)
     return None
-
-
-def _probe_specs(
-    source: ProbeEndpoint, targets: Iterable[ProbeEndpoint], role: PortRole, ports: tuple[int, ...] | None = None
-) -> Iterator[PortProbeSpec]:
-    for target in targets:
-        yield from (PortProbeSpec(source, target, role, port) for port in (PORTS[role] if ports is None else ports))
 
 
 def _load_balancer_endpoints(service: Service) -> list[ProbeEndpoint]:

@@ -21,6 +21,9 @@ from analysis.facts import (
     MeshIdentity,
     NetworkDevice,
 )
+from analysis.facts.shared_rows import (
+    distinct_rows,
+)
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
 from kube.nodes import list_nodes
@@ -90,7 +93,12 @@ def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
     """Read the network devices of every node."""
     kernels = observe_kernels(mesh, probe_set)
     links = defaultdict(list)
-    routed = {(route.region, route.node, device) for route in kernels.routes for _, device in route.gateways}
+    routed = {
+        (*node, device)
+        for route, nodes in distinct_rows(kernels.routes)
+        for _, device in route.gateways
+        for node in nodes
+    }
     for link in kernels.links:
         # Calico can bring tunl0 up even where it only enforces policy.
         if link.kind != "ipip" or (link.region, link.node, link.name) in routed:

@@ -243,11 +243,12 @@ def port_ingress(
     required: dict[tuple[str, PortRole], FlowSet] = {}
     for source, target, role, port in sorted(
         {
-            (spec.source.region, spec.target.region, spec.role, spec.port)
-            for spec in port_plan.probe_specs
-            if spec.role in selected
-            and not spec.via_load_balancer
-            and (spec.source.region != spec.target.region) is cross_region
+            (source, target, each.role, port)
+            for each in port_plan.connections
+            if each.role in selected and not each.via_load_balancer
+            for source, target in each.region_pairs
+            if (source != target) is cross_region
+            for port in each.ports
         }
     ):
         needed = flows(plan.region(source).node_cidrs, TCP, (port, port))

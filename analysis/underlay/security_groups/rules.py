@@ -74,7 +74,7 @@ def judge_mesh_control_plane_rules(plan: Plan, inventory: Inventory, networks: C
         return skipped
     required = port_ingress(plan, port_plan, [PortRole.MESH_CONTROL_PLANE], cross_region=True)
     if (
-        any(spec.via_load_balancer for spec in port_plan.probe_specs)
+        any(each.via_load_balancer for each in port_plan.connections)
         and not required
         and not port_plan.unexposed_regions
     ):

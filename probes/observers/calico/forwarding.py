@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network, summarize_address_range
@@ -11,6 +11,11 @@ from typing import Any
 
 from analysis.facts import FilterSet, Forwarding, Gap
 from analysis.facts.forwarding import CALICO_BPF_HOSTS
+from analysis.facts.shared_rows import (
+    MAX_PLAIN_ROWS,
+    RowCollector,
+    Rows,
+)
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
 from probes.observers.routing.kernel import observe_kernels
@@ -29,7 +34,17 @@ def observe_forwarding(mesh: Mesh, probe_set: ProbeSet) -> Forwarding:
     """Read routes and devices through the host network probe pods, and IP sets by exec in calico-node."""
     kernels = observe_kernels(mesh, probe_set)
     sets, gaps = _filter_sets(mesh)
-    return replace(kernels, filter_sets=tuple(sets), gaps=(*kernels.gaps, *gaps))
+    return replace(kernels, filter_sets=share_members(sets), gaps=(*kernels.gaps, *gaps))
+
+
+def share_members(sets: Sequence[FilterSet], limit: int = MAX_PLAIN_ROWS) -> Rows[FilterSet]:
+    """Return the sets unchanged or, above `limit` members in all, as an empty row per set and a row per member."""
+    if sum(len(each.members) for each in sets) <= limit:
+        return tuple(sets)
+    rows: RowCollector[FilterSet] = RowCollector(lambda row: row.members, limit=0)
+    for each in sets:
+        rows.add(FilterSet(each.region, each.node, each.name, members) for members in ((), *zip(each.members)))
+    return rows.rows()
 
 
 def _filter_sets(mesh: Mesh) -> tuple[list[FilterSet], list[Gap]]:

@@ -6,6 +6,9 @@ from datetime import timedelta
 
 from analysis.core.plan import BgpTopology
 from analysis.facts import BgpSession, Gap, RibRoute, Routing
+from analysis.facts.shared_rows import (
+    RowCollector,
+)
 from analysis.parsers.bird import BirdParseError, parse_protocols, parse_routes
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ExecFailed, PodGone, ProbeError
@@ -26,7 +29,7 @@ def observe_routing(mesh: Mesh, _probe_set: ProbeSet) -> Routing:
     if mesh.fleet.plan.bgp is BgpTopology.NONE:
         return Routing((), ())
     sessions: list[BgpSession] = []
-    routes: list[RibRoute] = []
+    routes: RowCollector[RibRoute] = RowCollector(lambda route: route.prefix)
     gaps: list[Gap] = []
     pods: list[tuple[str, KubeObject]] = []
     for region, result in mesh.each_region(calico_node_pods):
@@ -49,8 +52,8 @@ def observe_routing(mesh: Mesh, _probe_set: ProbeSet) -> Routing:
             gaps.append(Gap(region, f"node {node}: BGP sessions and routes", f"cannot parse birdcl output: {error}"))
             continue
         sessions += parsed.sessions
-        routes += parsed.routes
-    return Routing(tuple(sessions), tuple(routes), tuple(gaps))
+        routes.add(parsed.routes)
+    return Routing(tuple(sessions), routes.rows(), tuple(gaps))
 
 
 def unsynchronized_peers(cluster: Cluster, observer: ProbePod) -> set[str]:

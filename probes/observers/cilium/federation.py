@@ -14,6 +14,10 @@ from typing import TypeVar
 
 from analysis.core.plan import Plan, mesh_name
 from analysis.facts import Federation, Gap, IdentityCount, KnownNode, NodeHealth, RemoteCluster
+from analysis.facts.shared_rows import (
+    RowCollector,
+    distinct_rows,
+)
 from analysis.parsers.cilium import (
     IDENTITY_BITS,
     ListedIdentity,
@@ -60,10 +64,10 @@ class _AgentFacts:
     remotes: list[RemoteCluster] = field(default_factory=list)
     settings: dict[KvstoreConfig, None] = field(default_factory=dict)
     files: dict[str, dict[str, str]] = field(default_factory=dict)
-    nodes: list[KnownNode] = field(default_factory=list)
+    nodes: RowCollector[KnownNode] = field(default_factory=lambda: RowCollector(lambda row: (row.cluster, row.name)))
     identities: list[IdentityCount] = field(default_factory=list)
     listings: dict[tuple[str, str], tuple[ListedIdentity, ...]] = field(default_factory=dict)
-    health: list[NodeHealth] = field(default_factory=list)
+    health: RowCollector[NodeHealth] = field(default_factory=lambda: RowCollector(lambda row: (row.cluster, row.name)))
     gaps: list[Gap] = field(default_factory=list)
     bits: int = IDENTITY_BITS
 
@@ -101,6 +105,7 @@ def _observe(mesh: Mesh, probe_set: ProbeSet, test_service: GlobalTestService) -
     agent_by_region = {agent.region: agent for agent in reversed(responsive)}
     cached = {(remote.region, remote.remote) for remote in facts.remotes if remote.cached}
     clients = observe_kvstore_clients(mesh, tuple(facts.settings), facts.files, cached)
+    nodes = facts.nodes.rows()
     queried = {(agent.region, agent.node) for agent in responsive}
     sources = [pod for pod in probe_set.on_pods() if (pod.region, pod.node) in queried]
     with ThreadPoolExecutor(max_workers=2) as executor:
@@ -109,7 +114,7 @@ def _observe(mesh: Mesh, probe_set: ProbeSet, test_service: GlobalTestService) -
         )
         balance_future = executor.submit(probe_global_service, mesh, probe_set, test_service, sources, facts.remotes)
         kvstores = observe_kvstores(mesh, probe_set, agent_by_region, clients.settings, facts.bits)
-        services, service_gaps = observe_services(mesh, agent_by_region, facts.nodes)
+        services, service_gaps = observe_services(mesh, agent_by_region, [row for row, _ in distinct_rows(nodes)])
         balance, balance_gaps = balance_future.result()
     missing = identity_future.result()
     return Federation(
@@ -119,11 +124,11 @@ def _observe(mesh: Mesh, probe_set: ProbeSet, test_service: GlobalTestService) -
         trials=kvstores.trials,
         connects=kvstores.connects,
         contents=kvstores.contents,
-        nodes=tuple(facts.nodes),
+        nodes=nodes,
         identities=tuple(
             replace(entry, missing=missing.get((entry.region, entry.node, entry.cluster))) for entry in facts.identities
         ),
-        health=tuple(facts.health),
+        health=facts.health.rows(),
         services=tuple(services),
         balance=tuple(balance),
         gaps=(*facts.gaps, *clients.gaps, *kvstores.gaps, *service_gaps, *balance_gaps),
@@ -141,13 +146,13 @@ def _add_agent_facts(facts: _AgentFacts, plan: Plan, agent: AgentPod, outputs: M
     status = facts.read(agent, "remotes", "connections", outputs["status"], lambda text: (parse_status(text),))
     facts.remotes += (remote_cluster(region, node, remote) for entry in status for remote in entry.remotes)
     nodes = facts.read(agent, "nodes", "node list", outputs["nodes"], parse_nodes)
-    facts.nodes += (known_node(region, node, entry) for entry in nodes)
+    facts.nodes.add(known_node(region, node, entry) for entry in nodes)
     identities = facts.read(agent, "identities", "identity list", outputs["identities"], parse_identities)
     facts.bits = next((entry.identity_bits for entry in status), facts.bits)
     facts.listings[region, node] = identities
     facts.identities += count_identities(plan, region, node, identities, facts.bits)
     health = facts.read(agent, "health", "node health", outputs["health"], parse_health)
-    facts.health += (node_health(region, node, entry) for entry in health)
+    facts.health.add(node_health(region, node, entry) for entry in health)
     settings = facts.read(
         agent, "settings", "remote configurations", outputs["settings"], lambda text: read_settings(agent, text)
     )

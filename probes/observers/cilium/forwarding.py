@@ -15,6 +15,10 @@ from analysis.core.cidr import PrefixTable, covers
 from analysis.core.plan import Encapsulation, Plan
 from analysis.facts import FibRoute, Forwarding, Gap
 from analysis.facts.forwarding import FROM_CILIUM_MAPS
+from analysis.facts.shared_rows import (
+    RowCollector,
+    node_tables,
+)
 from analysis.parsers.cilium import IpcacheEntry, ListedNode, parse_ipcache, parse_nodes, parse_tunnels
 from kube.cluster import Cluster
 from kube.errors import ProbeError
@@ -51,17 +55,16 @@ def observe_forwarding(mesh: Mesh, probe_set: ProbeSet) -> Forwarding:
     if mesh.fleet.plan.vpc_routes_pods:  # the maps play no part in native routing
         return kernels
     agents, gaps = all_agents(mesh, "tunnel maps")
-    kernel_routes: dict[tuple[str, str], list[FibRoute]] = {}
-    for route in kernels.routes:
-        kernel_routes.setdefault((route.region, route.node), []).append(route)
-    routes: list[FibRoute] = []
+    kernel_routes = node_tables(kernels.routes, list, lambda route: not is_routed_by_bpf(route))
+    routes: RowCollector[FibRoute] = RowCollector(lambda route: route.prefix)
     plan = mesh.fleet.plan
     for agent, tunnels in query_agents(mesh, agents, map_commands(plan), partial(read_tunnels, plan)):
         if isinstance(tunnels, ProbeError):
             gaps.append(Gap(agent.region, f"node {agent.node}: tunnel map", str(tunnels)))
         else:
-            routes += effective_routes(plan, agent, kernel_routes.get((agent.region, agent.node), ()), tunnels)
-    return replace(kernels, routes=tuple(routes), gaps=(*kernels.gaps, *gaps))
+            node = agent.region, agent.node
+            routes.add(effective_routes(plan, agent, kernel_routes.get(node, ()), tunnels), [node])
+    return replace(kernels, routes=routes.rows(), gaps=(*kernels.gaps, *gaps))
 
 
 def tunnelled_prefixes(cluster: Cluster, observer: ProbePod, plan: Plan) -> set[IPv4Network]:

@@ -9,6 +9,12 @@ from ipaddress import IPv4Address
 from typing import Any
 
 from analysis.core.fleet import Capability
+from analysis.core.formatting import NodeKey
+from analysis.core.sampling import (
+    NodeSample,
+    choose_sample,
+    select_pairs,
+)
 from analysis.facts import DatastoreProbe, Gap, ProbeOutcome
 from kube.cluster import Cluster
 from kube.errors import ProbeError
@@ -31,11 +37,25 @@ class DatastoreEndpoint:
     port: int
 
 
+def select_endpoints(
+    nodes: Sequence[NodeKey], endpoints: Mapping[str, Sequence[DatastoreEndpoint]], sample: NodeSample | None
+) -> dict[NodeKey, list[DatastoreEndpoint]]:
+    """Return the endpoints for each node to probe. A datastore behind a NodePort can have one per remote node."""
+    chosen: dict[NodeKey, list[DatastoreEndpoint]] = {node: [] for node in nodes}
+    for region, listed in endpoints.items():
+        targets = {(each.remote, f"{each.address}:{each.port}"): each for each in listed}
+        for node, target in select_pairs(sample, [node for node in nodes if node[0] == region], list(targets)):
+            chosen[node].append(targets[target])
+    return chosen
+
+
 def probe_datastores(
     mesh: Mesh, probe_set: ProbeSet, endpoints: Mapping[str, Sequence[DatastoreEndpoint]]
 ) -> tuple[tuple[DatastoreProbe, ...], tuple[Gap, ...]]:
-    """Connect from every node to the endpoints listed for its region, with one exec per node."""
+    """Connect from every node to the endpoints of its region, or a sample of them, with one exec per node."""
     hosts = [pod for pod in probe_set.on_hosts() if endpoints.get(pod.region)]
+    nodes = [(pod.region, pod.node) for pod in hosts]
+    chosen = select_endpoints(nodes, endpoints, choose_sample(nodes, mesh.fleet.full_mesh_limit, mesh.run_id))
     probes: list[DatastoreProbe] = []
     gaps: list[Gap] = []
     if Capability.NODE_PROBES in mesh.fleet.capabilities:  # otherwise host-network probes are disabled
@@ -44,7 +64,7 @@ def probe_datastores(
         gaps += (Gap(region, "connections from its nodes", "no host-network probe pod", PARTS) for region in uncovered)
 
     def connect(cluster: Cluster, pod: ProbePod) -> dict[str, Any]:
-        targets = [[str(target.address), target.port, ""] for target in endpoints[pod.region]]
+        targets = [[str(target.address), target.port, ""] for target in chosen[pod.region, pod.node]]
         batch = {"kind": "connect", "targets": targets, "timeout": CONNECT_TIMEOUT_S}
         return run_operation(cluster, pod, {"op": "probe", "batches": [batch]}, within=EXEC_TIMEOUT)
 
@@ -53,7 +73,7 @@ def probe_datastores(
             gaps.append(Gap(pod.region, f"node {pod.node}: connections to other clusters", str(run), PARTS))
             continue
         batch = run["batches"][0]
-        rows = zip(endpoints[pod.region], column(batch, "outcome"), column(batch, "detail"), strict=True)
+        rows = zip(chosen[pod.region, pod.node], column(batch, "outcome"), column(batch, "detail"), strict=True)
         probes += (
             DatastoreProbe(
                 pod.region, pod.node, target.remote, target.address, target.port, ProbeOutcome(outcome), detail or ""

@@ -26,6 +26,10 @@ from typing import Any, TypeAlias
 from analysis.core.cidr import covers
 from analysis.core.fleet import Capability, VantageKind, VantagePoint
 from analysis.core.plan import Encapsulation, Encryption
+from analysis.core.sampling import (
+    choose_sample,
+    select_pairs,
+)
 from analysis.facts import (
     Capture,
     CapturedPacket,
@@ -135,6 +139,7 @@ class _EncapsulationObserver:
         self.may_craft = self.may_capture or self.encapsulation is not Encapsulation.IPIP
         self.pods = {(pod.region, pod.node): pod for pod in first_on_each_node(self.probe_set)}
         self.hosts = [pod for pod in self.probe_set.on_hosts() if (pod.region, pod.node) in self.pods]
+        self.sample = choose_sample(self.pods, fleet.full_mesh_limit, self.mesh.run_id)
         self.routers = list(list_vantage_points(fleet, VantageKind.ROUTER)) if self.may_capture else []
         self.external_hosts = list(list_vantage_points(fleet, VantageKind.INTERNET))[:1] if self.may_craft else []
 
@@ -178,6 +183,7 @@ class _EncapsulationObserver:
             external_hosts=tuple(vantage.name for vantage in self.external_hosts),
             skip_reason="" if self.may_craft else NEEDS_RAW_SOCKET,
             gaps=tuple(self.gaps),
+            node_sample=self.sample,
         )
 
     def _run(self, operations: Mapping[AgentHost, list[Operation]]) -> AgentResponses:
@@ -350,8 +356,9 @@ class _EncapsulationObserver:
     def _node_injections(self, devices: Mapping[ProbePod, list[TunnelInterface]]) -> list[Injection]:
         if not self.may_craft:
             return []
-        ready = [host for host in self.hosts if devices.get(host)]
-        targets = [(sender, host) for sender in self.hosts for host in ready if host != sender]
+        hosts = {(host.region, host.node): host for host in self.hosts}
+        pairs = select_pairs(self.sample, list(hosts), list(hosts))
+        targets = [(hosts[a], hosts[b]) for a, b in pairs if devices.get(hosts[b])]
         return [
             Injection(sender, host, self.pods[host.region, host.node], _address(host), devices[host][0], number)
             for number, (sender, host) in enumerate(targets)

@@ -8,6 +8,11 @@ from datetime import timedelta
 from ipaddress import IPv4Address
 from typing import Any
 
+from analysis.core.sampling import (
+    NodeSample,
+    choose_sample,
+    remote_targets,
+)
 from analysis.facts import BulkTransfer, Gap, Mtu, OversizeFailure, PathMtu
 from kube.cluster import Cluster
 from kube.errors import ProbeError
@@ -23,7 +28,7 @@ TIMEOUT_S = 1.0
 TRIES = 3
 SEARCH_TIMEOUT = timedelta(seconds=20)
 MAX_TARGETS = 24
-"""Per source and remote region. Sources rotate through the targets of larger clusters."""
+"""Peers per node and remote region, below `probes.full_mesh_limit`."""
 
 MIN_THROUGHPUT = 1_000_000
 """In bytes per second. A slower transfer is aborted and reports its progress."""
@@ -44,9 +49,11 @@ class TransferSpec:
 def observe_mtu(mesh: Mesh, probe_set: ProbeSet) -> Mtu:
     """Run all PMTU searches concurrently, then one bulk transfer per ordered pair of regions."""
     groups = (first_on_each_node(probe_set), list(probe_set.on_hosts()))
-    searches = [
-        (source, targets) for group in groups for source in group if (targets := select_pmtu_targets(source, group))
-    ]
+    sample = choose_sample(((pod.region, pod.node) for pod in groups[0]), mesh.fleet.full_mesh_limit, mesh.run_id)
+    searches: list[tuple[ProbePod, list[ProbePod]]] = []
+    for group in groups:
+        peers = remote_targets(group, sample or NodeSample(mesh.run_id, MAX_TARGETS))
+        searches += ((pod, peers[pod.region, pod.node]) for pod in group if (pod.region, pod.node) in peers)
     paths: list[PathMtu] = []
     probed = {source.region for source in groups[0]}
     gaps = [Gap(region, "path MTU", "no running probe pod") for region in mesh.regions if region not in probed]
@@ -67,20 +74,6 @@ def observe_mtu(mesh: Mesh, probe_set: ProbeSet) -> Mtu:
         )
     ]
     return Mtu(tuple(paths), tuple(transfers), tuple(gaps))
-
-
-def select_pmtu_targets(source: ProbePod, group: Sequence[ProbePod]) -> list[ProbePod]:
-    """Select up to `MAX_TARGETS` probe pods per remote region, starting at the source's index in its own."""
-    by_region: dict[str, list[ProbePod]] = {}
-    for probe in group:
-        by_region.setdefault(probe.region, []).append(probe)
-    offset = next(index for index, probe in enumerate(by_region[source.region]) if probe.identity == source.identity)
-    return [
-        probes[(offset + step) % len(probes)]
-        for region, probes in by_region.items()
-        if region != source.region
-        for step in range(min(MAX_TARGETS, len(probes)))
-    ]
 
 
 def _search_pmtu(cluster: Cluster, source: ProbePod, targets: Sequence[ProbePod]) -> list[dict[str, Any]]:

@@ -9,6 +9,10 @@ from datetime import timedelta
 from ipaddress import ip_address
 from typing import Any
 
+from analysis.core.sampling import (
+    NodeSample,
+    choose_sample,
+)
 from analysis.facts import AgentHealth, Gap, Probe, ProbeOutcome, ProbeProtocol, ReachabilityMatrix, Sampling
 from analysis.reachability.sampling import choose_pairs
 from kube.cluster import Cluster
@@ -31,7 +35,7 @@ NODE_PROTOCOLS = (ProbeProtocol.ICMP, ProbeProtocol.TCP)
 def observe_reachability(mesh: Mesh, probe_set: ProbeSet) -> ReachabilityMatrix:
     """Run the agent in all probe pods concurrently and return the connectivity matrix.
 
-    Pod pairs are sampled above `probes.full_mesh_limit`. An agent failure makes its probes inconclusive.
+    Pod and node pairs are sampled above `probes.full_mesh_limit`. An agent failure makes its probes inconclusive.
     """
     matrix = _probe_matrix(mesh, probe_set)
     if mesh.fleet.plan.dual_stack:
@@ -60,7 +64,8 @@ def _listen_on_ipv6(mesh: Mesh, probe_set: ProbeSet) -> ProbeSet:
 
 def _probe_matrix(mesh: Mesh, probe_set: ProbeSet) -> ReachabilityMatrix:
     pods = probe_set.pods
-    targets, sampling = choose_targets(pods, mesh.fleet.full_mesh_limit, mesh.run_id)
+    sample = choose_sample(((pod.region, pod.node) for pod in pods), mesh.fleet.full_mesh_limit, mesh.run_id)
+    targets, sampling = choose_targets(pods, mesh.fleet.full_mesh_limit, mesh.run_id, sample)
     if not mesh.fleet.plan.underlay.probe_traffic:  # the drops would be diagnosed as a partition
         targets = {a: tuple(b for b in chosen if pods[a].region == pods[b].region) for a, chosen in targets.items()}
 
@@ -88,22 +93,25 @@ def _probe_matrix(mesh: Mesh, probe_set: ProbeSet) -> ReachabilityMatrix:
         probes_per_second=len(probes) / seconds if probes else None,
         gaps=probe_set.gaps,
         sampling=sampling,
+        node_sample=sample,
     )
 
 
 def choose_targets(
-    pods: Sequence[ProbePod], limit: int, seed: str
+    pods: Sequence[ProbePod], limit: int, seed: str, sample: NodeSample | None = None
 ) -> tuple[dict[int, tuple[int, ...]], Sampling | None]:
     """Return the target indexes for each index of `pods`, and the sampling, if any.
 
-    `limit` and `seed` are those of `choose_pairs`. Host network pods probe only each other and are never sampled.
+    `limit` and `seed` are those of `choose_pairs`. Host network pods probe only each other and are sampled only
+    with `sample`.
     """
     targets: dict[int, tuple[int, ...]] = {}
     sampling = None
     for on_host in (False, True):
         indexes = [index for index, pod in enumerate(pods) if pod.on_host == on_host]
         nodes = [(pods[index].region, pods[index].node) for index in indexes]
-        selection = choose_pairs(nodes, limit=len(indexes) ** 2 if on_host else limit, seed=seed)
+        node_pairs = sample.pairs(nodes, nodes) if sample else None
+        selection = choose_pairs(nodes, limit=len(indexes) ** 2 if on_host else limit, seed=seed, node_pairs=node_pairs)
         for index, chosen in zip(indexes, selection.targets, strict=True):
             targets[index] = tuple(indexes[target] for target in chosen)
         sampling = sampling or selection.sampling

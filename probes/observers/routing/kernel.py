@@ -9,6 +9,9 @@ from typing import Any
 
 from analysis.core.plan import Plan
 from analysis.facts import FibRoute, Forwarding, Gap, NetworkDevice
+from analysis.facts.shared_rows import (
+    RowCollector,
+)
 from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.runtime.agent_client import run_agent
@@ -24,7 +27,7 @@ TUNNEL_KINDS = ("vxlan", "ipip")
 
 def observe_kernels(mesh: Mesh, probe_set: ProbeSet, table: int | None = None) -> Forwarding:
     """Read all nodes' routes and devices. `table` selects one routing table; by default all that are in use."""
-    routes: list[FibRoute] = []
+    routes: RowCollector[FibRoute] = RowCollector(lambda route: route.prefix)
     links: list[NetworkDevice] = []
     gaps: list[Gap] = list(probe_set.gaps)
     hosts = probe_set.on_hosts()
@@ -34,9 +37,9 @@ def observe_kernels(mesh: Mesh, probe_set: ProbeSet, table: int | None = None) -
         if isinstance(tables, ProbeError):
             gaps.append(Gap(pod.region, f"node {pod.node}: kernel routes", str(tables)))
         else:
-            routes += read_routes(pod.region, pod.node, tables, table)
+            routes.add(read_routes(pod.region, pod.node, tables, table))
             links += read_links(pod.region, pod.node, tables)
-    return Forwarding(tuple(routes), tuple(links), gaps=tuple(gaps))
+    return Forwarding(routes.rows(), tuple(links), gaps=tuple(gaps))
 
 
 def routed_prefixes(cluster: Cluster, observer: ProbePod, _plan: Plan) -> set[IPv4Network]:

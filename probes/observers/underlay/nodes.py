@@ -16,6 +16,11 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from analysis.core.fleet import VantageKind, VantagePoint
+from analysis.core.sampling import (
+    NodeSample,
+    choose_sample,
+    remote_targets,
+)
 from analysis.facts import (
     ClockOffset,
     CloudNetworks,
@@ -48,7 +53,7 @@ MAX_HOPS = 8
 """Exceeds the visible hop count between any two regions of a cloud."""
 
 MAX_TRACE_TARGETS = 20
-"""Per source node and remote region."""
+"""Peers per node and remote region, below `probes.full_mesh_limit`."""
 
 TRACE_TIMEOUT_S = 1.0
 TRACE_TRIES = 2
@@ -84,8 +89,10 @@ def observe_underlay(mesh: Mesh, probe_set: ProbeSet) -> Underlay:
     """Probe from all nodes and external vantage points concurrently. Probe errors become gaps."""
     inventory = observe_inventory(mesh, probe_set)
     port_plan = plan_port_probes(mesh.fleet.plan, inventory)
+    nodes = [(end.region, end.node) for end in port_plan.endpoints]
+    sample = choose_sample(nodes, mesh.fleet.full_mesh_limit, mesh.run_id)
     with ThreadPoolExecutor(max_workers=3, thread_name_prefix="underlay") as pool:
-        inside = pool.submit(_probe_from_nodes, mesh, probe_set, port_plan)
+        inside = pool.submit(_probe_from_nodes, mesh, probe_set, port_plan, sample)
         outside = pool.submit(_probe_public_addresses, mesh, inventory, port_plan)
         files = pool.submit(_read_files, mesh)
         results = inside.result()
@@ -108,22 +115,26 @@ def observe_underlay(mesh: Mesh, probe_set: ProbeSet) -> Underlay:
             *(replace(gap, parts=("traces", "port_probes", "settings", "clocks")) for gap in node_gaps),
             *outside_gaps,
         ),
+        node_sample=sample,
     )
 
 
-def _probe_from_nodes(mesh: Mesh, probe_set: ProbeSet, port_plan: PortPlan) -> list[_NodeResult]:
+def _probe_from_nodes(
+    mesh: Mesh, probe_set: ProbeSet, port_plan: PortPlan, sample: NodeSample | None
+) -> list[_NodeResult]:
     """Run the agent on every node. Without a host-network pod, only the clock is measured."""
     hosts = probe_set.on_hosts()
     covered = {(pod.region, pod.node) for pod in hosts}
     fallbacks = {(pod.region, pod.node): pod for pod in probe_set.on_pods() if (pod.region, pod.node) not in covered}
     pods = [*hosts, *fallbacks.values()]
     specs_by_node: defaultdict[tuple[str, str], list[PortProbeSpec]] = defaultdict(list)
-    for spec in port_plan.probe_specs:
+    for spec in port_plan.probe_specs(sample):
         specs_by_node[spec.source.region, spec.source.node].append(spec)
+    traced = remote_targets(port_plan.endpoints, sample or NodeSample(mesh.run_id, MAX_TRACE_TARGETS))
 
     def probe_node(cluster: Cluster, pod: ProbePod) -> _NodeResult:
         specs = specs_by_node.get((pod.region, pod.node), []) if pod.on_host else []
-        targets = select_trace_targets(port_plan.endpoints, pod) if pod.on_host else []
+        targets = traced.get((pod.region, pod.node), []) if pod.on_host else []
         agent_run = run_probe(
             cluster, pod, _operations(specs, targets, mesh.fleet.plan.budgets.clock_offset), within=AGENT_TIMEOUT
         )
@@ -135,23 +146,6 @@ def _probe_from_nodes(mesh: Mesh, probe_set: ProbeSet, port_plan: PortPlan) -> l
         else result
         for pod, result in mesh.each(pods, lambda pod: pod.region, probe_node)
     ]
-
-
-def select_trace_targets(endpoints: Sequence[ProbeEndpoint], pod: ProbePod) -> list[ProbeEndpoint]:
-    """Select the traceroute targets of a node: all remote nodes, or every nth node of a large region.
-
-    Each source starts at a different offset, which increases the combined coverage.
-    """
-    by_region: defaultdict[str, list[ProbeEndpoint]] = defaultdict(list)
-    for endpoint in endpoints:
-        by_region[endpoint.region].append(endpoint)
-    local = [endpoint.node for endpoint in by_region.pop(pod.region, [])]
-    start = local.index(pod.node) if pod.node in local else 0
-    chosen: list[ProbeEndpoint] = []
-    for nodes in by_region.values():
-        step = -(-len(nodes) // MAX_TRACE_TARGETS)
-        chosen += nodes[start % step :: step]
-    return chosen
 
 
 def _operations(

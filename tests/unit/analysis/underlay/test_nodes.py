@@ -133,7 +133,7 @@ def healthy_case(cni=Cni.CALICO_BGP):
         ),
         port_probes=tuple(
             UnderlayPortProbe(probe.source, probe.target, probe.role, probe.port, OPEN)
-            for probe in port_plan.probe_specs
+            for probe in port_plan.probe_specs()
         ),
         outside=tuple(outside),
         vantages=(VantageKind.ADMIN, VantageKind.INTERNET),
@@ -325,7 +325,7 @@ def with_load_balancers(region, *balancers):
     )
     port_probes = tuple(
         UnderlayPortProbe(probe.source, probe.target, probe.role, probe.port, OPEN)
-        for probe in plan_port_probes(*planned(case)).probe_specs
+        for probe in plan_port_probes(*planned(case)).probe_specs()
     )
     return replace(case, underlay=replace(case.underlay, port_probes=port_probes))
 

@@ -20,7 +20,7 @@ from probes.observers.calico.forwarding import observe_forwarding, read_sets
 from probes.observers.calico.routing import observe_routing, unsynchronized_peers
 from probes.observers.dns.discovery import find_cluster_dns
 from probes.observers.inventory import observe_inventory, read_pod, read_service
-from probes.observers.mtu.path_mtu import observe_mtu, read_path, select_pmtu_targets
+from probes.observers.mtu.path_mtu import observe_mtu, read_path
 from probes.observers.reachability.idle import observe_idle
 from probes.observers.reachability.loss import observe_loss
 from probes.observers.reachability.matrix import observe_reachability
@@ -556,16 +556,6 @@ def test_mtu_without_probe_pods_is_a_gap(make_mesh, make_cluster):
 
 def probe_on(region, node):
     return ProbePod(region, f"n{node}", "meshproof", f"{region}-{node}", False, IPv4Address(f"127.2.0.{node}"), 1, 1, 1)
-
-
-def test_sampling_targets_every_pod():
-    pods = [probe_on(region, node) for region in ("a", "b") for node in range(1, 41)]
-    targeted = {pod.region: set() for pod in pods}
-    for pod in pods:
-        targets = select_pmtu_targets(pod, pods)
-        assert len(targets) == 24
-        targeted[targets[0].region] |= {target.node for target in targets}
-    assert [len(nodes) for nodes in targeted.values()] == [40, 40]
 
 
 def test_records_source_of_fragmentation_needed():

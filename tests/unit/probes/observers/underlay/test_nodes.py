@@ -1,6 +1,5 @@
 """Test how the underlay observer parses agent results, sysctl files and Kubernetes objects."""
 
-from dataclasses import replace
 from fractions import Fraction
 from ipaddress import IPv4Address
 from types import SimpleNamespace
@@ -23,13 +22,11 @@ from analysis.facts import (
 from kube.errors import DeadlineExceeded, ExecFailed
 from probes.observers.inventory import read_node, read_pod
 from probes.observers.underlay.nodes import (
-    MAX_TRACE_TARGETS,
     public_nodes,
     read_clock,
     read_settings,
     read_trace,
     runner_api_probes,
-    select_trace_targets,
     ssh_login_as_probe,
     with_persistence,
 )
@@ -59,17 +56,6 @@ def test_trims_trailing_timeouts():
     trace = read_trace(A, B, [hop("10.0.1.1"), hop(None), hop("203.0.113.1"), hop(None), hop(None)])
     assert trace.hops == (IPv4Address("10.0.1.1"), None, IPv4Address("203.0.113.1"))
     assert (trace.reached, trace.detail) == (False, "no answer")
-
-
-def test_sampled_traces_cover_all_nodes():
-    def nodes(region, number):
-        return [ProbeEndpoint(region, f"{region}-{k}", f"{region}-{k}", A.address, True) for k in range(number)]
-
-    few, many = nodes("west", 3), nodes("south", 45)
-    endpoints = [*nodes("east", 4), *few, *many]
-    chosen = [select_trace_targets(endpoints, replace(HOST, node=f"east-{k}")) for k in range(4)]
-    assert all(set(few) <= set(targets) and len(targets) <= 3 + MAX_TRACE_TARGETS for targets in chosen)
-    assert {target.node for targets in chosen for target in targets} == {end.node for end in [*few, *many]}
 
 
 def test_clock_uses_lowest_rtt():
