@@ -247,7 +247,7 @@ class Fleet:
         state_dir: the state directory of a lab or provisioned environment.
         probe_image: any image with python3 >= 3.8.
         probes_per_node: the number of pod-network probe pods on each node.
-        full_mesh_limit: above this many ordered pod pairs, only a sample is probed (`analysis.reachability.sampling`).
+        full_mesh_limit: above this many ordered pod or node pairs, only a sample is probed (`analysis.core.sampling`).
         database: None if no login is configured.
         outage_modes: the outages that the provider can inject.
         outage_timer: whether a Job restores scaled-down workloads if the runner is lost.

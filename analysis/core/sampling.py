@@ -140,7 +140,7 @@ def group_pairs(
         return group_by_location(pairs)
     working = {(region_of(a), region_of(b)) for a, b in set(probed).difference(pairs)}
     down: defaultdict[tuple[str, str], list[tuple[End, End]]] = defaultdict(list)
-    rest = []
+    rest: list[tuple[End, End]] = []
     for a, b in pairs:
         (rest if (regions := (region_of(a), region_of(b))) in working else down[regions]).append((a, b))
     whole = [(frozenset(a for a, _ in group), list(dict.fromkeys(b for _, b in group))) for group in down.values()]

@@ -130,7 +130,7 @@ def _differences(before: Snapshot, after: Snapshot) -> Iterator[tuple[Key, Set[s
     stable = frozenset(block.cidr for block in _blocks(before) & _blocks(after))
     for family, (_, read) in FAMILIES.items():
         if read and (earlier := before.facts.get(family)) and (later := after.facts.get(family)):
-            if isinstance(earlier, facts.Routing | facts.Forwarding):  # their size is quadratic in the nodes
+            if family in ("routing", "forwarding"):  # their size is quadratic in the nodes
                 old_routes, new_routes = changed_rows(earlier.routes, later.routes, lambda route: route.prefix)
                 earlier, later = replace(earlier, routes=old_routes), replace(later, routes=new_routes)
             old_values = _by_key(read(earlier, Context(before.plan, stable)))

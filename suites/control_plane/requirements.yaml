@@ -226,7 +226,8 @@ requirements:
     method:
       observation: >-
         Opens a TCP connection, with a 3 s timeout, from every node's host network to each address of each remote
-        datastore. With Calico, these are assumed to be the control plane nodes on port 6443.
+        datastore. With Calico, these are assumed to be the control plane nodes on port 6443. Above
+        `probes.full_mesh_limit` node pairs, the probes are sampled.
       met: All connections succeed.
       violated: A connection is refused, prohibited or times out.
       inconclusive: A node has no host-network probe pod, a datastore has no known address, or a probe failed to run.

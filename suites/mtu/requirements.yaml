@@ -41,10 +41,10 @@ requirements:
     needs: [probe-traffic]
     method:
       observation: >-
-        Searches for the PMTU with DF set, from a probe pod on every node to up to 24 pods of each other region. With
-        cloud facts, the security groups are also evaluated for ICMP type 3 code 4 (RFC 1191) from remote node CIDRs.
-        That evaluation is skipped without encapsulation and encryption, where the probes observe the message
-        themselves.
+        Searches for the PMTU with DF set, from a probe pod on every node to 24 pods of each other region, or all of a
+        smaller one. With cloud facts, the security groups are also evaluated for ICMP type 3 code 4 (RFC 1191) from
+        remote node CIDRs. That evaluation is skipped without encapsulation and encryption, where the probes observe the
+        message themselves. Above `probes.full_mesh_limit` node pairs, the probes are sampled.
       met: >-
         Packets of the pod MTU pass, larger ones fail with EMSGSIZE or ICMP Fragmentation Needed, and no evaluated
         security group denies that message. Fragmentation of outer packets produces a remark. Without encapsulation, a

@@ -11,7 +11,8 @@ requirements:
     method:
       observation: >-
         Every probe pod sends up to three ICMP echo requests to every probe pod of the other clusters, with a timeout of
-        3 s. Above `probes.full_mesh_limit` pod pairs, a sample that covers every ordered pair of nodes is probed.
+        3 s. Above `probes.full_mesh_limit` pod pairs, a sample that covers every node in every directed pair of regions
+        is probed.
       met: Every probe succeeds. With `ipv6_pod_cidr`, this includes the same probes over IPv6.
       violated: A probe is dropped, refused or prohibited although both agents reach their own listeners.
       inconclusive: A probe pod is missing, an agent or its positive control failed, or a pair was not probed.
@@ -32,7 +33,7 @@ requirements:
     method:
       observation: >-
         Every probe pod opens a TCP connection to every probe pod of the other clusters, with a timeout of 3 s. Above
-        `probes.full_mesh_limit` pod pairs, a sample that covers every ordered pair of nodes is probed.
+        `probes.full_mesh_limit` pod pairs, a sample that covers every node in every directed pair of regions is probed.
       met: Every probe succeeds. With `ipv6_pod_cidr`, this includes the same probes over IPv6.
       violated: A probe is dropped, refused or prohibited although both agents reach their own listeners.
       inconclusive: A probe pod is missing, an agent or its positive control failed, or a pair was not probed.
@@ -53,7 +54,8 @@ requirements:
     method:
       observation: >-
         Every probe pod sends up to three UDP datagrams to every probe pod of the other clusters, with a timeout of 3 s.
-        Above `probes.full_mesh_limit` pod pairs, a sample that covers every ordered pair of nodes is probed.
+        Above `probes.full_mesh_limit` pod pairs, a sample that covers every node in every directed pair of regions is
+        probed.
       met: Every probe succeeds. With `ipv6_pod_cidr`, this includes the same probes over IPv6.
       violated: A probe is dropped, refused or prohibited although both agents reach their own listeners.
       inconclusive: A probe pod is missing, an agent or its positive control failed, or a pair was not probed.
@@ -94,7 +96,9 @@ requirements:
     severity: blocker
     needs: [probe-traffic]
     method:
-      observation: Groups the cross-cluster ICMP, TCP and UDP probes by ordered node pair, control plane nodes included.
+      observation: >-
+        Groups the cross-cluster ICMP, TCP and UDP probes by ordered node pair, control plane nodes included. Above
+        `probes.full_mesh_limit` node pairs, the probes are sampled.
       met: At least one probe succeeds for every pair and declared IP family. A sampled matrix produces a remark.
       violated: No probe of a pair succeeds, and at least one failed between healthy agents.
       inconclusive: >-
@@ -113,8 +117,8 @@ requirements:
     method:
       observation: >-
         Every probe pod probes those on the other nodes of its cluster over ICMP, TCP and UDP. Above
-        `probes.full_mesh_limit` pod pairs, a sample that covers every ordered pair of nodes is probed. Not applicable
-        if every cluster has one node.
+        `probes.full_mesh_limit` pod pairs, a sample that covers every node in every directed pair of regions is probed.
+        Not applicable if every cluster has one node.
       met: Every probe succeeds. With `ipv6_pod_cidr`, this includes the same probes over IPv6.
       violated: A probe is dropped, refused or prohibited although both agents reach their own listeners.
       inconclusive: >-

@@ -122,8 +122,9 @@ requirements:
     method:
       observation: >-
         Sends ICMP echo requests between the host-network probe pods of different regions. With cloud facts, the
-        security groups are also evaluated for echo requests from remote node CIDRs.
-      met: Every ordered pair of nodes gets a reply, and no evaluated security group denies the traffic.
+        security groups are also evaluated for echo requests from remote node CIDRs. Above `probes.full_mesh_limit` node
+        pairs, the probes are sampled.
+      met: Every probed pair of nodes gets a reply, and no evaluated security group denies the traffic.
       violated: A ping from a healthy probe agent fails, or a security group denies it.
       inconclusive: >-
         Nodes could not be listed, a pair was not probed, or the agent that sent a failed ping was unhealthy. With cloud
@@ -142,8 +143,8 @@ requirements:
     needs: [node-probes, probe-traffic]
     method:
       observation: >-
-        Runs an ICMP traceroute of up to 8 hops from every node to up to 20 nodes of each other region. Hops that do not
-        respond are ignored.
+        Runs an ICMP traceroute of up to 8 hops from every node to 20 nodes of each other region, or all of a smaller
+        one. Hops that do not respond are ignored. Above `probes.full_mesh_limit` node pairs, the probes are sampled.
       met: >-
         Every responding hop has an address in a planned VPC or node CIDR, or an RFC 1918, RFC 6598, link-local or
         loopback address.
@@ -183,7 +184,8 @@ requirements:
         Connects from every node to TCP 179 of the remote route reflectors. TCP MD5 (RFC 2385) drops probes between
         peers, so with a BGP password the probes of the source region's other nodes decide or, if there are none, an
         established session. With cloud facts, the security groups are also evaluated for remote node CIDRs. With
-        `cni.bgp: full-mesh`, every node counts as a route reflector.
+        `cni.bgp: full-mesh`, every node counts as a route reflector. Above `probes.full_mesh_limit` node pairs, the
+        probes are sampled.
       met: >-
         Every connection between route reflectors, or its substitute under TCP MD5, is accepted or refused, and no
         evaluated security group denies it. A refusal produces a remark.
@@ -207,7 +209,8 @@ requirements:
         `probes.capture`. With cloud facts, the security groups are also evaluated for the tunnel protocol from all node
         CIDRs. With native routing, only the security groups are evaluated, for TCP and UDP from all pod CIDRs. With
         `cni.encryption`, only the security groups are evaluated: for the WireGuard port, or for ESP and the tunnel
-        protocol. With `underlay.probe_traffic: false`, only the database's SQL and RPC ports are required.
+        protocol. With `underlay.probe_traffic: false`, only the database's SQL and RPC ports are required. Above
+        `probes.full_mesh_limit` node pairs, the probes are sampled.
       met: >-
         The packets reach the pod or are captured on its node, and no evaluated security group denies them. A drop on
         the receiving node produces a remark.
@@ -235,7 +238,7 @@ requirements:
         Connects from every node to TCP 6443 of the remote control plane nodes (Calico), or to the NodePorts and load
         balancers of the remote `clustermesh-apiserver` Services (Cilium). With cloud facts, the security groups are
         also evaluated for these ports on nodes. With Calico, not applicable without `cni.federation`, and not tested if
-        all control planes are managed.
+        all control planes are managed. Above `probes.full_mesh_limit` node pairs, the probes are sampled.
       met: >-
         Every connection is accepted or refused, and no evaluated security group denies it. A refusal produces a remark.
       violated: A connection times out or is prohibited, or a security group denies it.
@@ -383,7 +386,7 @@ requirements:
         Connects within each cluster to the kubelet (TCP 10250), the API server (6443), and Typha (5473) or Cilium
         health (4240). Control plane nodes also probe each other's etcd (2379, 2380). With cloud facts, the security
         groups are also evaluated for these ports and, if the region has an ASN, for BGP. Not applicable if every
-        cluster is planned with one node.
+        cluster is planned with one node. Above `probes.full_mesh_limit` node pairs, the probes are sampled.
       met: >-
         Every connection is accepted or refused, and no evaluated security group denies it. A refusal produces a remark.
       violated: A connection times out or is prohibited, or a security group denies it.

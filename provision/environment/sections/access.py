@@ -119,8 +119,8 @@ class Probes(Section):
     )
     full_mesh_limit: Annotated[int, IntRange(1, 10_000_000)] = Field(
         default=DEFAULT_FULL_MESH_LIMIT,
-        description="most ordered pod pairs to probe exhaustively; above it, a sample of about this size covers "
-        "every ordered node pair",
+        description="most ordered pairs of pods, and of nodes, to probe exhaustively; above it, a sample covers "
+        "every node in every directed pair of regions",
     )
 
     def pod_settings(self) -> PodSettings:
