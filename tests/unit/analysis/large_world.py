@@ -19,6 +19,7 @@ from analysis.core.plan import Budgets, Cni
 from analysis.core.sampling import NodeSample, choose_sample, remote_targets, select_pairs
 from analysis.facts import PacketOrigin, Probe, ProbeOutcome, ProbeProtocol
 from analysis.facts.shared_rows import RowCollector, Rows
+from analysis.reachability.node_pairs import plan_pairs
 from analysis.underlay.ports import plan_port_probes
 from lab.topology import TOPOLOGIES, LabNode, LabRegion, LabTopology
 from probes.observers.control_plane.tcp_connect import DatastoreEndpoint, select_endpoints
@@ -99,13 +100,38 @@ class LargeMesh:
             "underlay": self.underlay(inventory),
             "mtu": self.mtu(),
             "encapsulation": self.encapsulation(),
+            "dns": self.dns(),
+            **self.quality(),
+        }
+
+    def quality(self) -> dict[str, Any]:
+        """Return the families of the gray failure checks, for a `traffic_limit` that omits no pair."""
+        pairs, port = plan_pairs(self.nodes), 26257
+        idle = [*pairs, *(replace(pair, on_host=True) for pair in pairs)]
+        members = [region.nodes[index] for region in self.lab.regions for index in range(3)]
+        to_database = [(facts.NodePair(key, (m.region, m.name)), m) for key in self.nodes for m in members]
+        attempts = (facts.PayloadAttempt("open", 8, 0, 8192, 8192, mss=1398),)
+        return {
             "performance": facts.PathPerformance(
                 tuple(
                     facts.RegionPairPerformance(a.name, b.name, 50, 0.0006, 0.0004, 9e8, 1e9)
                     for a, b in self.plan.ordered_pairs()
+                ),
+                rtts=tuple(facts.RttSample(pair, tuple(range(400, 416))) for pair in pairs),
+                transfers=tuple(facts.ThroughputSample(pair, 9e8, 9e8, 9e8) for pair in pairs),
+            ),
+            "loss": facts.PacketLoss(tuple(facts.LossSample(pair, 36, 36, 0, (), 108, 0, 36, 0) for pair in pairs)),
+            "idle": facts.IdleConnections(tuple(facts.IdleSample(pair, 60, True, False, True) for pair in idle)),
+            "conntrack": facts.Conntrack(tuple(facts.ConntrackTable(*k, 9, 1 << 17, 86400, True) for k in self.nodes)),
+            "database_ports": facts.DatabasePorts(
+                tuple(facts.PayloadExchange(pair, member.name, port, attempts) for pair, member in to_database)
+            ),
+            "database_routes": facts.DatabaseRoutes(
+                tuple(
+                    facts.RouteLookup(pair, member.name, member.block[7], None, (port,), "dev eth0", "dev eth0")
+                    for pair, member in to_database
                 )
             ),
-            "dns": self.dns(),
         }
 
     def dns(self) -> facts.Dns:
@@ -330,6 +356,9 @@ def count_probes(families: dict[str, Any]) -> dict[str, int]:
         "mtu": ("paths",),
         "encapsulation": ("captures", "crafted"),
         "federation": ("connects",),
+        "performance": ("rtts", "transfers"),
+        "loss": ("samples",),
+        "idle": ("samples",),
     }
     return {f"{family}.{name}": len(getattr(families[family], name)) for family in parts for name in parts[family]}
 
