@@ -115,7 +115,7 @@ def _setting_changes(before: Snapshot, after: Snapshot) -> Iterator[Change]:
     listed = {region for region, _ in old_nodes} & {region for region, _ in new_nodes}
     replaced = {node for node in old_nodes ^ new_nodes if node[0] in listed}
     locations: defaultdict[Change, list[str]] = defaultdict(list)
-    for key, old, new in _differences(before, after):
+    for key, old, new in _differences(before, after, replaced):
         if (key.region, key.node) not in replaced:
             worse = _is_regression(key.category, old, new)
             change = Change(key.category, key.subject, _format(old, new), _format(new, old), worse)
@@ -124,17 +124,26 @@ def _setting_changes(before: Snapshot, after: Snapshot) -> Iterator[Change]:
         yield replace(change, subject=f"{format_list(sorted(where))}: {change.subject}".removeprefix(": "))
 
 
-def _differences(before: Snapshot, after: Snapshot) -> Iterator[tuple[Key, Set[str], Set[str]]]:
+def _differences(
+    before: Snapshot, after: Snapshot, replaced: Set[tuple[str, str]]
+) -> Iterator[tuple[Key, Set[str], Set[str]]]:
     if before.plan is None or after.plan is None:
         return
     stable = frozenset(block.cidr for block in _blocks(before) & _blocks(after))
+    contexts = Context(before.plan, stable), Context(after.plan, stable)
+
+    def is_compared(route: facts.FibRoute | facts.RibRoute) -> bool:
+        return route.kind != "unicast" or not all(context.follows_pods(route.prefix) for context in contexts)
+
     for family, (_, read) in FAMILIES.items():
         if read and (earlier := before.facts.get(family)) and (later := after.facts.get(family)):
             if family in ("routing", "forwarding"):  # their size is quadratic in the nodes
-                old_routes, new_routes = changed_rows(earlier.routes, later.routes, lambda route: route.prefix)
+                old_routes, new_routes = changed_rows(
+                    earlier.routes, later.routes, lambda route: route.prefix, is_compared, replaced
+                )
                 earlier, later = replace(earlier, routes=old_routes), replace(later, routes=new_routes)
-            old_values = _by_key(read(earlier, Context(before.plan, stable)))
-            new_values = _by_key(read(later, Context(after.plan, stable)))
+            old_values = _by_key(read(earlier, contexts[0]))
+            new_values = _by_key(read(later, contexts[1]))
             for key in old_values | new_values:
                 old, new = old_values[key], new_values[key]
                 unknown = (old < new and _in_gap(key, earlier.gaps)) or (new < old and _in_gap(key, later.gaps))

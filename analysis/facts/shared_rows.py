@@ -7,7 +7,7 @@ distinct ones. Nothing is sampled: every node's table can be restored. Small tab
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence, Set
 from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import chain, compress
@@ -145,18 +145,26 @@ def equivalent_nodes(nodes: Iterable[NodeKey], *tables: dict[NodeKey, Any]) -> l
 
 
 def changed_rows(
-    old: Rows[Row], new: Rows[Row], key: Callable[[Row], Hashable]
+    old: Rows[Row],
+    new: Rows[Row],
+    key: Callable[[Row], Hashable],
+    relevant: Callable[[Row], bool],
+    ignored: Set[NodeKey],
 ) -> tuple[tuple[Row, ...], tuple[Row, ...]]:
-    """Return both tables without each node's rows of a `key` for which the node has the same rows in both."""
+    """Return both tables without each node's rows of a `key` for which the node has the same rows in both.
+
+    Rows that are not `relevant` and the `ignored` nodes are left out too.
+    """
     holders: defaultdict[Hashable, defaultdict[Row, tuple[list[Sequence[NodeKey]], ...]]]
     holders = defaultdict(lambda: defaultdict(lambda: ([], [])))
     for side, rows in enumerate((old, new)):
         for row, nodes in distinct_rows(rows):
-            holders[row.region, key(row)][_on_node(row, "")][side].append(nodes)
+            if relevant(row):
+                holders[row.region, key(row)][_on_node(row, "")][side].append(nodes)
     changed: tuple[list[Row], list[Row]] = [], []
     for variants in holders.values():
         differing = (set(chain(*a)).symmetric_difference(chain(*b)) for a, b in variants.values() if a != b)
-        if affected := set[NodeKey]().union(*differing):
+        if affected := set[NodeKey]().union(*differing).difference(ignored):
             for row, sides in variants.items():
                 for table, groups in zip(changed, sides, strict=True):
                     table += (_on_node(row, name) for _, name in sorted(affected.intersection(chain(*groups))))

@@ -137,4 +137,6 @@ def test_shared_rows_keep_duplicates_and_order_through_json() -> None:
 def test_changed_rows_keep_all_routes_of_a_changed_prefix() -> None:
     same = (ROUTE, replace(ROUTE, node="b"), replace(ROUTE, node="b", prefix=IPv4Network("10.1.0.0/24")))
     added = replace(ROUTE, node="b", metric=5)
-    assert changed_rows(same, share((*same, added)), lambda route: route.prefix) == ((same[1],), (same[1], added))
+    new = share((*same, added, replace(ROUTE, node="joined"), replace(ROUTE, metric=7)))
+    changed = changed_rows(same, new, lambda route: route.prefix, lambda route: route.metric != 7, {("east", "joined")})
+    assert changed == ((same[1],), (same[1], added))
