@@ -50,6 +50,7 @@ LINUX_ONLY = re.compile(
 ALLOWED = {
     ("fixtures/outage_lab.py", "sched_getaffinity"),  # only with a lab
     ("fixtures/outage_lab.py", "setpriv"),
+    ("probes/observers/reachability/idle.py", '"/proc'),  # read on the node
     ("probes/observers/underlay/nodes.py", '"/proc'),  # read on the node
 }
 NOT_IMPORTABLE = ("lab", "probes.agent", "asyncssh", "grpclib", "patroni", "rattler", "pyroute2")
