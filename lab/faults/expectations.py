@@ -202,9 +202,9 @@ PATH_QUALITY = frozenset(f"NET-POD-{number:03}" for number in (15, 16, 17, 18, 1
 """Measured over TCP between the pods of every node: inconclusive without connectivity, violated if it is poor."""
 
 SAME_PATHS = (
-    ({"NET-POD-002", "NET-POD-005", "NET-POD-006"}, PATH_QUALITY),
+    ({"NET-POD-002", "NET-POD-005", "NET-POD-006", "NET-POD-013"}, PATH_QUALITY),
     ({"NET-POD-012"}, {"NET-POD-017", "NET-POD-018", "NET-POD-019"}),
-    ({"NET-POD-013", "NET-MTU-001", "NET-MTU-002", "NET-MTU-003"}, {"NET-POD-019", "NET-POD-022"}),
+    ({"NET-MTU-001", "NET-MTU-002", "NET-MTU-003", "NET-MTU-010"}, {"NET-POD-019", "NET-POD-022"}),
     ({"NET-POL-006", "NET-POL-005", "SEC-TLS-001", "DB-FORM-001"}, {"NET-POD-022"}),
     ({"NET-ROUTE-008", "NET-ROUTE-009", "DB-FORM-004"}, {"NET-POD-023"}),
 )

@@ -40,7 +40,8 @@ class TunRelay:
         location = node_location(self.node)
         delays = (str(delay.total_seconds()) for delay in (self.delay, self.jitter))
         pid = start_script(control, location, _RELAY_SCRIPT, _DEVICE, *delays, str(int(self.set_df)))
-        ready = f"until ip link set {_DEVICE} up mtu 9000 2> /dev/null; do kill -0 {pid} || exit; sleep 0.05; done"
+        link = f"{_DEVICE} up mtu 9000 txqueuelen 20000"  # a burst must not be lost while the relay waits for a CPU
+        ready = f"until ip link set {link} 2> /dev/null; do kill -0 {pid} || exit; sleep 0.05; done"
         settings = f"/proc/sys/net/ipv4/conf/{_DEVICE}"
         control.run(
             location,
