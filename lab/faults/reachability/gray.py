@@ -315,18 +315,19 @@ def _state_tables(lab: LabTopology) -> Iterator[Fault]:
         options=("--soak", "5s"),
     )
     # The lab's own long-lived connections between the regions are exempt, so that it stays healthy.
-    middlebox = _DROP_INVALID.replace(
-        "ct state", f"ip daddr {third.plan.network} tcp dport > 20000 tcp sport > 20000 ct state"
+    match = f"ip daddr {third.plan.network} tcp dport > 20000 tcp sport > 20000"
+    flow = "ip saddr . tcp sport . ip daddr . tcp dport"
+    middlebox = (
+        f"  set flows {{ typeof {flow}; flags dynamic, timeout; timeout 3s; size 65536; }}\n"
+        f"  chain inspect {{ tcp flags & syn == 0 {flow} != @flows counter drop; update @flows {{ {flow} }}; }}\n"
+        f"  chain forward {{ type filter hook forward priority -10; {match} jump inspect; }}"
     )
     yield Fault(
         name="stateful-middlebox",
         summary=f"a firewall between {second.name} and {third.name} drops connections that were idle for 3 s",
         layer=Layer.UNDERLAY,
         requirement="NET-POD-020",
-        steps=(
-            forget(_router(second), 3),
-            NftFilter(_router(second), middlebox),
-        ),
+        steps=(NftFilter(_router(second), middlebox),),
         confirm=table_is_loaded(_router(second)),
         place=_link(second.name, third.name),
         options=("--soak", "5s"),
