@@ -346,7 +346,7 @@ requirements:
     remedy: Check `budgets.rtt` in the environment file, then the reported node or link for a detour or a standing queue.
     layer: encapsulation  # underlay if the nodes are slow too
     per_path: true
-    symptom_of: [slow-pod-traffic, NET-POD-012]
+    symptom_of: [slow-pod-traffic]
     causes: [slow-pod-traffic]
     explains: [NET-POD-019]
 
@@ -363,7 +363,7 @@ requirements:
     remedy: Check the reported node or link for competing traffic and oversized queues (`tc -s qdisc`).
     layer: encapsulation  # underlay if the delay between the nodes varies too
     per_path: true
-    symptom_of: [slow-pod-traffic, NET-POD-012]
+    symptom_of: [slow-pod-traffic]
     explains: [NET-POD-019]
 
   NET-POD-019:

@@ -399,17 +399,17 @@ class RuleForDatabasePod:
     rule: str
 
     def apply(self, control: Control) -> None:
-        """Add the rule."""
+        """Add the rule, before those of the CNI."""
         database = database_of(control.plan)
         path = f"/api/v1/namespaces/{database.namespace(self.region)}/pods/{database.service}-0"
         if not (pod := control.get(self.region, path)):
             raise FaultError(f"{self.region}: {path} not found")
         rule = self.rule.format(pod["status"]["podIP"]).split()
-        control.run(node_location(self.node), ["ip", "rule", "add", "preference", str(_MARK), *rule])
+        control.run(node_location(self.node), ["ip", "rule", "add", "preference", "1", *rule])
 
     def heal(self, control: Control, saved: None) -> None:
         """Delete the rule."""
-        control.run(node_location(self.node), ["ip", "rule", "del", "preference", str(_MARK)])
+        control.run(node_location(self.node), ["ip", "rule", "del", "preference", "1"])
 
 
 def _database_routes(lab: LabTopology) -> Iterator[Fault]:
@@ -429,7 +429,7 @@ def _database_routes(lab: LabTopology) -> Iterator[Fault]:
             layer=Layer.FIB,
             requirement="NET-POD-023",
             steps=(*([detour] if "lookup" in rule else []), RuleForDatabasePod(node, region.name, rule)),
-            confirm=command_succeeds(node_location(node), ("sh", "-c", f"ip rule | grep ^{_MARK}:")),
+            confirm=command_succeeds(node_location(node), ("sh", "-c", "ip rule | grep ^1:")),
             follows=DATABASE_POD_DOWN | {"NET-POD-022", "NET-ROUTE-008"},
             database=True,
             place=f"{_name(node)} -> {target.name}/{database.service}-0",
