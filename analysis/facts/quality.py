@@ -137,6 +137,7 @@ class PayloadAttempt:
     received: int = 0
     unacked: bool = False
     mss: int = 0
+    rtt_us: int = 0
 
 
 @dataclass(frozen=True)

@@ -9,9 +9,10 @@ from analysis.core.formatting import format_list, qualify_name
 from analysis.core.layer import Layer
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_tested
-from analysis.facts import DatabasePorts, DatabaseRoutes, PayloadExchange, RouteLookup
+from analysis.facts import DatabasePorts, DatabaseRoutes, PayloadExchange, RouteLookup, RttSample
 from analysis.facts.findings import gap_findings
 from analysis.reachability.localization import count_cells, localize
+from analysis.reachability.performance import rtt_limits
 
 _SIZE_DEPENDENT = ["stalled", "answered", "stalled", "answered"]
 """The outcomes with the full and a small MSS in turn, if only full-size segments are lost."""
@@ -28,6 +29,7 @@ def judge_database_ports(plan: Plan, ports: DatabasePorts) -> Verdict:
     gaps = gap_findings(ports.gaps)
     for port in sorted({each.port for each in ports.exchanges}):
         violations += _port_violations(plan, port, [each for each in ports.exchanges if each.port == port])
+    violations += _delays(plan, ports.exchanges)
     answered = [each.attempts[-1] for each in ports.exchanges if _outcomes(each) in (["answered"], _SLOW_ONCE)]
     failures = {
         (qualify_name((each.pair.target[0], each.pod)), each.port, each.pair.source[0]): each.attempts[-1].outcome
@@ -85,6 +87,24 @@ def _port_violations(plan: Plan, port: int, exchanges: Sequence[PayloadExchange]
         observed = f"{place.failures} of {place.trials} segments to port {port} of {pods(place.pairs)} lost"
         cause = "a policer or filter for this port or pod"
         yield Finding(place.name, f"at most {plan.budgets.loss:.2%} loss", observed, cause, Layer.POLICY)
+
+
+def _delays(plan: Plan, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
+    """Compare the lowest RTT of each connection with those to the other pods and ports between the same regions."""
+    timed = [(each, each.attempts[0].rtt_us) for each in exchanges if each.attempts[0].sent]
+    limits = rtt_limits(plan.budgets, (RttSample(each.pair, (rtt,)) for each, rtt in timed))
+    budget = plan.budgets.rtt.total_seconds() * 1e6
+    for port in sorted({each.port for each, _ in timed}):
+        rtts = [(each.pair, rtt) for each, rtt in timed if each.port == port]
+        for place in localize(
+            count_cells((pair, rtt > min(budget, limits[pair.regions]), 1) for pair, rtt in rtts), directed=False
+        ):
+            # Only a repeated delay counts: one connection may meet a passing queue.
+            if place.failures > 1:
+                slowest = max(rtt for pair, rtt in rtts if pair in place.pairs) / 1000
+                observed = f"{place.failures} connections to port {port} have an RTT of up to {slowest:.0f} ms"
+                cause = "a queue or detour on the path to this port or pod"
+                yield Finding(place.name, "the RTT of other ports and pods", observed, cause, Layer.POLICY)
 
 
 def judge_database_routes(routes: DatabaseRoutes) -> Verdict:

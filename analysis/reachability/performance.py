@@ -91,7 +91,7 @@ def judge_throughput(plan: Plan, performance: PathPerformance) -> Verdict:
 def judge_latency(plan: Plan, performance: PathPerformance) -> Verdict:
     """Verify the 99th percentile of the RTT against its budget, and each median against its peers (NET-POD-017)."""
     budgets, samples = plan.budgets, _with_rtts(performance)
-    limits, absolute = _rtt_limits(budgets, samples), _microseconds(budgets.rtt)
+    limits, absolute = rtt_limits(budgets, samples), _microseconds(budgets.rtt)
     expected = f"p99 at most {_ms(budgets.rtt)}"
     violations = _slow_places(performance, lambda sample: absolute, 0.01, expected, "a longer route, or queuing")
     violations = violations or _slow_places(
@@ -202,7 +202,7 @@ def throughput_limits(budgets: Budgets, samples: Iterable[ThroughputSample]) -> 
 def delayed_pairs(budgets: Budgets, samples: Sequence[RttSample]) -> list[NodePair]:
     """Return the pairs with round trips over a latency or jitter limit, those with the most first."""
     samples = [sample for sample in samples if sample.microseconds]
-    limits, counts = _rtt_limits(budgets, samples), Counter[NodePair]()
+    limits, counts = rtt_limits(budgets, samples), Counter[NodePair]()
     for sample in samples:
         jitter = min(sample.microseconds) + _microseconds(budgets.jitter)
         limit = min(limits[sample.pair.regions], _microseconds(budgets.rtt), jitter)
@@ -210,8 +210,8 @@ def delayed_pairs(budgets: Budgets, samples: Sequence[RttSample]) -> list[NodePa
     return [pair for pair, _ in counts.most_common()]
 
 
-def _rtt_limits(budgets: Budgets, samples: Iterable[RttSample]) -> dict[tuple[str, str], float]:
-    """The reference is the lower quartile of the medians, which holds until three quarters of the pairs are slow."""
+def rtt_limits(budgets: Budgets, samples: Iterable[RttSample]) -> dict[tuple[str, str], float]:
+    """Return the limit in microseconds by (source, target) region, relative to the lower quartile of the medians."""
     medians: defaultdict[tuple[str, str], list[float]] = defaultdict(list)
     for sample in samples:
         medians[sample.pair.regions].append(median(sample.microseconds))

@@ -47,8 +47,8 @@ def exchange_payload(target: dict[str, Any], mss: int, timeout: float) -> dict[s
 
     Returns:
         `outcome`: "unreachable", "refused", "stalled", or "answered", which includes an error message and a reset;
-        the bytes `acked` and `received`; `unacked`, whether data was in flight at the end; the `mss`; and the small
-        packets `sent` and `lost`.
+        the bytes `acked` and `received`; `unacked`, whether data was in flight at the end; the `mss`; the lowest RTT,
+        `rtt_us`; and the small packets `sent` and `lost`.
     """
     with socket.socket() as sock:
         sock.settimeout(CONNECT_TIMEOUT + 0.5)
@@ -69,6 +69,7 @@ def exchange_payload(target: dict[str, Any], mss: int, timeout: float) -> dict[s
             pass  # the server rejected the request
         state = tcp_state(sock)
         result["mss"] = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)
+        result["rtt_us"] = state["min_rtt_us"]
         return dict(result, acked=state["acked"], received=state["received"], unacked=bool(state["unacked"]))
 
 

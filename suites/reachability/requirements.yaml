@@ -422,7 +422,7 @@ requirements:
     explains: [NET-POD-015, NET-POD-020]
 
   NET-POD-022:
-    title: Every node exchanges full-size segments with the database's own ports, within the loss budget.
+    title: Every node exchanges full-size segments with the database's own ports, within the loss and RTT budgets.
     severity: critical
     needs: [database-workload]
     method:
@@ -433,14 +433,15 @@ requirements:
       met: Every exchange completes. A response that does not fill a segment is reported as a warning.
       violated: >-
         An exchange stalls twice at full size and completes twice with the small MSS; a node cannot connect although
-        another of its region can; or significantly more than `budgets.loss` of the small packets are lost.
+        another of its region can; significantly more than `budgets.loss` of the small packets are lost; or the lowest
+        RTT of several connections exceeds the limits of NET-POD-017.
       inconclusive: A port does not respond to a whole region or to the control, or an agent failed.
     remedy: >-
       Check the reported node or link for filters, policers and MTU settings that apply only to the database's port or
       pod (`nft list ruleset`, `tc filter show`, `ip link`).
     layer: policy  # mtu if only full-size segments are lost
     per_path: true
-    symptom_of: [declared-flows-denied, pod-traffic-loss, NET-MTU-001, NET-MTU-002]
+    symptom_of: [declared-flows-denied, pod-traffic-loss, slow-pod-traffic, NET-MTU-001, NET-MTU-002]
     causes: [declared-flows-denied, database-outage]
     explains: [NET-MTU-010]
     depends_on: [DB-FORM-001]

@@ -10,6 +10,8 @@ from analysis.core.formatting import qualify_name
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni
 from analysis.formation.members import database_of
+from lab.calico import birdconfig
+from lab.cilium import datapath
 from lab.faults.expectations import DATABASE_POD_DOWN, MESH_PATHS, OVERLAY_DOWN, PATH_QUALITY
 from lab.faults.model import Control, Fault, FaultError, NftFilter, RunCommand, Step
 from lab.faults.steps.node import (
@@ -388,6 +390,17 @@ def _database_ports(lab: LabTopology) -> Iterator[Fault]:
             follows=follows,
         )
         yield replace(fault, database=True)
+    tunnel = birdconfig.TUNNEL_DEVICE if lab.cni is Cni.CALICO_BGP else datapath.TUNNEL_DEVICE
+    yield Fault(
+        name="delay-on-sql-port",
+        summary=f"{_name(b)} delays the packets from other nodes to port {sql} by 15 ms",
+        layer=Layer.POLICY,
+        requirement="NET-POD-022",
+        steps=(TunRelay(b, f"iif {tunnel} ipproto tcp dport {sql}", delay=timedelta(milliseconds=15)),),
+        confirm=relay_is_active(b),
+        database=True,
+        place=_name(b),
+    )
 
 
 @dataclass(frozen=True)
