@@ -9,6 +9,7 @@ from contextlib import ExitStack, suppress
 from dataclasses import replace
 from datetime import timedelta
 from functools import cached_property
+from importlib import import_module
 from typing import TYPE_CHECKING
 
 from tenacity import Retrying, retry_if_result, wait_fixed
@@ -80,7 +81,7 @@ class LiveSource:
 
         folder = run.folder / ENVIRONMENT
         folder.mkdir(mode=0o700, exist_ok=True)
-        executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="readiness")
+        executor = ThreadPoolExecutor(thread_name_prefix="setup")
         try:
             config = self._config
             needs = frozenset[Capability]().union(*(check.needs for check in read_selection(run)))
@@ -97,6 +98,8 @@ class LiveSource:
                 fleet = allow_disruption(fleet, self._disruption)
             fleet = replace(fleet, plan=replace(fleet.plan, soak=self._config.soak))
             ready = executor.submit(self.provider.wait_ready, fleet, READY_TIMEOUT)
+            identities = executor.submit(identify_clusters, self.mesh(run, fleet))
+            executor.submit(import_module, "probes.observers")  # takes a second, while the setup waits for the API
             self._deploy_probes(run, fleet, progress, environment_ready=ready)
             progress.stage("routes and sessions")
             ready.result()
@@ -104,7 +107,7 @@ class LiveSource:
                 self._open_idle_connections(run, fleet)
         finally:
             executor.shutdown(wait=False, cancel_futures=True)  # do not block Ctrl-C on readiness
-        return replace(fleet, identities=identify_clusters(self.mesh(run, fleet)))
+        return replace(fleet, identities=identities.result())
 
     def close(self, run: Run) -> None:
         """Undo the setup in reverse order. Every step is attempted, then the first error is raised."""

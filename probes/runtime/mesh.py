@@ -13,6 +13,7 @@ from analysis.core.fleet import Fleet
 from analysis.facts import CloudNetworks
 from kube.cluster import MAX_CONCURRENT_EXECS, Cluster
 from kube.errors import ProbeError
+from kube.transport import IDLE_CONNECTIONS
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -24,11 +25,11 @@ def region_pool() -> ThreadPoolExecutor:
 
 
 def concurrently(request: Callable[[T], R], items: Iterable[T]) -> list[R]:
-    """Make independent API requests, up to 8 at once, since a server may be 100 ms away.
+    """Make independent API requests, up to 16 at once, since a server may be 100 ms away.
 
     Results and errors come in input order.
     """
-    with region_pool() as pool:
+    with ThreadPoolExecutor(max_workers=IDLE_CONNECTIONS, thread_name_prefix="requests") as pool:
         return list(pool.map(request, items))
 
 
