@@ -17,6 +17,7 @@ COMMANDS = {
         "doctor": "Check access to the clusters, and show what a run would test.",
         "run": "Verify an environment and write the reports.",
         "replay": "Judge a recording again, without a cluster.",
+        "demo": "Show the reports for a recording of a broken mesh.",
         "report": "Rebuild the reports of a run, and build its Allure report.",
         "explain": "Describe a requirement, or list them.",
         "heal": "Undo the outages and delete the pods of a killed run.",

@@ -46,6 +46,9 @@ _ID_MAP = f"0 0 1\n1 {1 << 31} {(1 << 31) - 1}\n"
 _NAMESPACES = ("--net", "--mount", "--pid", "--fork", "--kill-child", "--propagation", "private")
 
 
+_DEMO = "; `meshproof demo` shows the reports without a lab"
+
+
 class LabUnavailableError(ProvisionError):
     """This host cannot run the lab."""
 
@@ -64,7 +67,7 @@ def unshare_options(*, privileged: bool = False) -> tuple[str, ...]:
         raise LabUnavailableError(
             "the lab needs Linux network namespaces",
             observed=f"platform {sys.platform}",
-            remedy="use a Linux virtual machine, or attach to existing clusters with --env",
+            remedy="use a Linux virtual machine, or attach to existing clusters with --env" + _DEMO,
         )
     missing = {tool: package for tool, package in _TOOLS.items() if not shutil.which(tool, path=search_path())}
     if missing:
@@ -84,7 +87,7 @@ def unshare_options(*, privileged: bool = False) -> tuple[str, ...]:
         observed=error,
         cause="an unprivileged container, AppArmor (Ubuntu 24.04: kernel.apparmor_restrict_unprivileged_userns) "
         "or a sysctl (user.max_user_namespaces, kernel.unprivileged_userns_clone)",
-        remedy="allow user namespaces, or run as root (in Docker: --privileged)",
+        remedy="allow user namespaces, or run as root (in Docker: --privileged)" + _DEMO,
     )
 
 

@@ -6,6 +6,7 @@ With --kube-assets (or KUBEBUILDER_ASSETS), tests that use `lab` also run agains
 import os
 import subprocess
 import sys
+import warnings
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from ipaddress import ip_address
@@ -35,6 +36,14 @@ mount_private_trees()
 """
 
 
+def skip_without_lab(reason):
+    """Skip the test with a warning that names it. In CI, fail instead: a skip there would go unnoticed."""
+    if os.environ.get("CI"):
+        pytest.fail(f"CI must run the lab tests: {reason}", pytrace=False)
+    warnings.warn(f"skipped, because this host cannot run a lab: {reason.what}", stacklevel=1)
+    pytest.skip(str(reason))
+
+
 def pytest_generate_tests(metafunc):
     if "lab" in metafunc.fixturenames:
         has_assets = find_assets(metafunc.config.getoption(KUBE_ASSETS_OPTION)) is not None
@@ -47,7 +56,7 @@ def contained(pytestconfig):
     try:
         options = unshare_options()
     except LabUnavailableError as reason:
-        pytest.skip(str(reason))
+        skip_without_lab(reason)
 
     def run(script):
         result = subprocess.run(
@@ -86,7 +95,7 @@ def home(tmp_path_factory):
     try:
         unshare_options()
     except LabUnavailableError as reason:
-        pytest.skip(str(reason))
+        skip_without_lab(reason)
     with pytest.MonkeyPatch.context() as patch:
         folder = tmp_path_factory.mktemp("home")
         patch.setenv("MESHPROOF_HOME", str(folder))
