@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
+from analysis.core.formatting import escape_controls
 from reporting.header import header_fields
 from reporting.loader import FinishedRun
 from storage.evidence import EvidenceRecord
@@ -35,11 +36,12 @@ def _render(template: str, run: FinishedRun) -> str:
         lstrip_blocks=True,
     )
     environment.filters |= {"cell": _cell, "links": _links, "literal": _literal}
-    return environment.get_template(template).render(
+    page = environment.get_template(template).render(
         **dict(run.compliance),
         header=header_fields(run.compliance),
         causes_first=sorted(run.compliance.requirements, key=lambda row: len(row.follows_from)),
     )
+    return escape_controls(page)
 
 
 def _links(records: Iterable[EvidenceRecord]) -> str:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Any, Protocol
 
-from analysis.core.formatting import format_list, format_megabytes
+from analysis.core.formatting import escape_controls, format_list, format_megabytes
 from analysis.core.verdict import Finding, Outcome, Verdict
 from analysis.diagnosis.contradictions import Contradiction
 from analysis.drift.model import Drift
@@ -30,8 +31,19 @@ class Terminal(Protocol):
         """Write one line; `markup` is any of bold, red and yellow."""
 
 
+@dataclass(frozen=True)
+class _EscapingTerminal:
+    """Findings quote logs and responses from the clusters."""
+
+    terminal: Terminal
+
+    def write_line(self, line: str, **markup: bool) -> None:
+        self.terminal.write_line(escape_controls(line), **markup)
+
+
 def print_summary(terminal: Terminal, report: Report, drift: Drift | None = None) -> None:
     """Print the result, the diagnosis, violated and inconclusive requirements (causes first), and the counts."""
+    terminal = _EscapingTerminal(terminal)
     terminal.write_line(report.headline, bold=True)
     results, problem = report.gate.results, report.problem
     if problem:
@@ -125,7 +137,7 @@ def format_verdict(
     lines += _labelled("remedy", verdict.remedy)
     lines += _labelled("evidence", ", ".join(evidence))
     lines += _labelled("repeat", repeat)
-    return "\n".join(lines)
+    return escape_controls("\n".join(lines))
 
 
 def _labelled(label: str, text: str | None) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Collection, Hashable, Iterable
 from typing import TypeAlias, TypeVar
@@ -104,3 +105,8 @@ def qualify_name(member: NodeKey) -> str:
 def format_megabytes(number: int) -> str:
     """Format a byte count: "4.19 MB"."""
     return f"{number / 1e6:{'.3g' if number < 999e6 else '.0f'}} MB"
+
+
+def escape_controls(text: str) -> str:
+    r"""Show C0 and C1 control characters, except line breaks and tabs, as `\x1b`: a terminal would act on them."""
+    return re.sub(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]", lambda match: f"\\x{ord(match[0]):02x}", text)
