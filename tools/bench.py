@@ -76,6 +76,9 @@ _BASELINE_PROBES = (
     "print(list(measure_probing(sys.argv[1], 1, lambda text: None))[0]['probes_per_s'])"
 )
 
+WARM_UP = ("DB-FORM-001",)
+"""An untimed run of this waits for the new database, and caches the bytecode."""
+
 FAILED = ("violated", "inconclusive")
 
 # Read VmHWM in the child, because ru_maxrss includes the parent's memory from before the exec.
@@ -108,13 +111,13 @@ class Bench:
     def suites(self, name: str) -> Iterator[tuple[Samples, Mapping[str, float]]]:
         """Time the non-disruptive checks. Only one lab runs at a time, so that it alone adds to the CPU time."""
         connect = delayed_environment if name == "remote" else nullcontext
-        for checkout in (self.baseline, CURRENT):
-            checkout.run(checkout.python, "-m", "pytest", "suites/", "--collect-only")  # caches the bytecode
         with self.baseline.lab(self.profile, "--database") as (lab, _), connect(lab) as environment:
+            self.baseline.run_suites(lab, WARM_UP)
             timing, expected = self.baseline.run_suites(environment)
         for key in (name, f"{name}_all"):
             yield self.before, {f"{key}_s": timing.wall_s, f"{key}_cpu_s": timing.cpu_s}
         with CURRENT.lab(self.profile, "--database") as (lab, _), connect(lab) as environment:
+            CURRENT.run_suites(lab, WARM_UP)
             results = {
                 name: CURRENT.run_suites(environment, list(expected)),
                 f"{name}_all": CURRENT.run_suites(environment),

@@ -24,6 +24,9 @@ import yaml
 
 ROUND_TRIP = timedelta(milliseconds=80)
 
+_CONNECTIONS: set[object] = set()
+"""asyncio keeps no reference to the task of a half-closed connection."""
+
 
 async def _forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, delay: float, earliest: float) -> None:
     """Copy one direction. Reading continues during the delay, so that delays do not add up."""
@@ -55,6 +58,8 @@ async def _relay(
     # A remote client could not send before its handshake completes.
     established = asyncio.get_running_loop().time() + round_trip
     writers = [writer]
+    task = asyncio.current_task()
+    _CONNECTIONS.add(task)
     try:
         with suppress(OSError, asyncio.CancelledError):
             server_reader, server_writer = await asyncio.open_connection(host, port)
@@ -64,6 +69,7 @@ async def _relay(
                 _forward(server_reader, writer, round_trip / 2, established),
             )
     finally:
+        _CONNECTIONS.discard(task)
         for stream in writers:
             stream.close()
 
