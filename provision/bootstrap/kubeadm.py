@@ -45,6 +45,8 @@ class Kubeadm:
 
     def join(self, worker: RemoteHost, step: StepContext) -> None:
         """Join a worker."""
+        manifest = json.dumps(_node(self._cluster, worker.host))
+        self._first.call(step, "kubeadm:create_node", node=worker.host.name, manifest=manifest)
         ca_hash = _ca_hash(b64decode(self.kubeconfig["clusters"][0]["cluster"]["certificate-authority-data"]))
         endpoint = f"{self._first.host.private_address}:6443"
         discovery = {"apiServerEndpoint": endpoint, "token": self._token, "caCertHashes": [ca_hash]}
@@ -99,6 +101,16 @@ def _registration(cluster: ClusterSpec, host: Host) -> dict[str, Any]:
             {"name": "node-labels", "value": labels},
         ],
     }
+
+
+def _node(cluster: ClusterSpec, host: Host) -> dict[str, Any]:
+    """The VPC may already route this pod CIDR, and kube-controller-manager may skip a block when it allocates one.
+
+    The kubelet does not add its `--node-labels` to an existing Node.
+    """
+    cidr = str(cluster.node_cidr(cluster.hosts.index(host)))
+    metadata = {"name": host.name, "labels": cluster.labels(host)}
+    return {"apiVersion": "v1", "kind": "Node", "metadata": metadata, "spec": {"podCIDR": cidr, "podCIDRs": [cidr]}}
 
 
 def _token_secret(token: str) -> dict[str, Any]:

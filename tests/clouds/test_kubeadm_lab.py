@@ -71,6 +71,16 @@ def bare(tmp_path, monkeypatch):
         state.stop(started.lab)
 
 
+SKIP_A_POD_CIDR = """
+kubectl wait --for=create node/$(hostname) --timeout=2m
+kubectl wait --for='jsonpath={.spec.podCIDR}' node/$(hostname) --timeout=2m
+echo '{"apiVersion": "v1", "kind": "Node", "metadata": {"name": "gone"}}' | kubectl create --validate=false -f -
+kubectl wait --for='jsonpath={.spec.podCIDR}' node/gone --timeout=2m
+kubectl delete node gone
+"""
+"""kube-controller-manager then allocates the third block to the next node."""
+
+
 def host_settings():
     return [Path("/proc/sys", key).read_text() for key in ("vm/overcommit_memory", "kernel/panic", "kernel/hostname")]
 
@@ -80,6 +90,7 @@ def test_bootstrap_resumes_and_is_idempotent(bare):
     bare.run(CONTROL_PLANE, "sed", "-i", "1a test -e /once || { touch /once; exit 7; }", "/etc/meshproof/post-init")
     assert "step 'kubeadm init (east)' failed" in bare.bootstrap(check=False).stderr
 
+    bare.run(CONTROL_PLANE, "sh", "-c", 'printf %s "$0" >> /etc/meshproof/post-init', SKIP_A_POD_CIDR)
     bare.bootstrap()
     kubelets = [bare.run(node, "pidof", "kubelet").stdout for node in (CONTROL_PLANE, WORKER)]
     bare.run(WORKER, "rm", "/var/lib/meshproof/joined")  # as if killed at the end of the join

@@ -77,6 +77,8 @@ init() {
 # Returns nothing until the node has registered.
 pod_cidr() { kubectl get node "$NODE" --output 'jsonpath={.spec.podCIDR}' >&3 || true; }
 
+create_node() { kubectl get node "$NODE" >/dev/null 2>&1 || kubectl create --validate=false -f - <<<"$MANIFEST"; }
+
 # A worker joins again if its control plane was replaced.
 join() {
     if grep -qsxF "$CA_HASH" "$STATE/joined"; then return; fi
