@@ -108,7 +108,8 @@ def find_contradictions(plan: Plan, observed: MeshFacts) -> tuple[Contradiction,
         control = _control_state(local, remote_region, observed, remote_routes)
         subject = f"{local.name} -> {remote_region.name}"
         loss = _describe_loss(local, remote_region, results)
-        if loss and control.healthy and not control.down:
+        reverse = _control_state(remote_region, local, observed, remote_routes)  # every probe needs a reply
+        if loss and control.healthy and not control.down and not reverse.down:
             contradictions.append(
                 Contradiction(
                     subject,
