@@ -127,9 +127,11 @@ class SuiteRun:
 class TrialLab:
     """A lab that runs fault trials in sequence. Use it as a context manager."""
 
-    def __init__(self, kind: LabKind, number: int, scratch: Path, evidence: Path, *, narrow: bool = False) -> None:
+    def __init__(
+        self, kind: LabKind, number: int, scratch: Path, evidence: Path, *, narrow: bool = False, name: str = ""
+    ) -> None:
         self.profile, self._database = kind
-        self.name = f"{LAB_PREFIX}{os.getpid()}-{number}"
+        self.name = name or f"{LAB_PREFIX}{os.getpid()}-{number}"
         self._reports = scratch / self.name
         self._evidence = evidence
         self._narrow = narrow

@@ -16,4 +16,4 @@ def demo(**options: Any) -> None:
 
     This needs no cluster, no lab and no privileges. The exit code is 1, as for any run that finds a violation.
     """
-    exec_pytest({"replay": str(RECORDING), **options}, ["-q", "--tb=no", "-rN"])
+    exec_pytest({"replay": str(RECORDING), **options}, ["-m", "not disruptive", "-q", "--tb=no", "-rN"])

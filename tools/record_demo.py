@@ -1,0 +1,34 @@
+"""Record the broken mesh that `meshproof demo` replays. Run this when the format of facts changes.
+
+python -m tools.record_demo
+"""
+
+from __future__ import annotations
+
+import tempfile
+from pathlib import Path
+
+from lab.faults import CATALOGUES
+from lab.faults.control import wait_for
+from lab.faults.model import PlantedFault
+from meshproof.commands.demo import RECORDING
+from provision.lab_options import AWS_CALICO
+from tools.prove import CONFIRM_TIMEOUT, TrialLab
+
+FAULT = "route-withheld-from-one-node"
+
+
+def main() -> None:
+    """Inject the fault into a new lab with a database, and record the non-disruptive checks."""
+    [fault] = (fault for fault in CATALOGUES[AWS_CALICO]() if fault.name == FAULT)
+    with (
+        tempfile.TemporaryDirectory() as scratch,
+        TrialLab((AWS_CALICO, True), 0, Path(scratch), Path(scratch), name="demo-recording") as lab,
+    ):
+        PlantedFault(fault, lab.control).apply()
+        wait_for(lambda: fault.confirm(lab.control), CONFIRM_TIMEOUT, f"{FAULT} to take effect")
+        lab.run_suites("-m", "not disruptive", "--record", str(RECORDING))
+
+
+if __name__ == "__main__":
+    main()
