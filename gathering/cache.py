@@ -192,9 +192,9 @@ FAMILIES = tuple(name for name, member in vars(FactCache).items() if isinstance(
 AFTER: Mapping[str, tuple[str, ...]] = {
     "enforcement": SNAPSHOT_FAMILIES,
     # These are short. Started earlier, they would delay the snapshot, and with it the longest chain.
-    **dict.fromkeys(("paths", "underlay", "mtu", "encapsulation", "dns", "tls", "components"), SNAPSHOT_FAMILIES),
-    # Bulk transfers cause loss of their own, and the UDP echoes would fill the capture buffers.
-    "loss": ("mtu", "encapsulation"),
+    **dict.fromkeys(("paths", "underlay", "dns", "tls", "components"), SNAPSHOT_FAMILIES),
+    # Bulk transfers cause loss of their own, and the UDP echoes of `loss` would fill the capture buffers.
+    **dict.fromkeys(("mtu", "encapsulation"), (*SNAPSHOT_FAMILIES, "loss")),
     "database_ports": ("mtu",),
     # Other probes would skew latency and throughput.
     "performance": tuple(family for family in FAMILIES if family not in ("performance", "idle")),

@@ -90,6 +90,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--family", action="append", help="keep responses for this family only, and facts for the others")
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    """Gather each family on first use, one at a time, because the transport intercepts the whole process."""
+    no_prefetch = patch("fixtures.environment.needed_families", return_value=frozenset())
+    no_prefetch.start()
+    config.add_cleanup(no_prefetch.stop)
+
+
 def pytest_collection_modifyitems(items: list[Any]) -> None:
     """Keep the checks that only judge facts."""
     items[:] = [item for item in items if FIXTURES.issuperset(signature(item.function).parameters)]

@@ -5,10 +5,11 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from statistics import fmean
+from threading import Event
 from typing import TYPE_CHECKING
 
 from analysis.dns.config import zone_of
@@ -66,8 +67,10 @@ def observe(database: PatroniClient) -> DatabaseFacts:
     """Collect the database facts. Failed queries become gaps."""
     gaps: list[Gap] = []
     # Every step takes several round trips through a tunnel, so independent ones run concurrently.
-    with ThreadPoolExecutor(thread_name_prefix="database") as pool:
-        writes = pool.submit(_probe_writes, database)
+    status_read = Event()
+    with ThreadPoolExecutor(thread_name_prefix="database") as pool, ExitStack() as finish:
+        finish.callback(status_read.set)
+        writes = pool.submit(_probe_writes, database, status_read)
         health = pool.submit(_health, database)
         durability = pool.submit(lambda: _commits_synchronously(database, _read_strict_mode(database, gaps), gaps))
         statuses = _read_statuses(database)
@@ -75,7 +78,8 @@ def observe(database: PatroniClient) -> DatabaseFacts:
         servers = _query_servers(database, names)
         nodes = tuple(replace(node, clock_offset=_offset(node.name, servers)) for node in nodes)
         gateways = tuple(pool.map(lambda region: _probe_gateway(database, region, nodes, servers), database.regions))
-    synchronous, written = durability.result(), writes.result()
+        synchronous, responses = durability.result(), health.result()
+    written = writes.result()
     return DatabaseFacts(
         POSTGRESQL,
         version=next((node.version for node in nodes if node.version), ""),
@@ -87,7 +91,7 @@ def observe(database: PatroniClient) -> DatabaseFacts:
         goals=_goals(database, nodes, synchronous),
         cross_region_reads=written.small,
         large_rows=written.large,
-        health=health.result(),
+        health=responses,
         synchronous=synchronous,
         pods=database.members.pods,
         gaps=(*gaps, *written.gaps),
@@ -284,11 +288,13 @@ class _Writes:
         )
 
 
-def _probe_writes(database: PatroniClient) -> _Writes:
+def _probe_writes(database: PatroniClient, status_read: Event) -> _Writes:
+    """Large rows wait for `status_read`: they delay the tunnels and the standbys, which would fail other checks."""
     writes = None
     try:
         with _writers(database) as (writers, errors):
             small = tuple(small_rows.probe_small_rows(database.regions, writers, errors))
+            status_read.wait()
             writes = _Writes(small, tuple(large_rows.probe_large_rows(database.regions, writers)), errors)
     except DatabaseError as error:
         if writes is None:  # otherwise only the cleanup failed
