@@ -40,7 +40,7 @@ def api(make_api):
             process.stdin.write(message.data[1:])
         process.stdin.close()
         await output
-        await process.wait()
+        await process.communicate()  # its children hold stderr open until they exit
         exited.release()
 
     with make_api() as double:

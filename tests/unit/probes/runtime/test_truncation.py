@@ -97,6 +97,6 @@ def test_database_facts_from_a_failed_tunnel_are_discarded(monkeypatch, second):
 
 
 def test_send_failure_is_not_packet_loss():
-    survey, packet = _EncapsulationObserver(MagicMock(), MagicMock()), Mock()
+    survey, packet = _EncapsulationObserver(MagicMock(fleet=MagicMock(full_mesh_limit=100)), MagicMock()), Mock()
     errors = survey._send_errors({packet.sender: ExecFailed("the stream broke")}, [packet])
     assert survey._injection_result(packet, errors, {packet.pod: set()}, {}).arrived is None
