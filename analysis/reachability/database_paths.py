@@ -11,7 +11,7 @@ from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_tested
 from analysis.facts import DatabasePorts, DatabaseRoutes, PayloadExchange, RouteLookup, RttSample
 from analysis.facts.findings import gap_findings
-from analysis.reachability.localization import count_cells, localize
+from analysis.reachability.localization import count_cells, localize, localize_connections
 from analysis.reachability.performance import rtt_limits
 
 _SIZE_DEPENDENT = ["stalled", "answered", "stalled", "answered"]
@@ -30,17 +30,19 @@ def judge_database_ports(plan: Plan, ports: DatabasePorts) -> Verdict:
     for port in sorted({each.port for each in ports.exchanges}):
         violations += _port_violations(plan, port, [each for each in ports.exchanges if each.port == port])
     violations += _delays(plan, ports.exchanges)
-    answered = [each.attempts[-1] for each in ports.exchanges if _outcomes(each) in (["answered"], _SLOW_ONCE)]
+    answered = [each.attempts[-1] for each in ports.exchanges if not _shortfall(each)]
     failures = {
-        (qualify_name((each.pair.target[0], each.pod)), each.port, each.pair.source[0]): each.attempts[-1].outcome
+        (qualify_name((each.pair.target[0], each.pod)), each.port, each.pair.source[0]): _shortfall(each)
         for each in ports.exchanges
-        if _outcomes(each) not in (["answered"], _SLOW_ONCE, _SIZE_DEPENDENT)
+        if _shortfall(each) and _outcomes(each) != _SIZE_DEPENDENT
     }
     gaps += (
         Finding(f"{source} -> {pod}", "a response", f"port {port}: {outcome}")
         for (pod, port, source), outcome in failures.items()
     )
-    small = sorted({each.port for each in ports.exchanges if 0 < each.attempts[-1].received < each.attempts[-1].mss})
+    small = sorted(
+        {e.port for e in ports.exchanges if not _shortfall(e) and e.attempts[-1].received < e.attempts[-1].mss}
+    )
     return conclude(
         expected=expected,
         examined=len(answered),
@@ -56,6 +58,14 @@ def judge_database_ports(plan: Plan, ports: DatabasePorts) -> Verdict:
 
 def _outcomes(exchange: PayloadExchange) -> list[str]:
     return [attempt.outcome for attempt in exchange.attempts]
+
+
+def _shortfall(exchange: PayloadExchange) -> str:
+    """Return why the exchange does not show that a full-size segment reaches the port, or ""."""
+    last = exchange.attempts[-1]
+    if _outcomes(exchange) not in (["answered"], _SLOW_ONCE):
+        return last.outcome
+    return "closed before a full-size segment was acknowledged" if last.acked < last.mss else ""
 
 
 def _port_violations(plan: Plan, port: int, exchanges: Sequence[PayloadExchange]) -> Iterator[Finding]:
@@ -96,8 +106,8 @@ def _delays(plan: Plan, exchanges: Sequence[PayloadExchange]) -> Iterator[Findin
     budget = plan.budgets.rtt.total_seconds() * 1e6
     for port in sorted({each.port for each, _ in timed}):
         rtts = [(each.pair, rtt) for each, rtt in timed if each.port == port]
-        for place in localize(
-            count_cells((pair, rtt > min(budget, limits[pair.regions]), 1) for pair, rtt in rtts), directed=False
+        for place in localize_connections(
+            count_cells((pair, rtt > min(budget, limits[pair.regions]), 1) for pair, rtt in rtts)
         ):
             # Only a repeated delay counts: one connection may meet a passing queue.
             if place.failures > 1:

@@ -8,7 +8,7 @@ from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Conntrack, IdleConnections
 from analysis.facts.findings import gap_findings
-from analysis.reachability.localization import localize
+from analysis.reachability.localization import localize_connections
 from analysis.reachability.node_pairs import path_layer, unanswered
 
 MAX_TABLE_USE = 0.8
@@ -20,7 +20,7 @@ def judge_idle(plan: Plan, idle: IdleConnections) -> Verdict:
     violations = []
     for on_host in (True, False):
         cells = {pair: (not each.survived, 1) for pair, each in tested.items() if pair.on_host == on_host}
-        for place in localize(cells, directed=False):
+        for place in localize_connections(cells):
             found = [tested[pair] for pair in place.pairs]
             violations.append(
                 Finding(

@@ -55,7 +55,7 @@ def localize(cells: Cells, limit: float = 0.0, *, directed: bool = True) -> list
 
     Args:
         cells: the observations. Pairs that were not observed count neither for nor against a place.
-        limit: the tolerated rate. With 0, every failure is explained.
+        limit: the tolerated rate. With 0 and `directed`, every failure is explained.
         directed: False for round trips, which do not show the direction of a fault.
     """
     failing = {pair for pair, (failures, trials) in cells.items() if failures > limit * trials}
@@ -88,6 +88,16 @@ def localize(cells: Cells, limit: float = 0.0, *, directed: bool = True) -> list
             places.append(Place(key[1], tuple(pair for pair in members[key] if pair in unexplained), failures, trials))
             unexplained.difference_update(members[key])
     return places
+
+
+def localize_connections(cells: Cells, limit: float = 0.0) -> list[Place]:
+    """Localize round trips whose outcome can depend on the end that connects, as with NAT or a stateful firewall.
+
+    Links and nodes come first. A direction, from the client to the server, explains what fails in only one.
+    """
+    places = localize(cells, limit, directed=False)
+    explained = {pair for place in places for pair in place.pairs}
+    return places + localize({pair: cell for pair, cell in cells.items() if pair not in explained}, limit)
 
 
 def _places(pair: NodePair, *, directed: bool) -> Iterator[str]:

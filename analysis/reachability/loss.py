@@ -4,39 +4,44 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 
 from analysis.core.plan import Plan
 from analysis.core.statistics import upper_bound
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import LossSample, NodePair, PacketLoss
 from analysis.facts.findings import gap_findings
-from analysis.reachability.localization import Cells, count_cells, localize
+from analysis.reachability.localization import Cells, Place, count_cells, localize, localize_connections
 from analysis.reachability.node_pairs import group_by_regions, in_underlay, path_layer, unanswered
 
 CONFIDENCE = 0.99
 ECMP_PATHS = 16
 
-_KINDS: tuple[tuple[str, Callable[[LossSample], tuple[int, int]], int, str], ...] = (
+_Localizer = Callable[[Cells, float], list[Place]]
+_KINDS: tuple[tuple[str, Callable[[LossSample], tuple[int, int]], int, _Localizer, str], ...] = (
     (
         "TCP segments",
         lambda each: (each.lost_segments, each.segments),
         1,
+        localize,
         "a faulty or saturated link, a policer, or a filter that drops at random",
     ),
     (
         "TCP handshakes",
         lambda each: (each.delayed, each.delivered),
         2,
+        localize_connections,
         "loss on the return path, a full conntrack table, or a limit on new connections",
     ),
     (
         "UDP echoes",
         lambda each: (each.lost_datagrams, each.datagrams) if each.lost_datagrams < each.datagrams else (0, 0),
         2,
+        partial(localize, directed=False),
         "a policer or filter for UDP, which also affects DNS",
     ),
 )
-"""What was lost, its (losses, trials) in a sample, the packets of a trial, and the likely cause."""
+"""What was lost, its (losses, trials) in a sample, the packets of a trial, its localization, and the likely cause."""
 
 
 def judge_loss(plan: Plan, loss: PacketLoss) -> Verdict:
@@ -46,13 +51,13 @@ def judge_loss(plan: Plan, loss: PacketLoss) -> Verdict:
     explained: set[frozenset[tuple[str, str]]] = set()
     gaps = gap_findings(loss.gaps) + _unanswered(plan, loss)
     # A bad ECMP path also loses datagrams; NET-POD-016 reports it.
-    by_flow = {_ends(sample.pair) for sample in loss.samples if len(sample.stuck) > sample.delayed}
-    for what, count, packets, cause in _KINDS:
+    by_flow = _links_with_stuck_flows(loss)
+    for what, count, packets, find_places, cause in _KINDS:
         cells = count_cells((sample.pair, *count(sample)) for sample in loss.samples)
         # One-way loss comes first, and also accounts for the round trips of both directions.
         pods = {pair: cell for pair, cell in _pods(cells).items() if _ends(pair) not in explained}
         pods = {pair: cell for pair, cell in pods.items() if packets == 1 or _ends(pair) not in by_flow}
-        for place in localize(pods, packets * budget, directed=packets == 1):
+        for place in find_places(pods, packets * budget):
             observed = f"{place.failures / place.trials:.1%} of {what} lost ({place.failures} of {place.trials})"
             layer = path_layer(in_underlay(place, cells, packets * budget))
             violations.append(Finding(place.name, f"at most {budget:.2%} in each direction", observed, cause, layer))
@@ -76,14 +81,12 @@ def judge_loss(plan: Plan, loss: PacketLoss) -> Verdict:
 
 def judge_flows(plan: Plan, loss: PacketLoss) -> Verdict:
     """Verify that no source port fails repeatedly while others between the same pods work (NET-POD-016)."""
-    flows, stuck, delayed = (Counter[frozenset[tuple[str, str]]]() for _ in range(3))
+    flows, stuck = (Counter[frozenset[tuple[str, str]]]() for _ in range(2))
     samples = [sample for sample in loss.samples if sample.delivered and not sample.pair.on_host]
     for sample in samples:
         flows[_ends(sample.pair)] += sample.flows
         stuck[_ends(sample.pair)] += len(sample.stuck)
-        delayed[_ends(sample.pair)] += sample.delayed
-    # Random loss delays far more flows than it stops.
-    bad = {ends for ends, count in stuck.items() if count > max(1, delayed[ends])}
+    bad = _links_with_stuck_flows(loss)
     hosts = count_cells((each.pair, len(each.stuck), each.flows) for each in loss.samples if each.pair.on_host)
     violations = []
     for place in localize({sample.pair: (_ends(sample.pair) in bad, 1) for sample in samples}, directed=False):
@@ -109,6 +112,16 @@ def judge_flows(plan: Plan, loss: PacketLoss) -> Verdict:
         violations=violations,
         gaps=gap_findings(loss.gaps) + _unanswered(plan, loss),
     )
+
+
+def _links_with_stuck_flows(loss: PacketLoss) -> set[frozenset[tuple[str, str]]]:
+    """Return the links between pods that violate NET-POD-016. Random loss delays far more flows than it stops."""
+    stuck, delayed = (Counter[frozenset[tuple[str, str]]]() for _ in range(2))
+    for sample in loss.samples:
+        if sample.delivered and not sample.pair.on_host:
+            stuck[_ends(sample.pair)] += len(sample.stuck)
+            delayed[_ends(sample.pair)] += sample.delayed
+    return {ends for ends, count in stuck.items() if count > max(1, delayed[ends])}
 
 
 def _ends(pair: NodePair) -> frozenset[tuple[str, str]]:

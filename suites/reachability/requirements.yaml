@@ -291,9 +291,10 @@ requirements:
     needs: [probe-traffic]
     method:
       observation: >-
-        Every node's probe pod opens 36 TCP connections to up to four nodes of each other region and two of its own,
-        sends at least 3 packets on each, and sends 36 UDP echoes once. Retransmissions count as loss, unless the receiver
-        reports a duplicate. A pair that lost anything gets a second, larger sample, which is added to the first.
+        Every node's probe pod opens 36 TCP connections to each of its peers, usually four nodes of each other region and
+        two of its own, sends at least 3 packets on each, and sends 36 UDP echoes once. Retransmissions count as loss,
+        unless the receiver reports a duplicate. A pair that lost anything gets a second, larger sample, which is added
+        to the first.
       met: >-
         No place is significantly above `budgets.loss`, and no region pair is above it at all. The verdict gives the
         sample size and the 99% upper confidence bound for each ordered region pair.
@@ -435,7 +436,9 @@ requirements:
         An exchange stalls twice at full size and completes twice with the small MSS; a node cannot connect although
         another of its region can; significantly more than `budgets.loss` of the small packets are lost; or the lowest
         RTT of several connections exceeds the limits of NET-POD-017.
-      inconclusive: A port does not respond to a whole region or to the control, or an agent failed.
+      inconclusive: >-
+        A port does not respond to a whole region or to the control, or closes the connection before it has acknowledged
+        a full-size segment, as one without TLS may; or an agent failed.
     remedy: >-
       Check the reported node or link for filters, policers and MTU settings that apply only to the database's port or
       pod (`nft list ruleset`, `tc filter show`, `ip link`).

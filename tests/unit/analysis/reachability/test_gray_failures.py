@@ -209,3 +209,41 @@ def test_route_lookups():
 
     assert Counter(judge(route, route) for route in ("blackhole", "via 10.0.0.1 dev eth0")) == {VIOLATED: 2}
     assert judge("dev tunl0", "rejected by rp_filter") is MET
+
+
+@pytest.mark.parametrize("size", [1, 4])
+def test_idle_connections_that_only_one_side_opened_die(size):
+    """A NAT gateway or a stateful firewall tracks only the connections that leave its region."""
+    samples = (IdleSample(p, 600, p.regions != (A, B), False, True) for p in plan_pairs(nodes(size, size, size)))
+    place = f"{A} -> {B}" if size > 1 else f"{A}-n0 -> {B}-n0"
+    assert result(judge_idle(PLAN, IdleConnections(tuple(samples)))) == (VIOLATED, [place])
+
+
+def test_handshakes_that_only_one_side_starts_are_lost():
+    assert result(judge_loss(PLAN, loss(lambda p: p.regions == (A, B), delayed=12))) == (VIOLATED, [f"{A} -> {B}"])
+
+
+def test_one_stuck_flow_does_not_hide_lost_datagrams():
+    facts = loss(lambda p: X in (p.source, p.target), lost_datagrams=12)
+    stuck = (replace(each, stuck=(40000,)) if each.pair.source == X else each for each in facts.samples)
+    facts = PacketLoss(tuple(stuck))
+    assert (judge_flows(PLAN, facts).outcome, result(judge_loss(PLAN, facts))) == (MET, (VIOLATED, [X[1]]))
+
+
+def database_ports(changed, **values):
+    """A database pod on each node."""
+    attempt = PayloadAttempt("answered", 64, 0, 9800, 3000, mss=1398, rtt_us=1000)
+    attempts = {pair: replace(attempt, **values) if changed(pair) else attempt for pair in PAIRS}
+    return DatabasePorts(tuple(PayloadExchange(p, p.target[1], 26257, (each,)) for p, each in attempts.items()))
+
+
+def test_delay_to_one_database_pod():
+    facts = database_ports(lambda p: p.target == Y, rtt_us=16000)
+    assert result(judge_database_ports(PLAN, facts)) == (VIOLATED, [f"any node -> {Y[1]}"])
+
+
+@pytest.mark.parametrize(("acked", "outcome"), [(265, INCONCLUSIVE), (9800, MET)])
+def test_server_that_closes_before_a_full_size_segment_proves_nothing(acked, outcome):
+    verdict = judge_database_ports(PLAN, database_ports(lambda p: True, acked=acked, received=0))
+    assert verdict.outcome is outcome
+    assert outcome is not MET or "does not fill a segment" in str(verdict)
