@@ -167,7 +167,8 @@ class RouteLookup:
         origin: the local pod whose packet is forwarded; None for the node's own.
         ports: the TCP ports with this result.
         route: "via GATEWAY dev DEVICE", or the type of a route or rule that discards the packet, such as "blackhole".
-        reference: the same for the probe pod on the target node; "" if there is none or the target is local.
+        reference: the same for the probe pod on the target node; "" if there is none, or the target is local or
+            in the host network.
     """
 
     pair: NodePair

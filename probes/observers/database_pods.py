@@ -34,6 +34,7 @@ class MemberPod:
     mount_paths: tuple[str, ...]
     container: str | None = None
     node: str = ""
+    host_network: bool = False
 
 
 def list_members(cluster: Cluster, plan: DatabasePlan) -> list[MemberPod]:
@@ -49,6 +50,7 @@ def list_members(cluster: Cluster, plan: DatabasePlan) -> list[MemberPod]:
             key_search_paths(pod, plan),
             database_container(pod["spec"], plan)["name"],
             pod["spec"].get("nodeName", ""),
+            bool(pod["spec"].get("hostNetwork")),
         )
         for pod in list_database_pods(cluster, plan)
         if not pod["metadata"].get("deletionTimestamp")

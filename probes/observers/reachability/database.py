@@ -98,7 +98,8 @@ def observe_database_routes(mesh: Mesh, probe_set: ProbeSet) -> DatabaseRoutes:
     planned = {}
     for node, pods in _assign(prober.nodes(on_host=True), members, MAX_PODS).items():
         local = [pod for pod in members if (pod.region, pod.node) == node]
-        origins = dict.fromkeys((None, probes.get(node), *(pod.address for pod in local)))
+        # A hostNetwork pod sends as the node. Looked up as a forwarded packet, its address is a martian source.
+        origins = dict.fromkeys((None, probes.get(node), *(pod.address for pod in local if not pod.host_network)))
         planned[node] = [
             (origin, pod) for origin in origins for pod in (members if local else pods) if origin != pod.address
         ]
@@ -125,7 +126,7 @@ def observe_database_routes(mesh: Mesh, probe_set: ProbeSet) -> DatabaseRoutes:
             for port in ports:
                 by_route[next(routes)].append(port)
             target, reference = (pod.region, pod.node), next(routes)
-            reference = reference if target in probes and target != own.source else ""
+            reference = reference if target in probes and target != own.source and not pod.host_network else ""
             assert pod.address is not None
             found += [
                 RouteLookup(NodePair(own.source, target), pod.name, pod.address, origin, tuple(group), route, reference)

@@ -1,0 +1,34 @@
+"""The route lookups for the database's pods."""
+
+from ipaddress import IPv4Address
+from unittest.mock import Mock
+
+from analysis.core.verdict import Outcome
+from analysis.reachability.database_paths import judge_database_routes
+from lab.topology import aws_calico
+from probes.observers.database_pods import MemberPod
+from probes.observers.reachability import database
+
+NODES = {("east", "a"): IPv4Address("10.0.0.2"), ("west", "b"): IPv4Address("10.1.0.2")}
+
+
+def route(origin, address, _port):
+    """As Linux answers on a node whose pod traffic is tunnelled."""
+    if origin and origin.startswith("10."):
+        return "blackhole"  # EINVAL for a martian source
+    return "via 10.0.0.1 dev eth0" if address.startswith("10.") else "via 10.1.0.2 dev tunl0"
+
+
+def test_host_network_database_is_not_compared_with_pods(monkeypatch):
+    def run(_purpose, pairs, operations, _within):
+        for pair in pairs:
+            (request,) = operations(Mock(region=pair.source[0], node=pair.source[1]), [pair])
+            yield [pair], [{"routes": [route(*lookup) for lookup in request["lookups"]]}]
+
+    prober = Mock(gaps=[], run=run, nodes=lambda **_: list(NODES), failed=lambda *_: False)
+    prober.pod = lambda node: Mock(address=IPv4Address("192.168.0.5") + 256 * list(NODES).index(node))
+    members = [MemberPod(r, "db", "db-0", "", ip, (), node=n, host_network=True) for (r, n), ip in NODES.items()]
+    monkeypatch.setattr(database, "PairProber", lambda *_: prober)
+    monkeypatch.setattr(database, "_members", lambda *_: members)
+    routes = database.observe_database_routes(Mock(fleet=Mock(plan=aws_calico("lab").plan)), Mock())
+    assert judge_database_routes(routes).outcome is Outcome.MET
