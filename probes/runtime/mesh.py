@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import resource
 import threading
 from collections import defaultdict
 from collections.abc import Callable, Iterable
@@ -17,6 +18,16 @@ from kube.transport import IDLE_CONNECTIONS
 
 T = TypeVar("T")
 R = TypeVar("R")
+
+
+def raise_open_file_limit() -> None:
+    """Raise the soft limit, often 1,024 or 256, because a process keeps one exec stream for each probe pod."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    for wanted in (10_240, 65_536):  # macOS may reject the second, whatever the hard limit
+        limit = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+        if soft != resource.RLIM_INFINITY and soft < limit:
+            with suppress(OSError, ValueError):
+                resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
 
 
 def region_pool() -> ThreadPoolExecutor:
@@ -49,6 +60,7 @@ class Mesh:
     def __init__(
         self, fleet: Fleet, run_id: str, networks: Callable[[], CloudNetworks] = lambda: CloudNetworks(())
     ) -> None:
+        raise_open_file_limit()
         self.fleet = fleet
         self.run_id = run_id
         self.networks = networks
