@@ -295,7 +295,13 @@ class LabTopology:
             encapsulation=Encapsulation.NONE if self.cni is Cni.NATIVE else Encapsulation.VXLAN,
             regions=tuple(region.plan for region in self.regions),
             services_routed=self.cni is not Cni.CILIUM_CLUSTERMESH,
-            budgets=Budgets(dns_change=_DNS_CHANGE, rejoin=_REJOIN, rto=_RTO, rtt=timedelta(milliseconds=25)),
+            budgets=Budgets(
+                dns_change=_DNS_CHANGE,
+                rejoin=_REJOIN,
+                rto=_RTO,
+                rtt=timedelta(milliseconds=25),
+                rtt_spread=timedelta(milliseconds=5),
+            ),
             database=DatabasePlan(
                 engine=self.engine,
                 namespaces=tuple((each.name, OPERATOR_NAMESPACE if operator else each.name) for each in self.regions),

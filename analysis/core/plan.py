@@ -104,7 +104,7 @@ class Budgets:
     certificate: timedelta = timedelta(days=30)
     loss: float = 0.005
     rtt: timedelta = timedelta(milliseconds=400)
-    rtt_spread: timedelta = timedelta(milliseconds=5)
+    rtt_spread: timedelta = timedelta(milliseconds=10)
     jitter: timedelta = timedelta(milliseconds=10)
     throughput_mbps: int = 10
     peer_throughput_ratio: float = 0.25

@@ -12,6 +12,7 @@ from analysis.reachability.localization import localize_connections
 from analysis.reachability.node_pairs import path_layer, unanswered
 
 MAX_TABLE_USE = 0.8
+SOAK_TOLERANCE_S = 1.0
 
 
 def judge_idle(plan: Plan, idle: IdleConnections) -> Verdict:
@@ -37,13 +38,16 @@ def judge_idle(plan: Plan, idle: IdleConnections) -> Verdict:
     shortest = min((each.seconds or 0 for each in tested.values()), default=0)
     pods = {each.pair: each.pair in tested for each in idle.samples if not each.pair.on_host}
     untested = sum(each.pair.on_host and each.pair not in tested for each in idle.samples)
+    gaps = gap_findings(idle.gaps) + unanswered(plan, pods, "no connection could be opened")
+    if tested and plan.soak and shortest < (soak := plan.soak.total_seconds()) - SOAK_TOLERANCE_S:
+        gaps.append(Finding("idle connections", f"to be idle for {soak:.0f} s", f"some were idle for {shortest:.0f} s"))
     return conclude(
         expected="a connection that has been idle since the start of the run still works",
         examined=len(tested),
         what="pairs of pods or nodes",
         measured=f"idle for {shortest:.0f} s; longer timeouts are not tested without --soak",
         violations=violations,
-        gaps=gap_findings(idle.gaps) + unanswered(plan, pods, "no connection could be opened"),
+        gaps=gaps,
         warnings=[f"no connection could be opened for {untested} pairs of nodes"] if untested else (),
     )
 

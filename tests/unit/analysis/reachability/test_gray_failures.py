@@ -2,6 +2,7 @@
 
 from collections import Counter
 from dataclasses import replace
+from datetime import timedelta
 from ipaddress import IPv4Address
 from math import comb
 
@@ -161,6 +162,14 @@ def test_busy_receiver_does_not_violate_the_throughput_ratio():
 def test_dead_idle_connection_needs_a_positive_control(control, expected):
     samples = (IdleSample(p, 25, X not in (p.source, p.target), False, control) for p in PAIRS)
     assert result(judge_idle(PLAN, IdleConnections(tuple(samples)))) == expected
+
+
+@pytest.mark.parametrize(("seconds", "outcome"), [(60, "met"), (0, "inconclusive")])
+def test_idle_time_must_reach_the_soak(seconds, outcome):
+    samples = (IdleSample(p, seconds if p.source == X else 60, True, False, True) for p in PAIRS)
+    assert (
+        judge_idle(replace(PLAN, soak=timedelta(minutes=1)), IdleConnections(tuple(samples))).outcome.value == outcome
+    )
 
 
 def test_idle_verdict_gives_the_shortest_time():
