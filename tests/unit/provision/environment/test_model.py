@@ -51,7 +51,9 @@ def test_aws_sample_matches_reference_design() -> None:
     assert plan.services_routed
     assert plan.regions == published.regions
     # The lab has its own budgets: its DNS TTLs and BGP timers are short and its database is small.
-    overrides = {name: getattr(plan.budgets, name) for name in ("dns_change", "rejoin", "rto", "rtt", "stall")}
+    overrides = {
+        name: getattr(plan.budgets, name) for name in ("dns_change", "rejoin", "rto", "rtt", "rtt_spread", "stall")
+    }
     assert plan.budgets == replace(published.budgets, **overrides)
     assert plan.database is not None
     assert published.database is not None
