@@ -8,6 +8,7 @@ import time
 from typing import Any
 
 CLOCK_MARK = b"\x1eCLOCK\n"
+RETRY_PAUSE = 0.5
 
 
 def clock(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
@@ -34,6 +35,8 @@ def clock(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
         rounds.append([before, runner_time, before + rtt])
         if rtt <= operation["target_rtt"] or time.monotonic() >= deadline:
             break
+        if len(rounds) >= operation["rounds"] and best > operation["max_rtt"]:
+            time.sleep(RETRY_PAUSE)  # do not add to the load
     if not rounds:
         raise OSError("the runner sent no timestamp")
     return {"rounds": rounds}

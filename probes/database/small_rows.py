@@ -14,7 +14,7 @@ from probes.database.interface import DatabaseError
 from probes.database.session import SqlSession
 
 TABLE, COLUMNS = "small_rows", "id uuid PRIMARY KEY"
-TIMEOUT = timedelta(seconds=5)
+TIMEOUT = timedelta(seconds=15)
 _WRITE, _READ = f"INSERT INTO {TABLE} VALUES (%s)", f"SELECT 1 FROM {TABLE} WHERE id = %s"  # noqa: S608
 
 

@@ -179,7 +179,10 @@ class CockroachDB:
         with suppress(DatabaseError):
             if known := [node.live for node in statements.read_nodes(query, _now()) if node.live is not None]:
                 return sum(known)
-        return sum(reply.status == console.OK for reply in self._console.health(self._members, console.READY))
+        return sum(
+            reply.status == console.OK
+            for reply in self._console.health(self._members, console.READY, within=console.POLL_TIMEOUT)
+        )
 
     def primary_region(self) -> str:
         """Return the region with most of the workload's leases, or else its configured primary region."""
@@ -203,7 +206,7 @@ class CockroachDB:
     def sample_readiness(self, region: str) -> Sequence[ReadinessSample]:
         """Query the readiness endpoint of every pod in a region."""
         now = time.monotonic()
-        replies = self._console.health(self._members.of(region), console.READY)
+        replies = self._console.health(self._members.of(region), console.READY, within=console.POLL_TIMEOUT)
         if sum(reply.status is not None for reply in replies) < self._plan.replicas_in(region):
             self._members.refresh_in_background(region)
         return [

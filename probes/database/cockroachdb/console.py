@@ -8,10 +8,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
+from itertools import product
 
 from analysis.core.plan import DatabasePlan
 from analysis.facts import Gap, HealthResponse, ReplicationCount
 from analysis.formation.members import PlannedMember
+from probes.database.concurrency import map_concurrently
 from probes.database.dialer import Dialer
 from probes.database.https import HttpsResponse, https_get
 
@@ -24,7 +26,11 @@ CLOCK_OFFSET = "clock_offset_meannanos"
 NODE_ID = "node_id"
 
 OK = 200
-TIMEOUT = timedelta(seconds=5)
+TIMEOUT = timedelta(seconds=15)
+"""Long, because a busy runner delays the tunnels."""
+
+POLL_TIMEOUT = timedelta(seconds=5)
+"""For requests that are repeated during an outage."""
 
 
 def parse_metrics(text: str) -> Mapping[str, float]:
@@ -54,12 +60,14 @@ class ConsoleClient:
         self._dialer = dialer
         self._plan = plan
 
-    def health(self, members: Iterable[PlannedMember], *paths: str) -> tuple[HealthResponse, ...]:
+    def health(
+        self, members: Iterable[PlannedMember], *paths: str, within: timedelta = TIMEOUT
+    ) -> tuple[HealthResponse, ...]:
         """GET each path of each pod from its own region."""
-        replies = ((member, path, self._get(member, path)) for member in members for path in paths)
+        replies = map_concurrently(lambda request: self._get(*request, within), list(product(members, paths)))
         return tuple(
             HealthResponse(member.region, member.pod, path, reply.status, _error(reply))
-            for member, path, reply in replies
+            for (member, path), reply in replies
         )
 
     def metrics(
@@ -67,8 +75,7 @@ class ConsoleClient:
     ) -> tuple[tuple[ReplicationCount, ...], dict[str, float], list[Gap]]:
         """Scrape the pods. Return range counts, clock offsets in seconds by node ID, and gaps."""
         counts, offsets, gaps = [], {}, []
-        for member in members:
-            reply = self._get(member, METRICS)
+        for member, reply in map_concurrently(lambda member: self._get(member, METRICS), list(members)):
             if reply.status != OK:
                 gaps.append(Gap(member.region, f"metrics of {member.pod}", f"{member}: {_error(reply)}", ("counts",)))
                 continue
@@ -80,9 +87,9 @@ class ConsoleClient:
             counts.append(ReplicationCount(node, *ranges))
         return tuple(counts), offsets, gaps
 
-    def _get(self, member: PlannedMember, path: str) -> HttpsResponse:
+    def _get(self, member: PlannedMember, path: str, within: timedelta = TIMEOUT) -> HttpsResponse:
         port = self._plan.console_port
-        return https_get(self._dialer, member.region, member.name, port, path, self._ca_file, within=TIMEOUT)
+        return https_get(self._dialer, member.region, member.name, port, path, self._ca_file, within=within)
 
 
 def _error(reply: HttpsResponse) -> str:

@@ -50,7 +50,11 @@ class PostgreSQL(PatroniClient):
     def observe(self) -> DatabaseFacts:
         """Collect the database facts."""
         self.members.refresh()
-        return observe(self)
+        self.timeout_factor = 4  # a busy runner delays the tunnels, which is no fault of the database
+        try:
+            return observe(self)
+        finally:
+            self.timeout_factor = 1
 
     def prepare(self, keys: Sequence[str]) -> str:
         """Recreate the workload tables."""

@@ -49,7 +49,13 @@ class _HostOrder:
 
 
 class PatroniClient:
-    """Opens SQL sessions and queries the REST API of each member. Thread-safe."""
+    """Opens SQL sessions and queries the REST API of each member. Thread-safe.
+
+    Attributes:
+        timeout_factor: multiplies the default timeouts, which are short so that clients fail over quickly.
+    """
+
+    timeout_factor = 1
 
     def __init__(self, fleet: Fleet, dialer: Dialer, members: MemberCache) -> None:
         assert fleet.database is not None, "database.access is required"
@@ -91,7 +97,9 @@ class PatroniClient:
                 break
             try:
                 address = self._dialer.forward(region, member.name, self.plan.sql_port)
-                connection = open_connection(parameters, member.name, address, min(deadline, now + HOST_TIMEOUT_S))
+                connection = open_connection(
+                    parameters, member.name, address, min(deadline, now + HOST_TIMEOUT_S * self.timeout_factor)
+                )
             except (SessionError, OSError) as error:
                 errors.append(self._describe_error(region, member.name, error))
                 code = code or getattr(error, "code", "")
@@ -125,7 +133,9 @@ class PatroniClient:
         for region in self.regions:
             try:
                 members = self._host_orders[region].members()
-                session = self.session(region, members, database, within=3 * REQUEST_TIMEOUT, write=True)
+                session = self.session(
+                    region, members, database, within=3 * REQUEST_TIMEOUT * self.timeout_factor, write=True
+                )
             except SessionError as error:
                 errors.append(f"from {region}: {error}")
                 continue
@@ -182,7 +192,7 @@ class PatroniClient:
             self.plan.console_port,
             path,
             self._ca_file,
-            within=REQUEST_TIMEOUT,
+            within=REQUEST_TIMEOUT * self.timeout_factor,
         )
 
     def request_all(self, members: Iterable[PlannedMember], path: str) -> list[tuple[PlannedMember, HttpsResponse]]:

@@ -39,7 +39,7 @@ from probes.runtime.clocks import estimate_clock_offset
 if TYPE_CHECKING:
     from probes.database.postgresql.client import PatroniClient
 
-TIMEOUT = timedelta(seconds=5)
+TIMEOUT = timedelta(seconds=15)
 
 REGION, ZONE = "region", "zone"
 CLOCK_PRECISION_S, CLOCK_SAMPLES, MAX_CLOCK_SAMPLES = 0.05, 5, 30
@@ -328,7 +328,7 @@ def _writers(database: PatroniClient) -> Iterator[tuple[dict[str, SqlSession], d
 
         def connect(region: str) -> SqlSession | DatabaseError:
             try:
-                return database.connect(region, within=2 * TIMEOUT)
+                return database.connect(region, within=TIMEOUT * 2)
             except DatabaseError as error:
                 return error
 

@@ -32,8 +32,8 @@ EXEC_TIMEOUT = timedelta(seconds=20)
 FIRST_BACKEND_TIMEOUT = timedelta(seconds=5)
 """If a cluster has no backend after this time, not even a local one, no controller handles the Service."""
 
-DATAPATH_TIMEOUT = timedelta(seconds=3)
-"""The time allowed from the appearance of backends until the datapath uses them."""
+DATAPATH_TIMEOUT = timedelta(seconds=15)
+"""The time allowed from the appearance of backends until the datapath uses them, on a busy node."""
 
 MISS_ODDS = 1e9
 """Random backend selection misses a cluster once in this many tests."""

@@ -63,11 +63,12 @@ CONNECT_TIMEOUT_S = 3.0
 INTERNET_TIMEOUT_S = 2.0
 """Shorter, because every probe from the internet is expected to time out."""
 
-AGENT_TIMEOUT = timedelta(seconds=27)
+AGENT_TIMEOUT = timedelta(seconds=62)
 SETTINGS_TIMEOUT = timedelta(seconds=20)
 CLOCK_ROUNDS = 8
 CLOCK_TARGET_RTT_S = 0.01
-CLOCK_TIMEOUT_S = 10.0
+CLOCK_TIMEOUT_S = 45.0
+"""Used up only while every round trip is too slow. It outlasts the other families, which may be the cause."""
 
 IP_FORWARD = "net.ipv4.ip_forward"
 BRIDGE_FILTER = "net.bridge.bridge-nf-call-iptables"
