@@ -329,7 +329,8 @@ def _parse_trial(entry: dict[str, Any], fault: Fault) -> FaultTrial:
     return FaultTrial(
         fault,
         entry["profile"],
-        killed=entry["verdicts"].get(fault.requirement) == Outcome.VIOLATED.value,
+        killed=entry["verdicts"].get(fault.requirement) == Outcome.VIOLATED.value
+        and (entry["killed"] or not fault.place),  # otherwise it named the wrong place
         verdicts=entry["verdicts"],
         violated_checks=entry["red"],
         unexpected=tuple(sorted(set(entry["verdicts"]) - {fault.requirement} - fault.follows)),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -100,6 +101,15 @@ def test_trial_is_persisted_immediately(tmp_path: Path) -> None:
     assert entries["b"]["error"].startswith("not tried")
     assert "1 of 2 faults were planted, 1 killed" in (tmp_path / "proof.md").read_text()
     assert {path.name for path in tmp_path.iterdir()} == {"proof.json", "proof.md"}
+
+
+def test_resume_repeats_a_trial_that_named_the_wrong_place(tmp_path: Path) -> None:
+    placed = replace(fault("a"), place="node-1")
+    catalogues = {"aws-calico": [placed]}
+    trial = FaultTrial(placed, "aws-calico", killed=False, verdicts={"NET-POD-001": "violated"})
+    ProofRecord(tmp_path, catalogues, REVISION).add(trial)
+    [loaded] = proof.load_results(tmp_path, catalogues, None, narrow=False).trials.values()
+    assert not loaded.passed
 
 
 def test_resume_keeps_previous_attempts(tmp_path: Path) -> None:
