@@ -106,11 +106,19 @@ def _registration(cluster: ClusterSpec, host: Host) -> dict[str, Any]:
 def _node(cluster: ClusterSpec, host: Host) -> dict[str, Any]:
     """The VPC may already route this pod CIDR, and kube-controller-manager may skip a block when it allocates one.
 
-    The kubelet does not add its `--node-labels` to an existing Node.
+    The kubelet does not add its `--node-labels` to an existing Node. It replaces the placeholder resources, but may
+    admit pods against its cached copy, and would reject them if that had none.
     """
     cidr = str(cluster.node_cidr(cluster.hosts.index(host)))
     metadata = {"name": host.name, "labels": cluster.labels(host)}
-    return {"apiVersion": "v1", "kind": "Node", "metadata": metadata, "spec": {"podCIDR": cidr, "podCIDRs": [cidr]}}
+    resources = {"cpu": "2", "memory": "2Gi", "pods": "110"}
+    return {
+        "apiVersion": "v1",
+        "kind": "Node",
+        "metadata": metadata,
+        "spec": {"podCIDR": cidr, "podCIDRs": [cidr]},
+        "status": {"capacity": resources, "allocatable": resources},
+    }
 
 
 def _token_secret(token: str) -> dict[str, Any]:

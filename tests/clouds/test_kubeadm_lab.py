@@ -99,6 +99,9 @@ def test_bootstrap_resumes_and_is_idempotent(bare):
     assert [bare.run(node, "pidof", "kubelet").stdout for node in (CONTROL_PLANE, WORKER)] == kubelets
     cidrs = bare.run(CONTROL_PLANE, "kubectl", "get", "nodes", "--output=jsonpath={..podCIDR}").stdout
     assert cidrs == "192.168.0.0/24 192.168.1.0/24"
+    bare.run(CONTROL_PLANE, "kubectl", "wait", "--for=jsonpath={.status.nodeInfo.kubeletVersion}", "nodes", "--all")
+    memory = bare.run(CONTROL_PLANE, "kubectl", "get", "nodes", "--output=jsonpath={..capacity.memory}").stdout
+    assert len(set(memory.split())) == 1, "the kubelet replaces the placeholder resources"
     assert "bootstrapped as 'east/" in bare.bootstrap("west", check=False).stderr
     token = bare.run(
         WORKER, "sed", "-n", r's/.*"token": .*\.\(.*\)".*/\1/p', "/var/lib/meshproof/kubeadm.yaml"
