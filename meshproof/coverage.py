@@ -18,7 +18,7 @@ from analysis.core.catalogue import load_catalogue, missing_capability_verdict
 from analysis.core.fleet import Capability, Fleet
 from analysis.core.plan import Plan
 from analysis.core.verdict import Outcome, Verdict, not_tested
-from gathering.cache import FactCache, FactFamily
+from gathering.cache import FAMILIES
 from meshproof import ROOT
 from reporting.aggregation import RunResults, aggregate_results
 from reporting.results import CheckResult
@@ -102,7 +102,7 @@ def _skip_verdict(check: _Check, fleet: Fleet, all_outages: bool) -> Verdict | N
 
 def _skipped_by_plan(check: Callable[..., None], plan: Plan) -> Verdict | None:
     verdicts: list[Verdict] = []
-    families = {name: _Placeholder() for name, member in vars(FactCache).items() if isinstance(member, FactFamily)}
+    families = {name: _Placeholder() for name in FAMILIES}
     fixtures = {"plan": plan, "facts": SimpleNamespace(**families), "require": verdicts.append}
     with suppress(_NeedsObservationError):
         check(*(fixtures.get(name, _Placeholder()) for name in inspect.signature(check).parameters))
