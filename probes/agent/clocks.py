@@ -14,15 +14,15 @@ RETRY_PAUSE = 0.5
 def clock(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     """Request the runner's time until a round trip is within `target_rtt` or `timeout` passes.
 
-    After `rounds` requests, one within `max_rtt` suffices: a distant runner never reaches the target, and a busy one
-    needs more attempts.
+    After `rounds` requests, one that is accurate to `tolerance` suffices: a distant runner never reaches the target,
+    and a busy one needs more attempts.
 
     Returns `rounds` of Unix times: [[local before, runner, local after], ...]. Raises OSError if there is no reply.
     """
     rounds: list[list[float]] = []
     deadline = min(deadline, time.monotonic() + operation["timeout"])
-    best = float("inf")
-    while len(rounds) < operation["rounds"] or best > operation["max_rtt"]:
+    conclusive = False
+    while len(rounds) < operation["rounds"] or not conclusive:
         before, started = time.time(), time.monotonic()
         sys.stdout.buffer.write(CLOCK_MARK)
         sys.stdout.buffer.flush()
@@ -31,12 +31,21 @@ def clock(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
             break
         runner_time = float(sys.stdin.buffer.readline())
         rtt = time.monotonic() - started
-        best = min(best, rtt)
         rounds.append([before, runner_time, before + rtt])
+        conclusive = is_conclusive(rounds, operation["tolerance"])
         if rtt <= operation["target_rtt"] or time.monotonic() >= deadline:
             break
-        if len(rounds) >= operation["rounds"] and best > operation["max_rtt"]:
+        if len(rounds) >= operation["rounds"] and not conclusive:
             time.sleep(RETRY_PAUSE)  # do not add to the load
     if not rounds:
         raise OSError("the runner sent no timestamp")
     return {"rounds": rounds}
+
+
+def is_conclusive(rounds: list[list[float]], tolerance: float) -> bool:
+    """Return whether the fastest round takes less than `tolerance` seconds, or bounds the offset within it.
+
+    Two nodes with the same time that both meet this are shown to differ by less than twice the tolerance.
+    """
+    before, runner, after = min(rounds, key=lambda times: times[2] - times[0])
+    return min(after - before, max(abs(runner - before), abs(after - runner))) < tolerance

@@ -172,7 +172,7 @@ def _operations(
             "op": "clock",
             "rounds": CLOCK_ROUNDS,
             "target_rtt": CLOCK_TARGET_RTT_S,
-            "max_rtt": 0.8 * clock_budget.total_seconds(),
+            "tolerance": clock_budget.total_seconds() / 2,
             "timeout": CLOCK_TIMEOUT_S,
         },
         {"op": "read", "files": [f"/proc/sys/{name.replace('.', '/')}" for name in SETTINGS]},

@@ -8,6 +8,7 @@ from datetime import timedelta
 import pytest
 
 from kube.exec import ExecResult
+from probes.agent.clocks import is_conclusive
 from probes.runtime.agent_client import run_agent
 
 WITHIN = timedelta(seconds=10)
@@ -97,7 +98,7 @@ class StreamingPod:
 
 @pytest.mark.parametrize("ahead", [0.0, 100.0])
 def test_clock_exchanges_timestamps(ahead):
-    operation = {"op": "clock", "rounds": 3, "target_rtt": 0.0, "max_rtt": 5.0, "timeout": 5.0}
+    operation = {"op": "clock", "rounds": 3, "target_rtt": 0.0, "tolerance": 5.0, "timeout": 5.0}
     run = run_agent(StreamingPod(ahead), "meshproof", "pod", [operation], within=WITHIN)
     rounds = run.operations[0]["rounds"]
     assert len(rounds) == 3
@@ -106,7 +107,7 @@ def test_clock_exchanges_timestamps(ahead):
 
 
 def test_clock_continues_while_every_round_trip_is_too_slow():
-    operation = {"op": "clock", "rounds": 1, "target_rtt": 0.0, "max_rtt": 0.0, "timeout": 1.0}
+    operation = {"op": "clock", "rounds": 1, "target_rtt": 0.0, "tolerance": 0.0, "timeout": 1.0}
     assert len(run_agent(StreamingPod(), "meshproof", "pod", [operation], within=WITHIN).operations[0]["rounds"]) > 1
 
 
@@ -118,3 +119,16 @@ def test_clock_timeout_fails_only_that_operation(pod):
     run = run_agent(silent, "meshproof", "pod", [operation, {"op": "read", "files": []}], within=WITHIN)
     assert "sent no timestamp" in run.operations[0]["error"]
     assert run.operations[1] == {"contents": []}
+
+
+@pytest.mark.parametrize(
+    ("before", "runner", "after", "conclusive"),
+    [
+        pytest.param(0.0, 0.09, 0.18, True, id="distant runner"),
+        pytest.param(0.0, 60.05, 0.1, True, id="runner with a wrong clock"),
+        pytest.param(0.0, 0.17, 0.188, False, id="request delayed by a busy runner"),
+        pytest.param(0.0, 0.01, 0.188, False, id="reply delayed by a busy node"),
+    ],
+)
+def test_clock_exchange_continues_until_two_nodes_can_be_compared(before, runner, after, conclusive):
+    assert is_conclusive([[before, runner, after], [1.0, 1.2, 1.4]], tolerance=0.125) is conclusive
