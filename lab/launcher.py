@@ -26,6 +26,7 @@ from lab.boot import seed
 from lab.boot.container import DETACH, ContainerConfig
 from lab.cluster.profiles import profile_of
 from lab.database import certificates as database_certificates
+from lab.kube.objects import KubeObject
 from lab.kube.pki import ClusterPki, KubeContext, create_cluster_pki, write_kubeconfig
 from lab.kube.real.assets import KubeAssets
 from lab.kubeadm.settings import InstallStage, KubeadmSettings
@@ -45,10 +46,10 @@ from lab.runtime.identities import ADMIN, VERIFIER, ApiIdentity
 from lab.runtime.paths import RUNTIME_DIR, LabFolder
 from lab.runtime.stages import Stage, milestones
 from lab.state import Lab, LabState, write_state
-from lab.topology import API_SERVER_PORT, LabRegion, LabTopology
+from lab.topology import API_SERVER_PORT, SIMULATED, LabRegion, LabTopology, with_real_cni
 from provision.errors import ProvisionError
 from provision.files import write_secret
-from provision.lab_options import COREDNS_VARIABLE, KUBEADM, KUBEADM_OPERATOR
+from provision.lab_options import COREDNS_VARIABLE, KUBEADM_OPERATOR
 from provision.process import Process
 
 if TYPE_CHECKING:
@@ -106,7 +107,7 @@ def launch(
     launched_at = time.monotonic()
     settings = _node_settings(len(topology.nodes), until, progress) if topology.real_nodes else None
     options = unshare_options(privileged=topology.real_nodes)
-    if topology.cni is Cni.CILIUM_CLUSTERMESH:
+    if topology.cni is Cni.CILIUM_CLUSTERMESH and not topology.real_nodes:
         etcd_program()  # fail now instead of waiting for a pod that never becomes ready
     progress.stage("certificates and configuration")
     _check_not_under_run(folder)
@@ -122,7 +123,7 @@ def launch(
             extra_fds.append(reaper)
             settings = replace(settings, cgroups=list(map(str, groups)))
             settings.write(folder)
-            _write_secrets(folder, topology)
+            _write_secrets(folder, topology, pki)
         else:
             _write_apiserver_config(folder, topology, pki, listeners, kube_assets)
         _write_agents_config(folder, topology, pki)
@@ -240,10 +241,18 @@ def _node_settings(nodes: int, until: InstallStage, progress: Progress) -> Kubea
     return KubeadmSettings(str(root), str(directory or ""), [], until)
 
 
-def _write_secrets(folder: LabFolder, topology: LabTopology) -> None:
+def _write_secrets(folder: LabFolder, topology: LabTopology, pki: Mapping[str, ClusterPki]) -> None:
+    for region, secrets in _create_secrets(folder, topology, pki).items():
+        write_secret(folder.seed(region), json.dumps(secrets).encode())
+
+
+def _create_secrets(
+    folder: LabFolder, topology: LabTopology, pki: Mapping[str, ClusterPki]
+) -> dict[str, list[KubeObject]]:
+    """Return the credentials of the simulated CNI and of the database, by region. Add-ons create their own."""
+    credentials = profile_of(topology).credentials.create(folder.pki, topology, pki) if topology.simulated_cni else {}
     certificates = database_certificates.create(folder.pki, topology) if topology.database else {}
-    for region in topology.regions:
-        write_secret(folder.seed(region.name), json.dumps(certificates.get(region.name, [])).encode())
+    return {each.name: [*credentials.get(each.name, ()), *certificates.get(each.name, ())] for each in topology.regions}
 
 
 def _create_pki(folder: LabFolder, topology: LabTopology, region: LabRegion) -> ClusterPki:
@@ -265,13 +274,11 @@ def _write_apiserver_config(
     kube_assets: KubeAssets | None,
 ) -> None:
     clusters = []
-    credentials = profile_of(topology).credentials.create(folder.pki, topology, pki)
-    certificates = database_certificates.create(folder.pki, topology) if topology.database else {}
+    secrets = _create_secrets(folder, topology, pki)
     for listener in listeners:
         region, cluster = listener.region, pki[listener.region.name]
         objects = folder.seed(region.name)
-        secrets = [*credentials[region.name], *certificates.get(region.name, ())]
-        write_secret(objects, json.dumps(seed.objects(topology, region, secrets)).encode())
+        write_secret(objects, json.dumps(seed.objects(topology, region, secrets[region.name])).encode())
         clusters.append(
             {
                 "region": region.name,
@@ -399,11 +406,24 @@ def _container_environment() -> dict[str, str]:
 
 
 def database_engine(profile: str = "") -> str:
-    """Return COCKROACHDB if its binary or image is available, else POSTGRESQL. Raises as `cockroach_program`."""
+    """Return COCKROACHDB if its binary or image is available, else POSTGRESQL.
+
+    Raises:
+        ProvisionError: the program is unusable, or the user's image directory has only some of its parts.
+    """
     if profile == KUBEADM_OPERATOR:
         return POSTGRESQL
-    if profile == KUBEADM:
-        from lab.kubeadm import images
+    if not profile or profile in SIMULATED:
+        return COCKROACHDB if cockroach_program() else POSTGRESQL
+    from lab.kubeadm import addons
 
-        return COCKROACHDB if images.find_cockroachdb(images.user_directory()) else POSTGRESQL
-    return COCKROACHDB if cockroach_program() else POSTGRESQL
+    return COCKROACHDB if addons.is_provided(addons.COCKROACHDB) else POSTGRESQL
+
+
+def select_cni(topology: LabTopology) -> LabTopology:
+    """Return the topology with the real CNI if the user's image directory has it. Raises as `database_engine`."""
+    if not (topology.real_nodes and topology.simulated_cni):
+        return topology
+    from lab.kubeadm import addons
+
+    return with_real_cni(topology) if addons.is_provided(addons.CNIS[topology.cni]) else topology

@@ -32,7 +32,16 @@ from analysis.core.plan import (
 )
 from analysis.facts import COCKROACHDB, POSTGRESQL
 from analysis.formation.members import WORKLOADS_DATABASE
-from provision.lab_options import AWS_CALICO, AZURE_CILIUM, KUBEADM, KUBEADM_OPERATOR, PolicyPeers, Timers
+from provision.lab_options import (
+    AWS_CALICO,
+    AZURE_CILIUM,
+    KUBEADM,
+    KUBEADM_CALICO,
+    KUBEADM_CILIUM,
+    KUBEADM_OPERATOR,
+    PolicyPeers,
+    Timers,
+)
 
 SIMULATED = (AWS_CALICO, AZURE_CILIUM)
 """The profiles with simulated Kubernetes. They need no privileges and support fault injection."""
@@ -217,6 +226,7 @@ class LabTopology:
         cloud: the simulated cloud, AWS or AZURE.
         database: whether the database pods run `engine` or are idle placeholders.
         policy_peers: how Calico policies identify remote pods.
+        real_cni: whether the add-on stage installs Calico or Cilium instead of its stand-in.
     """
 
     profile: str
@@ -229,11 +239,29 @@ class LabTopology:
     database: bool = False
     engine: str = POSTGRESQL
     policy_peers: PolicyPeers = PolicyPeers.FEDERATION
+    real_cni: bool = False
 
     @property
     def real_nodes(self) -> bool:
         """Whether nodes are machines with sshd, containerd and the kubelet."""
         return self.profile not in SIMULATED
+
+    @property
+    def simulated_cni(self) -> bool:
+        """Whether the lab's own agents stand in for Calico or Cilium."""
+        return self.cni is not Cni.NATIVE and not self.real_cni
+
+    @property
+    def real_database(self) -> bool:
+        """Whether the add-on stage installs CockroachDB."""
+        return self.real_nodes and self.database and self.engine == COCKROACHDB
+
+    @property
+    def encapsulation(self) -> Encapsulation:
+        """The tunnel protocol between nodes."""
+        if self.cni is Cni.NATIVE:
+            return Encapsulation.NONE
+        return Encapsulation.IPIP if self.profile == KUBEADM_CALICO else Encapsulation.VXLAN
 
     @property
     def nodes(self) -> tuple[LabNode, ...]:
@@ -282,17 +310,21 @@ class LabTopology:
             "database": self.database,
             "engine": self.engine,
             "policy_peers": self.policy_peers.value,
+            "real_cni": self.real_cni,
         }
 
     @property
     def plan(self) -> Plan:
         """The plan against which the lab is verified."""
         operator = OPERATOR if self.profile == KUBEADM_OPERATOR else None
+        replicas = DATABASE_REPLICAS[self.engine]
+        if self.real_nodes:  # the add-on gives each pod a node of its own
+            replicas = min(replicas, len(self.regions[0].nodes))
         return Plan(
             name=self.name,
             profile=self.profile,
             cni=self.cni,
-            encapsulation=Encapsulation.NONE if self.cni is Cni.NATIVE else Encapsulation.VXLAN,
+            encapsulation=self.encapsulation,
             regions=tuple(region.plan for region in self.regions),
             services_routed=self.cni is not Cni.CILIUM_CLUSTERMESH,
             budgets=Budgets(
@@ -306,7 +338,7 @@ class LabTopology:
                 engine=self.engine,
                 namespaces=tuple((each.name, OPERATOR_NAMESPACE if operator else each.name) for each in self.regions),
                 operator=operator,
-                replicas=DATABASE_REPLICAS[self.engine],
+                replicas=replicas,
                 cpu=_DATABASE_CPU,
                 memory=_DATABASE_MEMORY,
                 storage=_DATABASE_STORAGE,
@@ -314,7 +346,7 @@ class LabTopology:
                 must_survive=(WORKLOADS_DATABASE,) if len(self.regions) > 2 else (),
             ),
             policy=POLICY,
-            waivers=() if self.cni is Cni.NATIVE else (_NO_REDUNDANCY,),
+            waivers=(_NO_REDUNDANCY,) if self.simulated_cni else (),
             egress=EGRESS,
             underlay=UnderlayPlan(
                 cloud=self.cloud, path_mtu=UNDERLAY_MTU, administrators=(IPv4Network((ADMIN_ADDRESS, 32)),)
@@ -440,8 +472,7 @@ def kubeadm(name: str, *, nodes: int = 2, **options: Any) -> LabTopology:
     Raises:
         ValueError: a number is out of range, or a Calico-only option is set.
     """
-    if not 2 <= nodes <= MAX_REAL_NODES:
-        raise ValueError(f"a {KUBEADM} region has 2 to {MAX_REAL_NODES} nodes, not {nodes}")
+    _check_real_size(nodes)
     aws = aws_calico(name, nodes=nodes, **options)
     if (aws.timers, aws.policy_peers) != (Timers.FAST, PolicyPeers.FEDERATION):
         raise ValueError(f"profile {KUBEADM} does not support BGP timers or Calico network sets")
@@ -460,11 +491,39 @@ def kubeadm_operator(name: str, **options: Any) -> LabTopology:
     return replace(base, profile=KUBEADM_OPERATOR, regions=tuple(map(_operator_region, base.regions)))
 
 
+def kubeadm_calico(name: str, *, nodes: int = 2, **options: Any) -> LabTopology:
+    """Return `aws_calico` on real nodes, with IP-in-IP. Raises ValueError if a number is out of range.
+
+    BGP has Calico's timers, because a real kubelet takes longer to restart calico-node than the fast ones allow.
+    """
+    _check_real_size(nodes)
+    return replace(aws_calico(name, nodes=nodes, **options), profile=KUBEADM_CALICO, timers=Timers.CALICO)
+
+
+def kubeadm_cilium(name: str, *, nodes: int = 2, **options: Any) -> LabTopology:
+    """Return `azure_cilium` on real nodes, with one control plane node per region. Raises as `azure_cilium`."""
+    _check_real_size(nodes)
+    azure = azure_cilium(name, nodes=nodes, **options)
+    regions = (
+        replace(region, nodes=tuple(replace(node, is_control_plane=node.number == 1) for node in region.nodes))
+        for region in azure.regions
+    )
+    return replace(azure, profile=KUBEADM_CILIUM, regions=tuple(regions))
+
+
+def with_real_cni(topology: LabTopology) -> LabTopology:
+    """Return the topology for the CNI of the add-on stage. Open-source Calico has no federation."""
+    peers = PolicyPeers.NETWORK_SETS if topology.cni is Cni.CALICO_BGP else topology.policy_peers
+    return replace(topology, real_cni=True, policy_peers=peers)
+
+
 TOPOLOGIES: Mapping[str, TopologyBuilder] = {
     AWS_CALICO: aws_calico,
     AZURE_CILIUM: azure_cilium,
     KUBEADM: kubeadm,
     KUBEADM_OPERATOR: kubeadm_operator,
+    KUBEADM_CALICO: kubeadm_calico,
+    KUBEADM_CILIUM: kubeadm_cilium,
 }
 
 
@@ -477,7 +536,7 @@ def topology_from_spec(spec: Mapping[str, Any]) -> LabTopology:
     """
     if spec["profile"] not in TOPOLOGIES:
         raise ValueError(f"no lab profile {spec['profile']!r}")
-    return TOPOLOGIES[spec["profile"]](
+    topology = TOPOLOGIES[spec["profile"]](
         spec["name"],
         regions=spec["regions"],
         nodes=spec["nodes"],
@@ -487,6 +546,7 @@ def topology_from_spec(spec: Mapping[str, Any]) -> LabTopology:
         engine=spec["engine"],
         policy_peers=PolicyPeers(spec["policy_peers"]),
     )
+    return with_real_cni(topology) if spec.get("real_cni") else topology
 
 
 def vtep_mac(node: IPv4Address) -> str:
@@ -501,6 +561,11 @@ def _check_size(regions: int, nodes: int, pods: int) -> None:
         raise ValueError(f"a region has 1 to {MAX_NODES} nodes, not {nodes}")
     if not 0 <= pods <= MAX_PODS:
         raise ValueError(f"a node has 0 to {MAX_PODS} sample pods, not {pods}")
+
+
+def _check_real_size(nodes: int) -> None:
+    if not 2 <= nodes <= MAX_REAL_NODES:
+        raise ValueError(f"a {KUBEADM} region has 2 to {MAX_REAL_NODES} nodes, not {nodes}")
 
 
 def _aws_region(index: int, node_count: int) -> LabRegion:

@@ -49,7 +49,8 @@ def objects(topology: LabTopology, region: LabRegion, credentials: Iterable[Kube
         *map(namespace, namespaces),
         *mesh.kinds(),
         *(service_account(*account) for account in (("kube-system", "coredns"), *mesh.service_accounts())),
-        *rbac.component_roles(topology.cni),
+        *rbac.component_roles(),
+        *rbac.mesh_roles(topology.cni),
         *rbac.verifier_roles(topology.plan, region.name),
         storage_class(),
         *(_node(topology, region, node, mesh) for node in region.nodes),
@@ -75,7 +76,7 @@ def _node(topology: LabTopology, region: LabRegion, node: LabNode, mesh: MeshSee
     return {
         "apiVersion": "v1",
         "kind": "Node",
-        "metadata": {"name": node.name, "labels": labels, "annotations": mesh.node_annotations(region, node)},
+        "metadata": {"name": node.name, "labels": labels, "annotations": mesh.node_annotations(topology, node)},
         "spec": {"podCIDR": str(node.block), "podCIDRs": [str(node.block)]},
         "status": {
             # All kubelets listen on the management namespace's loopback, each on its own port.
@@ -126,13 +127,6 @@ def _dns(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
     service = _dns_service("kube-dns")
     service["metadata"]["labels"] |= {"kubernetes.io/cluster-service": "true", "kubernetes.io/name": "CoreDNS"}
     service["spec"] |= {"clusterIP": str(region.plan.dns_address), "clusterIPs": [str(region.plan.dns_address)]}
-    services = [service]
-    if not topology.plan.services_routed:
-        external, address = _dns_service("kube-dns-lb"), str(region.plan.service_cidr[53])
-        external["spec"] |= {"clusterIP": address, "clusterIPs": [address], "type": "NodePort"}
-        for port in external["spec"]["ports"]:
-            port["nodePort"] = region.dns_port
-        services.append(external)
     spec = {
         "containers": [_coredns_container(region)],
         "dnsPolicy": "Default",
@@ -143,11 +137,23 @@ def _dns(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
     }
     return [
         config_map("kube-system", "coredns", {"Corefile": corefile(topology, region)}),
-        *services,
+        service,
+        *dns_node_port(topology, region),
         *deployment(
             region, WorkloadSpec("kube-system", "coredns", spec, _DNS_LABELS), (region.nodes * 2)[:_DNS_REPLICAS]
         ),
     ]
+
+
+def dns_node_port(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
+    """Return the NodePort Service through which other clusters reach CoreDNS, unless ClusterIPs are routed."""
+    if topology.plan.services_routed:
+        return []
+    service, address = _dns_service("kube-dns-lb"), str(region.plan.service_cidr[53])
+    service["spec"] |= {"clusterIP": address, "clusterIPs": [address], "type": "NodePort"}
+    for port in service["spec"]["ports"]:
+        port["nodePort"] = region.dns_port
+    return [service]
 
 
 def _dns_service(name: str) -> KubeObject:

@@ -1,7 +1,7 @@
 """Render a node's BIRD configuration from Calico resources, as confd does.
 
 The file differs from Calico's in two ways. It uses BIRD 2 syntax. And where Calico's BIRD fork routes encapsulated
-pools through `tunl0`, a second table resolves BGP next hops to VXLAN tunnel endpoints, because many kernels lack IPIP.
+pools through `tunl0`, a second table resolves BGP next hops to the node's tunnel device, IP-in-IP or VXLAN.
 As in Calico, the IPPools of the node that receives a route determine its encapsulation: traffic for a prefix outside
 every pool is sent unencapsulated, and the underlay drops it.
 """
@@ -16,7 +16,7 @@ from lab.calico.resources import BgpPeer, CalicoCluster, CalicoNode, IpPool
 from lab.calico.selector import parse_selector
 from provision.lab_options import Timers
 
-TUNNEL_DEVICE = "vxlan.calico"
+TUNNEL_DEVICE, IPIP_DEVICE = "vxlan.calico", "tunl0"
 _EXPORT = "calico_export_to_bgp_peers"
 _IMPORT = "calico_next_hops"
 _KERNEL = "calico_kernel_programming"
@@ -172,8 +172,11 @@ protocol direct direct1 {{
 
 
 def _tunnel_table(node: CalicoNode, tunnel_nodes: Iterable[CalicoNode]) -> str:
+    def gateway(other: CalicoNode) -> str:
+        return f"{other.address.ip}%'{IPIP_DEVICE}'" if node.ipip else f"{other.tunnel_address}%'{TUNNEL_DEVICE}'"
+
     routes = "\n".join(
-        f"  route {other.address.ip}/32 via {other.tunnel_address}%'{TUNNEL_DEVICE}' onlink;"
+        f"  route {other.address.ip}/32 via {gateway(other)} onlink;"
         for other in sorted(tunnel_nodes, key=lambda peer: peer.address.ip)
         if other.tunnel_address is not None and other.address.ip != node.address.ip
     )
@@ -212,7 +215,7 @@ def _filters(cluster: CalicoCluster, node: CalicoNode, blocks: Iterable[IPv4Netw
 
     subnet = node.address.network
     lines += [f"filter {_IMPORT} {{"]
-    lines += [line for pool in pools for line in _pool_encapsulation(pool, subnet)]
+    lines += [line for pool in pools for line in _pool_encapsulation(pool, node)]
     # Resolve an unencapsulated route to the neighbor itself or to the subnet's router, which has the first address in a
     # VPC. Clear "onlink" first, or a route that was resolved to a tunnel keeps the tunnel device.
     lines += ["  onlink = false;"]
@@ -220,11 +223,12 @@ def _filters(cluster: CalicoCluster, node: CalicoNode, blocks: Iterable[IPv4Netw
     return "\n".join(lines)
 
 
-def _pool_encapsulation(pool: IpPool, subnet: IPv4Network) -> Iterator[str]:
-    if pool.vxlan_mode == "Always":
+def _pool_encapsulation(pool: IpPool, node: CalicoNode) -> Iterator[str]:
+    mode = pool.ipip_mode if node.ipip else pool.vxlan_mode
+    if mode == "Always":
         yield f"  if net ~ {pool.cidr} then accept;"
-    elif pool.vxlan_mode == "CrossSubnet":
-        yield f"  if net ~ {pool.cidr} && !(bgp_next_hop ~ {subnet}) then accept;"
+    elif mode == "CrossSubnet":
+        yield f"  if net ~ {pool.cidr} && !(bgp_next_hop ~ {node.address.network}) then accept;"
 
 
 def _kernel_protocol() -> str:

@@ -113,9 +113,9 @@ class CalicoWatch:
             passwords=self._passwords(),
         )
 
-    def pod_mtu(self) -> int:
+    def pod_mtu(self, *, ipip: bool) -> int:
         """Return the MTU for a new pod."""
-        return felix.tunnel_mtu(self._felix_configuration())
+        return felix.tunnel_mtu(self._felix_configuration(), ipip=ipip)
 
     def _felix_configuration(self) -> FelixConfiguration:
         obj = self._felix.get("default")
@@ -163,6 +163,11 @@ class _NodeReconciler:
             self._desired = desired
             self._changed.set()
 
+    def reset(self) -> None:
+        """Apply the desired state from scratch."""
+        self._dataplane, self._applied = felix.Dataplane(self.netns), None
+        self._changed.set()
+
     async def run(self, ready: asyncio.Event) -> None:
         """Apply each new desired state, once the node's network namespace exists."""
         await ready.wait()
@@ -170,12 +175,12 @@ class _NodeReconciler:
         while True:
             await self._changed.wait()
             self._changed.clear()
-            desired, applied = self._desired, self._applied
+            desired, applied, dataplane = self._desired, self._applied, self._dataplane
             if desired is None:
                 continue
             try:
                 if applied is None or desired.dataplane != applied.dataplane:
-                    await asyncio.to_thread(self._dataplane.apply, desired.dataplane)
+                    await asyncio.to_thread(dataplane.apply, desired.dataplane)
                 if applied is None or desired.bird != applied.bird:
                     await bird.reconfigure(self._folder / "bird.ctl")
             except (kernel.KernelError, bird.BirdError) as error:
@@ -186,7 +191,8 @@ class _NodeReconciler:
                 await self._wait_for_retry(delay)
                 delay = min(2 * delay, RETRY_MAX_S)
                 continue
-            self._applied, delay = desired, RETRY_MIN_S
+            if dataplane is self._dataplane:  # not reset meanwhile
+                self._applied, delay = desired, RETRY_MIN_S
 
     async def serve_health(self, policy: PolicyEngine) -> None:
         """Serve Felix's readiness probe, which passes once routing and policy are applied."""
@@ -220,6 +226,10 @@ class CalicoController:
         self._policy = policy
         self._agents = [_NodeReconciler(node) for node in topology.nodes]
         self._changed = asyncio.Event()
+
+    def reset(self, node: str) -> None:
+        """Program a node from scratch."""
+        next(agent for agent in self._agents if agent.name == node).reset()
 
     async def run(self, fabric_ready: asyncio.Event) -> None:
         """Run until cancelled. The kernel is not modified before `fabric_ready` is set."""

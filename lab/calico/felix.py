@@ -1,4 +1,4 @@
-"""Simulate Felix's dataplane: a node's VXLAN device, remote tunnel endpoints (VTEPs) and nftables table.
+"""Simulate Felix's dataplane: a node's tunnel device, remote VXLAN tunnel endpoints (VTEPs) and nftables table.
 
 Pure functions compute the desired state. `Dataplane` applies it, incrementally for VTEPs and atomically for the table.
 """
@@ -9,12 +9,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Address, IPv4Network
 
-from lab.calico.birdconfig import TUNNEL_DEVICE
+from lab.calico.birdconfig import IPIP_DEVICE, TUNNEL_DEVICE
 from lab.calico.resources import CalicoCluster, CalicoNode, FelixConfiguration
 from lab.runtime import kernel
 from lab.topology import UNDERLAY_MTU, VXLAN_PORT
 
-TUNNEL_MTU = UNDERLAY_MTU - 50
+TUNNEL_MTU, IPIP_MTU = UNDERLAY_MTU - 50, UNDERLAY_MTU - 20
 TABLE = "ip calico"
 RAW_CHAIN = "raw-PREROUTING"
 ANTI_SPOOFING_RULE = 'iifname "cali*" fib saddr . iif oif 0 counter drop comment "Drop spoofed packets from workloads"'
@@ -32,6 +32,14 @@ class TunnelDevice:
     mtu: int = TUNNEL_MTU
 
 
+@dataclass(frozen=True)
+class IpipDevice:
+    """The configuration of `tunl0`, which exists before Felix starts."""
+
+    address: IPv4Address
+    mtu: int
+
+
 @dataclass(frozen=True, order=True)
 class TunnelEndpoint:
     """A remote VTEP. `address` is its device's IP and `remote` its node IP, the outer destination address."""
@@ -45,7 +53,7 @@ class TunnelEndpoint:
 class DataplaneState:
     """The state of a node's kernel. `device` is None until the node has a tunnel address."""
 
-    device: TunnelDevice | None
+    device: TunnelDevice | IpipDevice | None
     endpoints: frozenset[TunnelEndpoint]
     rules: str
 
@@ -53,10 +61,12 @@ class DataplaneState:
 def desired_state(cluster: CalicoCluster, node: CalicoNode, tunnel_nodes: Iterable[CalicoNode]) -> DataplaneState:
     """Compute a node's kernel state from the Calico resources.
 
-    VTEPs include the nodes of all clusters. Real Calico learns remote VTEPs only through federation, and needs none
-    with IPIP, where a route's next hop is the tunnel endpoint. The lab substitutes VXLAN for IPIP, so it reads them
-    from the other clusters' Node objects.
+    IP-in-IP needs no VTEPs, because a route's next hop is the tunnel endpoint. For VXLAN, the lab reads them from the
+    Node objects of all clusters, whereas real Calico learns remote VTEPs only through federation.
     """
+    if node.ipip and node.tunnel_address is not None:
+        tunl0 = IpipDevice(node.tunnel_address, tunnel_mtu(cluster.felix, ipip=True))
+        return DataplaneState(tunl0, frozenset(), filter_table(cluster, ipip=True))
     endpoints = frozenset(
         TunnelEndpoint(other.tunnel_address, other.tunnel_mac, other.address.ip)
         for other in tunnel_nodes
@@ -69,17 +79,22 @@ def desired_state(cluster: CalicoCluster, node: CalicoNode, tunnel_nodes: Iterab
     return DataplaneState(device, endpoints, filter_table(cluster))
 
 
-def tunnel_mtu(felix: FelixConfiguration) -> int:
+def tunnel_mtu(felix: FelixConfiguration, *, ipip: bool = False) -> int:
     """Return the MTU of the tunnel device, which Calico also gives to new pods."""
-    return felix.vxlan_mtu or TUNNEL_MTU
+    return (felix.ipip_mtu or IPIP_MTU) if ipip else (felix.vxlan_mtu or TUNNEL_MTU)
 
 
-def filter_table(cluster: CalicoCluster) -> str:
+def filter_table(cluster: CalicoCluster, *, ipip: bool = False) -> str:
     """Render the nftables table for the cluster's nodes, with Felix's set and chain names."""
     local_nodes = [IPv4Network(node.address.ip) for node in cluster.nodes]
     hosts = [*local_nodes, *cluster.felix.external_nodes]
     pools = [pool.cidr for pool in cluster.pools]
     masquerading = [pool.cidr for pool in cluster.pools if pool.nat_outgoing]
+    match, sources, protocol = (
+        ("ip protocol 4", "cali40all-hosts-net", "IPIP")
+        if ipip
+        else (f"udp dport {VXLAN_PORT}", "cali40all-vxlan-net", "IPv4 VXLAN")
+    )
     return f"""\
 table {TABLE} {{
 {_address_set("cali40all-hosts-net", hosts)}
@@ -92,11 +107,11 @@ table {TABLE} {{
     }}
     chain filter-INPUT {{
         type filter hook input priority filter
-        udp dport {VXLAN_PORT} jump filter-cali-INPUT
+        {match} jump filter-cali-INPUT
     }}
     chain filter-cali-INPUT {{
-        ip saddr @cali40all-vxlan-net counter accept comment "Allow IPv4 VXLAN packets from allowed hosts"
-        counter drop comment "Drop IPv4 VXLAN packets from non-allowed hosts"
+        ip saddr @{sources} counter accept comment "Allow {protocol} packets from allowed hosts"
+        counter drop comment "Drop {protocol} packets from non-allowed hosts"
     }}
     chain nat-POSTROUTING {{
         type nat hook postrouting priority srcnat
@@ -138,7 +153,10 @@ class Dataplane:
             KernelError: a command failed; the next call retries the remaining changes.
         """
         if state.device != self._applied.device:
-            if not self._update_mtu(state.device):
+            if isinstance(state.device, IpipDevice):
+                address = f"address replace {state.device.address}/32 dev {IPIP_DEVICE}"
+                kernel.ip(self._netns, [address, f"link set {IPIP_DEVICE} mtu {state.device.mtu} up"])
+            elif not self._update_mtu(state.device):
                 self._set_device(state.device)
                 self._applied = replace(self._applied, endpoints=frozenset())
             self._applied = replace(self._applied, device=state.device)
@@ -152,7 +170,7 @@ class Dataplane:
     def _update_mtu(self, device: TunnelDevice | None) -> bool:
         """If only the MTU differs, set it in place and return True. Recreating the device would drop its routes."""
         previous = self._applied.device
-        if previous is None or device is None or replace(previous, mtu=device.mtu) != device:
+        if not isinstance(previous, TunnelDevice) or device is None or replace(previous, mtu=device.mtu) != device:
             return False
         kernel.ip(self._netns, [f"link set {TUNNEL_DEVICE} mtu {device.mtu}"])
         return True

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
+from analysis.core.plan import Encapsulation
 from lab.calico.cni import CalicoPodNetwork
 from lab.calico.controller import CalicoController, CalicoWatch
 from lab.calico.federated_services import FederatedServices
@@ -45,7 +47,12 @@ class CalicoMesh:
         """Return the CNI plugin of a region."""
         nodes = {node.name: node.netns for node in self._topology.region(region).nodes}
         watch = self._watches[region]
-        return CalicoPodNetwork(nodes, watch.ipam, watch.pod_mtu, self._engines[region].admit, self._fabric_ready)
+        mtu = partial(watch.pod_mtu, ipip=self._topology.encapsulation is Encapsulation.IPIP)
+        return CalicoPodNetwork(nodes, watch.ipam, mtu, self._engines[region].admit, self._fabric_ready)
+
+    def node_booted(self, node: str) -> None:
+        """Program the node's tunnel and filters again. Policy follows when its calico-node container restarts."""
+        self._controller.reset(node)
 
     async def run(self) -> None:
         """Run until cancelled, starting routing before the other components."""

@@ -24,6 +24,7 @@ ADDRESS_ANNOTATION = "projectcalico.org/IPv4Address"
 AS_ANNOTATION = "projectcalico.org/ASNumber"
 REFLECTOR_ANNOTATION = "projectcalico.org/RouteReflectorClusterID"
 TUNNEL_ADDRESS_ANNOTATION = "projectcalico.org/IPv4VXLANTunnelAddr"
+IPIP_ADDRESS_ANNOTATION = "projectcalico.org/IPv4IPIPTunnelAddr"
 TUNNEL_MAC_ANNOTATION = "projectcalico.org/VXLANTunnelMACAddr"
 
 
@@ -57,7 +58,8 @@ class CalicoNode:
         address: the node IP with the prefix length of its subnet.
         as_number: the per-node ASN, or None for the cluster's default.
         reflector_cluster_id: set only on route reflectors.
-        tunnel_address: the IP of the VXLAN device.
+        tunnel_address: the IP of the tunnel device.
+        ipip: whether that device is IP-in-IP rather than VXLAN.
     """
 
     name: str
@@ -67,6 +69,7 @@ class CalicoNode:
     reflector_cluster_id: str | None
     tunnel_address: IPv4Address | None
     tunnel_mac: str | None
+    ipip: bool = False
 
     def matches(self, selector: Predicate) -> bool:
         """Return whether the selector matches this node's labels."""
@@ -75,7 +78,7 @@ class CalicoNode:
 
 @dataclass(frozen=True)
 class IpPool:
-    """An IPPool. `disabled` only stops allocation. `vxlan_mode` is "Never", "Always" or "CrossSubnet"."""
+    """An IPPool. `disabled` only stops allocation. The modes are "Never", "Always" or "CrossSubnet"."""
 
     name: str
     cidr: IPv4Network
@@ -83,6 +86,7 @@ class IpPool:
     nat_outgoing: bool
     disable_bgp_export: bool
     vxlan_mode: str
+    ipip_mode: str
     block_size: int
     node_selector: str
 
@@ -123,11 +127,12 @@ class BgpPeer:
 
 @dataclass(frozen=True)
 class FelixConfiguration:
-    """The Felix settings for inter-node traffic. `vxlan_mtu` also applies to pods; 0 derives it from the underlay."""
+    """The Felix settings for inter-node traffic. The MTUs also apply to pods; 0 derives them from the underlay."""
 
     external_nodes: tuple[IPv4Network, ...] = ()
     vxlan_vni: int = VXLAN_VNI
     vxlan_mtu: int = 0
+    ipip_mtu: int = 0
 
 
 @dataclass(frozen=True)
@@ -159,7 +164,8 @@ def read_node(obj: KubeObject) -> CalicoNode:
     """Parse a Kubernetes Node. Raises BadObjectError if its address annotation is missing or invalid."""
     with wrap_parse_errors(obj):
         node_annotations = obj["metadata"].get("annotations") or {}
-        asn, tunnel = node_annotations.get(AS_ANNOTATION), node_annotations.get(TUNNEL_ADDRESS_ANNOTATION)
+        asn, ipip = node_annotations.get(AS_ANNOTATION), node_annotations.get(IPIP_ADDRESS_ANNOTATION)
+        tunnel = ipip or node_annotations.get(TUNNEL_ADDRESS_ANNOTATION)
         return CalicoNode(
             name=obj["metadata"]["name"],
             address=IPv4Interface(node_annotations[ADDRESS_ANNOTATION]),
@@ -168,6 +174,7 @@ def read_node(obj: KubeObject) -> CalicoNode:
             reflector_cluster_id=node_annotations.get(REFLECTOR_ANNOTATION) or None,
             tunnel_address=IPv4Address(tunnel) if tunnel else None,
             tunnel_mac=node_annotations.get(TUNNEL_MAC_ANNOTATION) or None,
+            ipip=bool(ipip),
         )
 
 
@@ -182,6 +189,7 @@ def read_pool(obj: KubeObject) -> IpPool:
             nat_outgoing=bool(spec.get("natOutgoing", False)),
             disable_bgp_export=bool(spec.get("disableBGPExport", False)),
             vxlan_mode=spec.get("vxlanMode") or "Never",
+            ipip_mode=spec.get("ipipMode") or "Never",
             block_size=int(spec.get("blockSize") or DEFAULT_BLOCK_SIZE),
             node_selector=_validate_selector(spec.get("nodeSelector") or "all()"),
         )
@@ -237,6 +245,7 @@ def read_felix_configuration(obj: KubeObject) -> FelixConfiguration:
             external_nodes=tuple(IPv4Network(entry, strict=False) for entry in spec.get("externalNodesList") or ()),
             vxlan_vni=int(spec.get("vxlanVNI", VXLAN_VNI)),
             vxlan_mtu=int(spec.get("vxlanMTU") or 0),
+            ipip_mtu=int(spec.get("ipipMTU") or 0),
         )
 
 

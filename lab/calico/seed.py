@@ -1,7 +1,7 @@
 """Build the initial Calico objects of a lab cluster: CRDs, IP pools, BGP peerings and workloads.
 
-Names and fields follow the reference environment, tigera-solutions/calico-cockroachdb-service-federation, with VXLAN
-instead of IPIP.
+Names and fields follow the reference environment, tigera-solutions/calico-cockroachdb-service-federation, except that
+`aws-calico` has VXLAN instead of IP-in-IP.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from string import ascii_lowercase
 from typing import Any
 from uuid import NAMESPACE_DNS, uuid5
 
-from analysis.core.plan import REFLECTOR_LABEL
+from analysis.core.plan import REFLECTOR_LABEL, Encapsulation
 from lab.calico import control_plane
 from lab.calico.authentication import BGP_PASSWORD_KEY, BGP_SECRET
 from lab.calico.control_plane import OPERATOR_GROUP
@@ -21,6 +21,7 @@ from lab.calico.rbac import bgp_password_rbac
 from lab.calico.resources import (
     ADDRESS_ANNOTATION,
     GROUP,
+    IPIP_ADDRESS_ANNOTATION,
     REFLECTOR_ANNOTATION,
     TUNNEL_ADDRESS_ANNOTATION,
     TUNNEL_MAC_ANNOTATION,
@@ -91,13 +92,14 @@ def node_conditions(_node: LabNode) -> list[KubeObject]:
     return []
 
 
-def node_annotations(region: LabRegion, node: LabNode) -> dict[str, str]:
+def node_annotations(topology: LabTopology, node: LabNode) -> dict[str, str]:
     """Return the annotations that calico-node sets on its Node."""
-    values = {
-        ADDRESS_ANNOTATION: f"{node.address}/{region.plan.node_cidr.prefixlen}",
-        TUNNEL_ADDRESS_ANNOTATION: str(node.tunnel_address),
-        TUNNEL_MAC_ANNOTATION: node.tunnel_mac,
-    }
+    region = topology.region(node.region)
+    values = {ADDRESS_ANNOTATION: f"{node.address}/{region.plan.node_cidr.prefixlen}"}
+    if topology.encapsulation is Encapsulation.IPIP:
+        values[IPIP_ADDRESS_ANNOTATION] = str(node.tunnel_address)
+    else:
+        values |= {TUNNEL_ADDRESS_ANNOTATION: str(node.tunnel_address), TUNNEL_MAC_ANNOTATION: node.tunnel_mac}
     if node.is_reflector:
         values[REFLECTOR_ANNOTATION] = str(region.plan.cluster_id)
     return values
@@ -106,17 +108,19 @@ def node_annotations(region: LabRegion, node: LabNode) -> dict[str, str]:
 def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
     """Return a cluster's RBAC, BGP, Felix, IPAM and policy objects."""
     remotes = [remote for remote in topology.regions if remote is not region]
+    tunnel, plan = topology.encapsulation, region.plan
     return [
         *bgp_password_rbac(),
-        *control_plane.objects(region, CALICO_VERSION),
+        *control_plane.objects(region, CALICO_VERSION, tunnel),
         _cluster_information(topology, region),
         _bgp_configuration(region),
         _reflector_peering(),
         *(_remote_peering(remote) for remote in remotes),
         _felix_configuration(remotes),
-        _pool("default-ipv4-ippool", region.plan.pod_cidr, blockSize=region.plan.block_size, natOutgoing=True),
-        *(pool for remote in remotes for pool in _remote_pools(remote)),
-        *(claim for node in region.nodes for claim in (block_affinity(node.name, node.block), _first_block(node))),
+        _pool("default-ipv4-ippool", plan.pod_cidr, tunnel, blockSize=plan.block_size, natOutgoing=True),
+        *(pool for remote in remotes for pool in _remote_pools(remote, tunnel)),
+        *(block_affinity(node.name, node.block) for node in region.nodes),
+        *(_first_block(node, tunnel) for node in region.nodes),
         *policy.objects(topology, region),
     ]
 
@@ -145,15 +149,15 @@ def workloads(_topology: LabTopology, region: LabRegion) -> list[KubeObject]:
     return [*daemon_set(region, calico_node), *control_plane.workloads(region, CALICO_VERSION)]
 
 
-def _first_block(node: LabNode) -> KubeObject:
+def _first_block(node: LabNode, tunnel: Encapsulation) -> KubeObject:
     """Build the node's first IPAMBlock, with its first IP allocated to the tunnel device."""
     block = empty_block(node.name, node.block)
     block["spec"]["allocations"][0] = 0
     block["spec"]["unallocated"].remove(0)
     block["spec"]["attributes"] = [
         {
-            "handle_id": f"vxlan-tunnel-addr-{node.name}",
-            "secondary": {"node": node.name, "type": "vxlanTunnelAddress"},
+            "handle_id": f"{tunnel.value}-tunnel-addr-{node.name}",
+            "secondary": {"node": node.name, "type": f"{tunnel.value}TunnelAddress"},
         }
     ]
     return block
@@ -164,17 +168,18 @@ def _cluster_letter(region: LabRegion) -> str:
     return ascii_lowercase[region.index]
 
 
-def _pool(name: str, cidr: IPv4Network, **fields: Any) -> KubeObject:
-    spec = {"cidr": str(cidr), "ipipMode": "Never", "vxlanMode": "Always", "nodeSelector": "all()", **fields}
+def _pool(name: str, cidr: IPv4Network, tunnel: Encapsulation, **fields: Any) -> KubeObject:
+    modes = {"ipipMode": "Never", "vxlanMode": "Never"} | {f"{tunnel.value}Mode": "Always"}
+    spec = {"cidr": str(cidr), **modes, "nodeSelector": "all()", **fields}
     return cluster_object("IPPool", name, spec)
 
 
-def _remote_pools(remote: LabRegion) -> tuple[KubeObject, KubeObject]:
+def _remote_pools(remote: LabRegion, tunnel: Encapsulation) -> tuple[KubeObject, KubeObject]:
     """Build disabled pools for a remote cluster's CIDRs, which exempts them from SNAT without allocating from them."""
     letter = _cluster_letter(remote)
     return (
-        _pool(f"fed-ipv4-cluster{letter}", remote.plan.pod_cidr, natOutgoing=False, disabled=True),
-        _pool(f"fed-serviceips-cluster{letter}", remote.plan.service_cidr, natOutgoing=False, disabled=True),
+        _pool(f"fed-ipv4-cluster{letter}", remote.plan.pod_cidr, tunnel, natOutgoing=False, disabled=True),
+        _pool(f"fed-serviceips-cluster{letter}", remote.plan.service_cidr, tunnel, natOutgoing=False, disabled=True),
     )
 
 

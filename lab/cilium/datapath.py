@@ -92,9 +92,7 @@ class KernelDatapath:
         local = DatapathConfig(self._address, pod_cidr, router, pools, int(settings.get(MTU_SETTING) or UNDERLAY_MTU))
         if local == self._local:
             return
-        if self._local is not None:
-            self._local, self._tunnels = None, frozenset()
-            kernel.delete_if_present("ip", self._netns, _TEAR_DOWN)
+        self.tear_down()
         try:
             kernel.ip(self._netns, setup_commands(local))
             kernel.load_rules(self._netns, FILTER_TABLE, packet_filter(local))
@@ -102,6 +100,12 @@ class KernelDatapath:
             kernel.delete_if_present("ip", self._netns, _TEAR_DOWN)
             raise
         self._local = local
+
+    def tear_down(self) -> None:
+        """Delete what remains of the devices and policy routing rules that `set_up` created."""
+        if self._local is not None:
+            self._local, self._tunnels = None, frozenset()
+            kernel.delete_if_present("ip", self._netns, _TEAR_DOWN)
 
     def sync(self, entries: Collection[TunnelEntry]) -> None:
         """Incrementally update the tunnel map, neighbor entries and main table routes to match `entries`.

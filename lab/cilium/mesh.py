@@ -45,6 +45,10 @@ class CiliumMesh:
             self._fabric_ready,
         )
 
+    def node_booted(self, node: str) -> None:
+        """Let the node's next agent set up the datapath from scratch."""
+        self._datapaths[node].tear_down()
+
     async def run(self) -> None:
         """Run agents and operators until cancelled."""
         async with asyncio.TaskGroup() as tasks:

@@ -95,7 +95,7 @@ def node_labels(_node: LabNode) -> dict[str, str]:
     return roles | {"node.kubernetes.io/instance-type": "k3s"}
 
 
-def node_annotations(_region: LabRegion, node: LabNode) -> dict[str, str]:
+def node_annotations(_topology: LabTopology, node: LabNode) -> dict[str, str]:
     """Return the annotations that k3s and its embedded etcd set on a server node."""
     return {
         "etcd.k3s.cattle.io/local-snapshots-timestamp": "",

@@ -25,6 +25,10 @@ class CniMesh(Protocol):
         """Return the region's pod network plugin."""
         ...
 
+    def node_booted(self, node: str) -> None:
+        """Forget what was programmed on a node: a real node loses its devices and rules when it is powered off."""
+        ...
+
     async def run(self) -> None:
         """Run until cancelled. Must not program the kernel before the fabric is ready."""
         ...

@@ -7,14 +7,14 @@ PID 1 `readiness`.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol, cast
 
 from analysis.core.fleet import Capability
 from lab.topology import LabNode, LabRegion, LabTopology
-from provision.lab_options import AWS_CALICO, AZURE_CILIUM, KUBEADM, KUBEADM_OPERATOR
+from provision.lab_options import AWS_CALICO, AZURE_CILIUM, KUBEADM, KUBEADM_CALICO, KUBEADM_CILIUM, KUBEADM_OPERATOR
 
 if TYPE_CHECKING:
     from lab.cluster.mesh import MeshModule
@@ -34,6 +34,7 @@ _COMMON = frozenset(
         Capability.POLICY,
     }
 )
+_TYPHA = ("federation", "the lab's own Typha in place of Calico Enterprise's")
 _ENFORCER = ("network policy", "the lab's own nftables enforcer")
 
 
@@ -56,7 +57,7 @@ class MeshSeed(Protocol):
         """Return additional Node labels."""
         ...
 
-    def node_annotations(self, region: LabRegion, node: LabNode, /) -> dict[str, str]:
+    def node_annotations(self, topology: LabTopology, node: LabNode, /) -> dict[str, str]:
         """Return the Node annotations."""
         ...
 
@@ -97,7 +98,7 @@ class Profile:
 
     Attributes:
         name: as in `lab:NAME`, and the key in `topology.TOPOLOGIES`.
-        package: contains `readiness` and, unless nodes are real, `seed`, `credentials` and `mesh`.
+        package: contains `readiness` and, for a simulated CNI, `seed`, `credentials` and `mesh`.
         mesh_capabilities: the CNI-specific capabilities.
         stand_ins: (component, substitute) pairs; `{bird}` expands to that program's name and version.
     """
@@ -143,7 +144,7 @@ PROFILES: Mapping[str, Profile] = {
             stand_ins=(
                 ("encapsulation", "VXLAN in place of IPIP"),
                 ("calico", "the lab's own dataplane, with {bird}"),
-                ("federation", "the lab's own Typha in place of Calico Enterprise's"),
+                _TYPHA,
             ),
         ),
         Profile(
@@ -164,10 +165,23 @@ PROFILES: Mapping[str, Profile] = {
             mesh_capabilities=frozenset({Capability.NATIVE_ROUTING}),
             stand_ins=(_ENFORCER, ("operator", "the lab's own pod controller in place of the CockroachDB operator")),
         ),
+        Profile(
+            name=KUBEADM_CALICO,
+            package="lab.calico",
+            mesh_capabilities=frozenset({Capability.BGP, Capability.FEDERATION}),
+            stand_ins=(("calico", "the lab's own dataplane, with BIRD 2"), _TYPHA),
+        ),
+        Profile(
+            name=KUBEADM_CILIUM,
+            package="lab.cilium",
+            mesh_capabilities=frozenset({Capability.TUNNEL_MAP, Capability.FEDERATION}),
+            stand_ins=(("cilium", "the lab's own agents, with routing tables in place of BPF maps, and etcd"),),
+        ),
     )
 }
 
 
 def profile_of(topology: LabTopology) -> Profile:
     """Return the topology's profile."""
-    return PROFILES[topology.profile]
+    profile = PROFILES[topology.profile]
+    return replace(profile, package="lab.kubeadm", stand_ins=()) if topology.real_cni else profile

@@ -20,6 +20,8 @@ from lab.runtime import kernel
 log = logging.getLogger(__name__)
 
 TABLE = "ip kube-proxy"
+GLOBAL_TABLE = "ip global-services"
+"""On a real node, this table balances only the global services, ahead of kube-proxy's rules."""
 DEBOUNCE_S = 0.05
 RETRY_S = 1.0
 _MASQUERADE_MARK = "0x4000"
@@ -85,7 +87,7 @@ def _endpoints(slices: Iterable[KubeObject], port_name: str | None, protocol: st
                         yield IPv4Address(address), int(port["port"])
 
 
-def proxy_table(ports: Iterable[ServicePort], pod_cidr: IPv4Network) -> str:
+def proxy_table(ports: Iterable[ServicePort], pod_cidr: IPv4Network, table: str = TABLE) -> str:
     """Render the nftables table. Traffic from `pod_cidr` to a ClusterIP keeps its source address."""
     cluster_ips, no_endpoints, node_ports, chains = [], [], [], []
     for port in ports:
@@ -104,7 +106,7 @@ def proxy_table(ports: Iterable[ServicePort], pod_cidr: IPv4Network) -> str:
         chains += _service_chains(chain, port, pod_cidr)
     newline = "\n"
     return f"""\
-table {TABLE} {{
+table {table} {{
     map service-ips {{
         type ipv4_addr . inet_proto . inet_service : verdict
 {_elements(cluster_ips)}    }}
@@ -120,11 +122,11 @@ table {TABLE} {{
         fib daddr type local meta l4proto . th dport vmap @service-nodeports
     }}
     chain nat-prerouting {{
-        type nat hook prerouting priority dstnat
+        type nat hook prerouting priority dstnat - 1
         jump services
     }}
     chain nat-output {{
-        type nat hook output priority -100
+        type nat hook output priority -101
         jump services
     }}
     chain nat-postrouting {{
@@ -170,7 +172,7 @@ def _elements(elements: list[str]) -> str:
 
 
 class ServiceProxy:
-    """kube-proxy for all nodes of one cluster."""
+    """kube-proxy for all nodes of one cluster. `table` is TABLE or GLOBAL_TABLE."""
 
     def __init__(
         self,
@@ -179,7 +181,9 @@ class ServiceProxy:
         node_namespaces: Iterable[str],
         pod_cidr: IPv4Network,
         remote_endpoints: RemoteEndpointMap,
+        table: str = TABLE,
     ) -> None:
+        self._table = table
         self._services = services
         self._slices = slices
         self._nodes = tuple(node_namespaces)
@@ -204,7 +208,7 @@ class ServiceProxy:
             outdated = [node for node in self._nodes if tables[node] != loaded.get(node)]
             try:
                 await asyncio.gather(
-                    *(asyncio.to_thread(kernel.load_rules, node, TABLE, tables[node]) for node in outdated)
+                    *(asyncio.to_thread(kernel.load_rules, node, self._table, tables[node]) for node in outdated)
                 )
             except kernel.KernelError as error:
                 log.warning("%s", error)
@@ -220,9 +224,12 @@ class ServiceProxy:
             if self._remote_endpoints.is_global(service)
         }
 
+        is_global = self._remote_endpoints.is_global
+        services = [service for service in self._services if self._table == TABLE or is_global(service)]
+
         @cache
         def table(remote: frozenset[RemoteEndpoint]) -> str:
             backends = [entry for entry in remote if (entry.namespace, entry.service) in global_services]
-            return proxy_table(service_ports(self._services, self._slices, backends), self._pod_cidr)
+            return proxy_table(service_ports(services, self._slices, backends), self._pod_cidr, self._table)
 
         return {node: table(self._remote_endpoints.for_node(node)) for node in self._nodes}

@@ -99,18 +99,24 @@ _SUBJECTS: dict[str, KubeObject] = {
 }
 
 
-def component_roles(cni: Cni) -> list[KubeObject]:
-    """Return a ClusterRole and ClusterRoleBinding for each simulated component."""
-    objects = []
-    for name, rules in {**_ROLES, **_MESH_ROLES[cni]}.items():
-        objects += [_cluster_role(name, rules), _binding(name)]
-    return objects
+def component_roles() -> list[KubeObject]:
+    """Return a ClusterRole and ClusterRoleBinding for each component of the simulated Kubernetes."""
+    return _bound_roles(_ROLES)
+
+
+def mesh_roles(cni: Cni) -> list[KubeObject]:
+    """Return a ClusterRole and ClusterRoleBinding for each component of a simulated CNI."""
+    return _bound_roles(_MESH_ROLES[cni])
 
 
 def verifier_roles(plan: Plan, region: str) -> list[KubeObject]:
     """Return the output of `meshproof rbac` with every capability enabled."""
     fleet = Fleet(plan, "lab", clusters=(), capabilities=frozenset(Capability), outage_timer=True)
     return [probe_namespace(fleet), *rbac_objects(fleet, roles(fleet, region, policy_dry_run=True))]
+
+
+def _bound_roles(rules_by_name: dict[str, tuple[_Rule, ...]]) -> list[KubeObject]:
+    return [each for name, rules in rules_by_name.items() for each in (_cluster_role(name, rules), _binding(name))]
 
 
 def _cluster_role(name: str, rules: Sequence[_Rule]) -> KubeObject:

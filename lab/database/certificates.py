@@ -18,6 +18,7 @@ from analysis.facts import POSTGRESQL
 from analysis.formation.members import database_of
 from lab.kube.objects import KubeObject
 from lab.topology import LabTopology
+from provision.addons.credentials import CERTS, DATABASE_CA
 from provision.pki import LOOPBACK, CertificateAuthority, KeyPair, node_certificate_sans, pod_wildcards
 
 SUPERUSER = "root"
@@ -37,6 +38,9 @@ _CLIENT_USAGES = (ExtendedKeyUsageOID.CLIENT_AUTH,)
 
 def create(folder: Path, topology: LabTopology) -> dict[str, list[KubeObject]]:
     """Issue certificates into the PKI directory `folder` (mode 0600) and return their Secrets by region."""
+    if topology.real_database:  # the add-on stage issues them, under the same names
+        (folder / _FOLDER).symlink_to(folder / CERTS / DATABASE_CA.parent)
+        return {}
     plan = database_of(topology.plan)
     secrets = _database_secrets(folder / _FOLDER, topology, plan)
     if topology.engine == POSTGRESQL:

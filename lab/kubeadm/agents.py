@@ -1,4 +1,4 @@
-"""Run the API server relays and NetworkPolicy enforcers of a kubeadm lab.
+"""Run the API server relays of a kubeadm lab, and its simulated CNI or NetworkPolicy enforcers.
 
 Usage: `python -m lab.kubeadm.agents CONFIG.json FD...`, with one listener on the host's loopback per region.
 Connections are relayed from the administrator's address through the internet gateway and security group.
@@ -13,32 +13,43 @@ import socket
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 
 from lab.kube.client import ApiClient
 from lab.kube.real import relay
-from lab.kubeadm import remote_pods
+from lab.kubeadm import mesh, remote_pods
 from lab.kubeadm.network_policy import Enforcer
 from lab.runtime import netns
 from lab.runtime.agents_config import AgentsConfig
-from lab.runtime.identities import ADMIN
+from lab.runtime.identities import ADMIN, ApiIdentity
 from lab.topology import API_SERVER_PORT, INTERNET, LabRegion
 
 
 async def _serve(config: AgentsConfig, listeners: Mapping[LabRegion, Sequence[socket.socket]]) -> None:
+    for region, sockets in listeners.items():
+        for listener in sockets:
+            await relay.listen(listener, str(region.nodes[0].public_address), API_SERVER_PORT)
+    if config.topology.simulated_cni:
+        await mesh.run(config.topology, partial(_client, config))
+    else:
+        await _enforce_policy(config)
+
+
+async def _enforce_policy(config: AgentsConfig) -> None:
     async with AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
-        clients = {region: await stack.enter_async_context(_client(config, region)) for region in listeners}
+        regions = config.topology.regions
+        clients = {region: await stack.enter_async_context(_client(config, region, ADMIN)) for region in regions}
         enforcers = {region.name: Enforcer(region, client) for region, client in clients.items()}
         for region, client in clients.items():
-            for listener in listeners[region]:
-                await relay.listen(listener, str(region.nodes[0].public_address), API_SERVER_PORT)
             tasks.create_task(enforcers[region.name].run())
             tasks.create_task(remote_pods.sync(config.topology.plan, region.plan, client, enforcers))
 
 
-def _client(config: AgentsConfig, region: LabRegion) -> ApiClient:
+def _client(config: AgentsConfig, region: LabRegion, identity: ApiIdentity) -> ApiClient:
     access, url = config.cluster(region.name), f"https://127.0.0.1:{API_SERVER_PORT}"
-    return ApiClient(url, ca=access.ca, token=access.token(ADMIN), name="network-policy", netns=region.nodes[0].netns)
+    name = identity.user.rpartition(":")[2]
+    return ApiClient(url, ca=access.ca, token=access.token(identity), name=name, netns=region.nodes[0].netns)
 
 
 def main() -> None:

@@ -7,10 +7,11 @@ import sys
 from datetime import timedelta
 from functools import partial
 
+from analysis.core.plan import Cni
 from lab.boot.container import ContainerConfig, Daemon, LabContainer, StartError
 from lab.cluster import readiness
 from lab.kube.reader import UnreadableError
-from lab.kubeadm import nodes, rootfs, routes, workloads
+from lab.kubeadm import addons, nodes, rootfs, routes, workloads
 from lab.kubeadm.settings import InstallStage, KubeadmSettings
 from lab.runtime import netns
 from lab.runtime.stages import Stage
@@ -39,7 +40,7 @@ class KubeadmContainer(LabContainer):
 
     def _build_fabric(self) -> None:
         super()._build_fabric()
-        if self._settings.until != InstallStage.KUBERNETES:
+        if self._topology.cni is Cni.NATIVE and self._settings.until != InstallStage.KUBERNETES:
             routes.add_routes(self._topology)
         nodes.write_disks(self._folder, self._topology)
 
@@ -60,8 +61,11 @@ class KubeadmContainer(LabContainer):
         try:
             with netns.inside(INTERNET):  # the steps' threads inherit it and end before it is left
                 self._bootstrap()
+                if self._settings.until == InstallStage.WORKLOADS:
+                    addons.install(self._folder, self._topology, "cni")
+                    workloads.install(self._folder)
+                    addons.install(self._folder, self._topology, "cockroachdb", "policy")
             if self._settings.until == InstallStage.WORKLOADS:
-                workloads.install(self._folder)
                 readiness.await_mesh(self._folder, self._topology, _READY_TIMEOUT)
         except (ProvisionError, readiness.NotReadyError, UnreadableError) as error:
             raise StartError(str(error)) from None
@@ -89,7 +93,7 @@ class KubeadmContainer(LabContainer):
             cluster_domain=region.plan.cluster_domain,
             version=rootfs.KUBERNETES,
             node_prefix=region.plan.block_size,
-            native_routing=self._settings.until == InstallStage.WORKLOADS,
+            native_routing=self._topology.cni is Cni.NATIVE and self._settings.until == InstallStage.WORKLOADS,
             no_snat=tuple(cidr for plan in plans for cidr in (*plan.node_cidrs, plan.pod_cidr, plan.service_cidr)),
         )
 

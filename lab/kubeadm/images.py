@@ -15,7 +15,10 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from lab.database import cockroach, standin
+from lab.boot.images import container_argv
+from lab.calico import seed as calico
+from lab.cilium import seed as cilium
+from lab.database import standin
 from lab.kubeadm.rootfs import COREDNS, KUBERNETES, POSTGRESQL
 from provision.errors import ProvisionError
 from provision.lab_options import IMAGES_VARIABLE
@@ -37,6 +40,22 @@ _CONFIGS: Mapping[str, Mapping[str, Any]] = {
     STAND_IN.member: {"Entrypoint": standin.entry_point(real_image=True)},
     PYTHON: {"Cmd": ["python3"]},
 }
+_STAND_INS = (
+    *(f"docker.io/calico/{name}:{calico.CALICO_VERSION}" for name in ("node", "typha", "kube-controllers")),
+    *(cilium.AGENT_IMAGE, cilium.OPERATOR_IMAGE, cilium.CLUSTERMESH_IMAGE, cilium.ETCD_IMAGE),
+)
+CNI_PLUGIN = "/opt/lab/cni-plugin"
+"""The stand-in CNI plugin in the images of the simulated CNIs."""
+
+
+def stand_in_archive() -> bytes:
+    """Return the images of the simulated Calico and Cilium, with the CNI plugin and Cilium's command-line tools."""
+    package = Path(__file__).parents[1]
+    tool = (package / "cilium/dbg/program.py").read_bytes()
+    programs = {f"usr/local/bin/{name}": tool for name in ("cilium", "cilium-dbg", "cilium-health")}
+    programs[CNI_PLUGIN.lstrip("/")] = (package / "kubeadm/cni_plugin.py").read_bytes()
+    configs = {image: {"Entrypoint": container_argv({"image": image})} for image in _STAND_INS}
+    return archive(configs, [_tar(programs, mode=0o755)])
 
 
 def archive(configs: Mapping[str, Mapping[str, Any]] = _CONFIGS, layers: Sequence[bytes] = ()) -> bytes:
@@ -85,11 +104,6 @@ def list_images(directory: Path | None) -> list[str]:
     return [name for file in archives for name in _names(file)]
 
 
-def find_cockroachdb(directory: Path | None) -> str | None:
-    """Return the name of the directory's CockroachDB image, if any. Raises as `list_images`."""
-    return next((name for name in list_images(directory) if f"/{cockroach.IMAGE_NAME}:" in f"/{name}"), None)
-
-
 def _names(file: Path) -> list[str]:
     try:
         with tarfile.open(file, "r:") as tar:
@@ -108,11 +122,11 @@ def _names(file: Path) -> list[str]:
         ) from None
 
 
-def _tar(files: Mapping[str, bytes]) -> bytes:
+def _tar(files: Mapping[str, bytes], mode: int = 0o644) -> bytes:
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
         for name, data in files.items():
             member = tarfile.TarInfo(name)
-            member.size = len(data)
+            member.size, member.mode = len(data), mode
             tar.addfile(member, io.BytesIO(data))
     return buffer.getvalue()

@@ -61,6 +61,18 @@ protect_host() {
     done
 }
 
+# The simulated CNI's agents run outside the node, and share sockets and files with its pods through DIRECTORY/var.
+share_directories() {
+    local source target
+    for source in ../var/{run,lib,log}/*; do
+        [[ -d $source ]] || continue
+        target=${source#../}
+        target=${target/#var\/run/run} # /var/run is an absolute link
+        mkdir -p "$target"
+        mount --bind "$source" "$target"
+    done
+}
+
 boot() {
     local pid volume
     read -r pid _ </proc/self/stat # /proc is still the lab's
@@ -80,6 +92,7 @@ boot() {
     mount -t proc proc proc
     mount -t sysfs sysfs sys
     mount -t tmpfs -o mode=755 tmpfs run
+    share_directories
     mount_cgroups
     mount_devices
     protect_host

@@ -20,10 +20,10 @@ from lab.calico.policy.kubernetes import NETWORK_POLICIES, read_network_policy
 from lab.calico.policy.objects import builtin_tiers
 from lab.calico.resources import read_all
 from lab.kube.client import NAMESPACES, PODS, ApiClient, Reflector, synced
+from lab.kubeadm.power import node_roots
 from lab.policy.rules import PodRules
 from lab.policy.table import policy_table
 from lab.runtime import kernel, netns
-from lab.runtime.agents_config import host_tree
 from lab.topology import LabRegion
 
 log = logging.getLogger(__name__)
@@ -84,20 +84,11 @@ class Enforcer:
             await synced(*self._watched)
             loaded_roots: dict[str, Path] = {}
             while True:
-                roots = self._node_roots()
+                roots = node_roots(self._region.nodes)
                 if self._read_sandboxes(roots) or changed.is_set() or roots != loaded_roots:
                     changed.clear()
                     await self._load(loaded_roots := roots)
                 await asyncio.sleep(POLL_S)
-
-    def _node_roots(self) -> dict[str, Path]:
-        """Return the root directory of each running node; it changes with every boot."""
-        pids = {node.name: host_tree(node.name) / "pid" for node in self._region.nodes}
-        return {
-            name: Path("/proc", pid, "root")
-            for name, file in pids.items()
-            if file.exists() and (pid := file.read_text().strip())
-        }
 
     def _read_sandboxes(self, roots: dict[str, Path]) -> bool:
         """Refresh the sandboxes and their netns links, and return whether they changed."""

@@ -10,12 +10,13 @@ from pathlib import Path
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
-from lab.kubeadm import images, workloads
+from analysis.core.plan import Encapsulation
+from lab.kubeadm import images, mesh, workloads
 from lab.kubeadm.settings import KubeadmSettings
 from lab.network.resolver import RESOLV_CONF
 from lab.runtime import netns
 from lab.runtime.agents_config import host_tree
-from lab.runtime.identities import ADMIN, VERIFIER
+from lab.runtime.identities import IDENTITIES, KUBERNETES_COMPONENTS
 from lab.runtime.paths import LabFolder
 from lab.topology import LabNode, LabTopology
 from provision.cluster_spec import Host
@@ -44,13 +45,19 @@ def write_disks(folder: LabFolder, topology: LabTopology) -> None:
     """Write the nodes' initial files, and store the client key and public host keys in `folder.ssh`."""
     folder.ssh.mkdir(mode=0o700, exist_ok=True)
     client_key = _generate_key(folder.ssh / "id_ed25519")
-    archive, known_hosts = images.archive(), []
+    archives = {"images.tar": images.archive()}
+    if topology.simulated_cni:
+        archives["cni.tar"] = images.stand_in_archive()
+    known_hosts = []
     for node in topology.nodes:
         disk = host_tree(node.name) / "upper"
-        _copy_image(disk)
+        _copy_image(disk, ipip=topology.encapsulation is Encapsulation.IPIP)
+        for shared in mesh.SHARED_DIRECTORIES[topology.cni] if topology.simulated_cni else ():
+            (host_tree(node.name) / shared).mkdir(parents=True)
         (folder.logs / node.name).mkdir(exist_ok=True)
         (host_tree(node.name) / "logs").symlink_to(folder.logs / node.name)
-        (disk / "etc/meshproof/images.tar").write_bytes(archive)
+        for name, archive in archives.items():
+            (disk / "etc/meshproof" / name).write_bytes(archive)
         host_key = _generate_key(disk / "etc/ssh/ssh_host_ed25519_key")
         (folder.ssh / f"{node.name}.pub").write_text(host_key)
         known_hosts.append(f"{node.public_address},{node.address},{node.name} {host_key}\n")
@@ -75,9 +82,13 @@ def command(node: LabNode, settings: KubeadmSettings) -> list[str]:
     return netns.command(node.netns, ["bash", str(_HERE / "machine.sh"), *arguments])
 
 
-def _copy_image(disk: Path) -> None:
+def _copy_image(disk: Path, *, ipip: bool) -> None:
     """Copy the node files with explicit modes: a checkout's depend on its umask, and sshd checks them."""
     shutil.copytree(_HERE / "node", disk)
+    if ipip:
+        shutil.copy(_HERE / "ipip.py", disk / "usr/local/sbin/ipip")
+        (disk / "etc/systemd/enabled").mkdir()
+        (disk / "etc/systemd/enabled/ipip").touch()
     for path in (disk, *disk.rglob("*")):
         path.chmod(0o755 if path.is_dir() or path.read_bytes().startswith(b"#!") else 0o644)
 
@@ -94,7 +105,6 @@ def _write_pki(source: Path, target: Path) -> None:
     shutil.copy(source / "ca.pem", target / "ca.crt")
     shutil.copy(source / "ca-key.pem", target / "ca.key")
     tokens = {entry["user"]: entry["token"] for entry in json.loads((source / "tokens.json").read_text())}
-    rows = (
-        f'{tokens[identity.user]},{identity.user},,"{",".join(identity.groups)}"\n' for identity in (ADMIN, VERIFIER)
-    )
+    identities = (identity for identity in IDENTITIES if identity not in KUBERNETES_COMPONENTS)
+    rows = (f'{tokens[identity.user]},{identity.user},,"{",".join(identity.groups)}"\n' for identity in identities)
     write_secret(target / "tokens.csv", "".join(rows).encode())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from pathlib import Path
 
 from lab.runtime.agents_config import host_tree
 from lab.topology import LabNode
@@ -20,3 +21,13 @@ def power_off(nodes: Iterable[LabNode]) -> str:
 def power_on(nodes: Iterable[LabNode]) -> str:
     """Return a shell script that boots the nodes again."""
     return "".join(f"rm -f {host_tree(node.name)}/off\n" for node in nodes)
+
+
+def node_roots(nodes: Iterable[LabNode]) -> dict[str, Path]:
+    """Return the root directory of each running node, by name. It changes with every boot."""
+    pids = {node.name: host_tree(node.name) / "pid" for node in nodes}
+    return {
+        name: Path("/proc", pid, "root")
+        for name, file in pids.items()
+        if file.exists() and (pid := file.read_text().strip())
+    }

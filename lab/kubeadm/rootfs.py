@@ -30,7 +30,7 @@ KUBERNETES, COREDNS, CNI_PLUGINS, POSTGRESQL = "1.34.3", "1.8.4", "1.3.0", "17"
 _SUITE = "trixie"
 _DEBIAN = (
     *("containerd", "etcd-server", "catatonit", "openssh-server", "sudo", "mount", "procps", "kmod"),
-    *("iproute2", "iptables", "nftables", "ipset", "conntrack", "ethtool", "iputils-ping", "python3"),
+    *("iproute2", "iptables", "nftables", "ipset", "conntrack", "ethtool", "iputils-ping", "python3", "bird2"),
     f"postgresql-{POSTGRESQL}",
     *(f"python3-{name}" for name in ("dateutil", "etcd", "psutil", "psycopg2", "yaml")),  # for Patroni
 )
@@ -44,6 +44,7 @@ _CONDA = {
     f"kubernetes-server-{KUBERNETES}-h6950dcc_0.conda": (
         "631a0431adb3dde7c9599b4dc0f8b8b2c53d2c7bb3b1dc558f66adef0024c907"
     ),
+    "kubernetes-helm-4.2.0-h519d9b9_0.conda": "3ffe57d53a8e727ac8c896efad0c2cd334bda2aa9d79332a0b63beccbbff693b",
     f"cni-plugins-{CNI_PLUGINS}-ha8f183a_0.conda": "0bc7985c802700112d0e6de90bebf300518a7bf68d2767b5654ce7f90bc98245",
     f"coredns-{COREDNS}-ha8f183a_0.tar.bz2": "c08a38880c25d4e5ac2be81f308530d3be55a25b7ee6cbeea67552a449273c7e",
 }
@@ -51,7 +52,7 @@ _CONDA = {
 
 _PROGRAMS = {
     "usr/local/bin": (
-        *("kubeadm", "kubectl", "kubelet", "coredns"),
+        *("kubeadm", "kubectl", "kubelet", "coredns", "helm"),
         *("kube-apiserver", "kube-controller-manager", "kube-proxy", "kube-scheduler"),
     ),
     "opt/cni/bin": ("bandwidth", "host-local", "loopback", "portmap", "ptp"),

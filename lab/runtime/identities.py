@@ -37,15 +37,16 @@ CALICO_KUBE_CONTROLLERS = service_account("calico-system", "calico-kube-controll
 TIGERA_OPERATOR = service_account("tigera-operator", "tigera-operator")
 TIGERA_FEDERATION = service_account("kube-system", "tigera-federation-remote-cluster")
 """Used by remote clusters for Calico federation."""
+KUBERNETES_COMPONENTS = (NODE_AGENT, CONTROLLER_MANAGER, KUBE_PROXY)
+"""Those of the simulated Kubernetes; kubeadm issues its own credentials."""
+
 IDENTITIES = (
     ADMIN,
     VERIFIER,
-    NODE_AGENT,
-    CONTROLLER_MANAGER,
+    *KUBERNETES_COMPONENTS,
     CALICO_NODE,
     CILIUM,
     CILIUM_OPERATOR,
-    KUBE_PROXY,
     CALICO_TYPHA,
     CALICO_KUBE_CONTROLLERS,
     TIGERA_OPERATOR,

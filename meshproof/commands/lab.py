@@ -8,6 +8,7 @@ import re
 import shutil
 import sys
 import time
+from functools import partial
 from typing import Any
 
 import click
@@ -17,7 +18,7 @@ from lab import state
 from lab.access import LabAccess, LabPod, environment
 from lab.kube.real.assets import KubeAssets, find_assets
 from lab.runtime.stages import Stage
-from lab.topology import TOPOLOGIES, LabTopology
+from lab.topology import SIMULATED, TOPOLOGIES, LabTopology
 from meshproof.output import StatusLine, json_option
 from provision.errors import ProvisionError
 from provision.extras import require_extra
@@ -50,7 +51,7 @@ def lab() -> None:
 @click.argument("profile", metavar="lab:PROFILE")
 @click.option("--name", required=True, help="The name by which other commands refer to the lab.")
 @click.option("--regions", default=3, help="Number of regions, 2 to 8.")
-@click.option("--nodes", type=int, help="Nodes per region.  [default: aws-calico 4, azure-cilium 3, kubeadm 2]")
+@click.option("--nodes", type=int, help="Nodes per region.  [default: aws-calico 4, azure-cilium 3, kubeadm* 2]")
 @click.option("--pods", default=1, help="Sample pods per node.")
 @click.option(
     "--timers",
@@ -65,11 +66,17 @@ def lab() -> None:
     default="federation",
     help="Select remote pods by label, as in Calico Enterprise, or by network set (aws-calico only).",
 )
-@click.option("--images", metavar="DIR", help=f"Load DIR/*.tar on every node (kubeadm only; ${IMAGES_VARIABLE}).")
+@click.option(
+    "--images",
+    metavar="DIR",
+    help="Load DIR/*.tar on every node, and install the Calico, Cilium or CockroachDB in DIR instead of its stand-in "
+    f"(kubeadm* only; ${IMAGES_VARIABLE}).",
+)
+@click.option("--pull", is_flag=True, help="First download the real CNI, and CockroachDB with --database, into DIR.")
 @click.option(
     "--until",
     type=click.Choice(["nodes", "kubernetes"]),
-    help="Stop at nodes with sshd, or at Kubernetes without a CNI (kubeadm only).",
+    help="Stop at nodes with sshd, or at Kubernetes without a CNI (kubeadm* only).",
 )
 @click.option("--kube-assets", metavar="DIR", help="Use the kube-apiserver and etcd in DIR ($KUBEBUILDER_ASSETS).")
 @click.option("--coredns", metavar="PROGRAM", help=f"Use this CoreDNS instead of PowerDNS (${COREDNS_VARIABLE}).")
@@ -79,9 +86,6 @@ def up(profile: str, name: str, **options: Any) -> None:
     start_time = time.monotonic()
     os.environ.update({variable: options[key] for key, variable in _VARIABLES.items() if options[key] is not None})
     topology = _topology(profile, name, options)
-    unsupported = ("kube_assets", "coredns", "cockroach") if topology.real_nodes else ("images", "until")
-    if option := next(filter(options.get, unsupported), None):
-        raise ProvisionError(f"--{option.replace('_', '-')} does not apply to {LAB}:{topology.profile}")
     folder = _start(topology, find_assets(options["kube_assets"]), options["until"]).folder
     region = topology.regions[0]
     # The printed commands must work even if the virtual environment is not active.
@@ -165,7 +169,7 @@ def shell(name: str, target: str) -> None:
 
 
 def _topology(spec: str, name: str, options: dict[str, Any]) -> LabTopology:
-    from lab.launcher import database_engine
+    from lab.launcher import database_engine, select_cni
 
     profile = DEFAULT_LAB_PROFILE if spec == LAB else spec.removeprefix(f"{LAB}:")
     if profile not in TOPOLOGIES:
@@ -176,16 +180,29 @@ def _topology(spec: str, name: str, options: dict[str, Any]) -> LabTopology:
         raise ProvisionError(
             "invalid lab name", where=f"--name {name}", expected="at most 63 lowercase letters, digits and hyphens"
         )
+    unsupported = ("images", "pull", "until") if profile in SIMULATED else ("kube_assets", "coredns", "cockroach")
+    if option := next(filter(options.get, unsupported), None):
+        raise ProvisionError(f"--{option.replace('_', '-')} does not apply to {LAB}:{profile}")
     try:
-        return TOPOLOGIES[profile](
+        build = partial(
+            TOPOLOGIES[profile],
             name,
-            engine=database_engine(profile),
             timers=Timers(options["timers"]),
             policy_peers=PolicyPeers(options["policy_peers"]),
             **{key: options[key] for key in ("regions", "nodes", "pods", "database") if options[key] is not None},
         )
+        if options["pull"]:
+            _pull(build())
+        return select_cni(build(engine=database_engine(profile)))
     except ValueError as error:
         raise ProvisionError(str(error), where=f"lab up {spec}") from None
+
+
+def _pull(topology: LabTopology) -> None:
+    from lab.kubeadm import addons
+
+    with StatusLine(topology.name) as line:
+        os.environ[IMAGES_VARIABLE] = str(addons.pull(topology, line))
 
 
 def _start(topology: LabTopology, assets: KubeAssets | None, until: str | None) -> state.Lab:

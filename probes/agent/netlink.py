@@ -17,6 +17,7 @@ NLM_F_REQUEST_DUMP = 0x301
 NLA_TYPE_MASK = 0x3FFF
 AF_BRIDGE = 7
 RTNH_F_ONLINK = 4
+ARPHRD_TUNNEL = 768
 IFF_UP = 1
 FIB_RULE_INVERT = 2
 ROUTE_KINDS = {
@@ -145,10 +146,12 @@ def parse_rule(body: bytes) -> dict[str, Any]:
 
 def parse_link(body: bytes) -> dict[str, Any]:
     """Parse struct ifinfomsg and its attributes, including those of a VXLAN device."""
-    _family, _kind, index, flags, _change = struct.unpack_from("=BxHiII", body)
+    _family, hardware, index, flags, _change = struct.unpack_from("=BxHiII", body)
     attrs = parse_attributes(body[16:])
     details = parse_attributes(attrs.get(18, b""))  # IFLA_LINKINFO
     kind = decode_string(details.get(1)) or ""
+    if (kind, hardware) == ("tun", ARPHRD_TUNNEL):  # IP-in-IP in user space, which `ip link` shows as link/ipip
+        kind = "ipip"
     link = {
         "index": index,
         "name": decode_string(attrs.get(3)),

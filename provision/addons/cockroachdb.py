@@ -18,6 +18,9 @@ from provision.errors import ProvisionError
 CHART = Chart("cockroachdb", "https://charts.cockroachdb.com", "cockroachdb", "19.0.6")
 """CockroachDB v25.4.4."""
 
+INIT_IMAGE = "busybox:1.37.0"
+"""Of the init container that copies the certificates."""
+
 INIT_SCRIPT = 'output=$("$@" 2>&1) || case $output in *"already been initialized"*) ;; *) echo "$output"; exit 1;; esac'
 
 
@@ -103,7 +106,7 @@ def helm_values(plan: Plan, region: RegionPlan) -> Manifest:
         },
         "service": {"ports": {"grpc": {"external": sql, "internal": sql}, "http": {"port": database.console_port}}},
         "storage": {"persistentVolume": {"size": str(serialize_memory(database.storage))} if database.storage else {}},
-        "tls": {"copyCerts": {"image": "busybox:1.37.0"}, "certs": {"selfSigner": {"enabled": False}}},
+        "tls": {"copyCerts": {"image": INIT_IMAGE}, "certs": {"selfSigner": {"enabled": False}}},
     }
 
 

@@ -14,6 +14,9 @@ from provision.errors import ProvisionError
 from provision.files import write_secret
 from provision.pki import LOOPBACK, CertificateAuthority, node_certificate_sans
 
+CERTS = "certs"
+"""The subdirectory of the state directory that holds the files below."""
+
 BGP_PASSWORD = Path(Cni.CALICO_BGP.value, "password")
 CILIUM_CA = Path(Cni.CILIUM_CLUSTERMESH.value, "ca.pem")
 DATABASE_CA = Path("cockroachdb", "ca.pem")

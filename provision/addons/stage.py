@@ -19,7 +19,7 @@ from analysis.core.plan import BgpTopology, Cni, DatabasePlan, Encapsulation, Re
 from analysis.formation.members import database_of
 from provision.addons import calico, cilium, cockroachdb, dns, network_sets, policy, storage
 from provision.addons.cluster import AddonCluster, ClusterNode, Installation
-from provision.addons.credentials import DATABASE_CA, ROOT_CERTIFICATE, ensure_credentials, key_of
+from provision.addons.credentials import CERTS, DATABASE_CA, ROOT_CERTIFICATE, ensure_credentials, key_of
 from provision.environment.model import Environment
 from provision.environment.sections.addons import Addon
 from provision.environment.sections.database import AccessSettings
@@ -33,7 +33,6 @@ STEP_TIMEOUT = 600
 """Seconds; most steps wait for image pulls."""
 
 _RESOURCES = TypeAdapter(tuple[Cpu, Memory])
-_CERTS = "certs"
 _CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 _TUNNELS = {Cni.CALICO_BGP: (Encapsulation.IPIP,), Cni.CILIUM_CLUSTERMESH: (Encapsulation.VXLAN, Encapsulation.GENEVE)}
 
@@ -109,7 +108,7 @@ def install_addons(
         environment.addons,
         handles,
         {},
-        folder / _CERTS,
+        folder / CERTS,
         environment.probes.image,
         environment.probes.pod_settings(),
     )
@@ -124,7 +123,7 @@ def install_addons(
 
 def with_database_access(environment: Environment, folder: Path) -> Environment:
     """Return the environment with root's generated certificate as `database.access`, unless it has a login already."""
-    database, certs = environment.database, folder / _CERTS
+    database, certs = environment.database, folder / CERTS
     if database is None or database.access or "cockroachdb" not in selected_addons(environment):
         return environment
     root = certs / ROOT_CERTIFICATE

@@ -11,18 +11,18 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from analysis.core.fleet import Capability, ClusterHandle, Fleet, OutageMode
-from analysis.core.plan import Cni
+from analysis.core.plan import Cni, Encapsulation
 from analysis.core.suggestions import did_you_mean
 from analysis.facts import POSTGRESQL, CloudNetworks, Gap
 from lab import state
 from lab.access import ROUTER, LabAccess
 from lab.access import environment as host_environment
 from lab.calico.authentication import supports_tcp_md5
-from lab.cluster.profiles import PROFILES, Profile
+from lab.cluster.profiles import Profile, profile_of
 from lab.database import standin
 from lab.database.certificates import database_access
 from lab.kube.real.assets import find_assets
-from lab.launcher import await_stage, database_engine, detach, ends_with_this_process, launch
+from lab.launcher import await_stage, database_engine, detach, ends_with_this_process, launch, select_cni
 from lab.network import cloud_facts
 from lab.runtime.host import etcd_program, program_version
 from lab.runtime.paths import LabFolder
@@ -66,8 +66,8 @@ class LabProvider:
             if settings.name
             else self._launch(environment, settings, folder, progress, needs)
         )
-        profile = PROFILES[lab.state.profile]
         topology = LabAccess(lab).topology
+        profile = profile_of(topology)
         access = database_access(lab.folder.pki) if topology.database else None
         return Fleet(
             plan=environment.plan(),
@@ -224,10 +224,13 @@ def _kubeadm_stand_ins(lab: state.Lab, profile: Profile, topology: LabTopology) 
     containerd = rootfs.debian_version(root, "containerd")
     postgresql = rootfs.debian_version(root, f"postgresql-{rootfs.POSTGRESQL}")
     database = ("database", f"PostgreSQL {postgresql} with Patroni and etcd in place of CockroachDB")
+    relayed = topology.encapsulation is Encapsulation.IPIP and not Path("/sys/module/ipip").exists()
     return (
         ("cloud", "VPC routers in network namespaces"),
         ("nodes", f"namespaces, with kubeadm {rootfs.KUBERNETES}, containerd {containerd}, CoreDNS {rootfs.COREDNS}"),
+        *([("encapsulation", "IP-in-IP through a TUN relay: this kernel lacks the ipip module")] if relayed else []),
         *profile.stand_ins,
+        *(_NO_TCP_MD5 if Capability.BGP in profile.capabilities and not supports_tcp_md5() else ()),
         *([database] if topology.database and topology.engine == POSTGRESQL else []),
     )
 
@@ -279,7 +282,7 @@ def _topology(environment: Environment, settings: LabSettings, *, database: bool
             remedy="start from the environment.yaml that "
             f"`meshproof lab up lab:{environment.profile} --name NAME` writes",
         )
-    return topology
+    return select_cni(topology)
 
 
 def _lab(fleet: Fleet) -> state.Lab:
@@ -328,4 +331,4 @@ def lab_environment(
         )
     except ValueError as error:
         raise EnvironmentSpecError(str(error), where=f"lab:{profile}") from None
-    return Environment.from_plan(topology.plan, provider=LabSettings(kind="lab", pods=pods, timers=timers))
+    return Environment.from_plan(select_cni(topology).plan, provider=LabSettings(kind="lab", pods=pods, timers=timers))

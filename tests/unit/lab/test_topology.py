@@ -33,6 +33,8 @@ def test_profile_cni_and_service_routing():
         "azure-cilium": (Cni.CILIUM_CLUSTERMESH, False),
         "kubeadm": (Cni.NATIVE, True),
         "kubeadm-operator": (Cni.NATIVE, True),
+        "kubeadm-calico": (Cni.CALICO_BGP, True),
+        "kubeadm-cilium": (Cni.CILIUM_CLUSTERMESH, False),
     }
 
 

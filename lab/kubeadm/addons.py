@@ -1,0 +1,185 @@
+"""Run real Calico, Cilium and CockroachDB in a kubeadm lab, through the add-on stage that the clouds use.
+
+Nodes cannot reach a registry. A component comes from the user's image directory, as a Helm chart and image archives.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import Any, get_args
+
+from analysis.core.fleet import ClusterHandle
+from analysis.core.plan import Cni
+from lab.calico.authentication import supports_tcp_md5
+from lab.kubeadm import images, rootfs
+from lab.kubeadm.settings import KubeadmSettings
+from lab.runtime.paths import LabFolder
+from lab.topology import LabTopology
+from provision.addons import calico, cilium, cockroachdb
+from provision.addons.cluster import Chart
+from provision.addons.stage import install_addons
+from provision.environment.file import load_environment
+from provision.environment.sections.addons import Addon, AddonSettings
+from provision.errors import ProvisionError
+from provision.lab_options import KUBEADM_OPERATOR
+from provision.progress import NoProgress, Progress
+from provision.steps import Step, StepContext, StepRunner
+from storage.cache import cache_directory
+
+_PULL_TIMEOUT_S = 1800
+
+
+@dataclass(frozen=True)
+class Component:
+    """A vendor's chart, the images that its pinned version runs (the main one first), and the lab's Helm values."""
+
+    chart: Chart
+    images: tuple[str, ...]
+    values: dict[str, Any] = field(default_factory=dict)
+
+    def find_chart(self, directory: Path) -> Path | None:
+        """Return the pinned chart archive in a directory, else one of another version, else None."""
+        pinned = directory / f"{self.chart.name}-{self.chart.version}.tgz"
+        return pinned if pinned.exists() else next(directory.glob(f"{self.chart.name}-*.tgz"), None)
+
+
+_CALICO_IMAGES = tuple(
+    f"quay.io/calico/{name}:{calico.CHART.version}"
+    for name in ("node", "cni", "typha", "kube-controllers", "apiserver", "pod2daemon-flexvol")
+)
+_BY_TAG = {"image": {"useDigest": False}}
+"""An archive does not keep the digest of a multi-platform index."""
+
+CNIS = {
+    Cni.CALICO_BGP: Component(calico.CHART, (*_CALICO_IMAGES, "quay.io/tigera/operator:v1.40.3")),
+    Cni.CILIUM_CLUSTERMESH: Component(
+        cilium.CHART,
+        tuple(
+            f"quay.io/cilium/{name}:v{cilium.CHART.version}"
+            for name in ("cilium", "operator-generic", "clustermesh-apiserver")
+        ),
+        {**_BY_TAG, "operator": _BY_TAG, "clustermesh": {"apiserver": _BY_TAG}, "envoy": {"enabled": False}},
+    ),
+}
+COCKROACHDB = Component(
+    cockroachdb.CHART, ("docker.io/cockroachdb/cockroach:v25.4.4", f"docker.io/library/{cockroachdb.INIT_IMAGE}")
+)
+
+
+def is_provided(component: Component) -> bool:
+    """Return whether the user's image directory has the component. Image tags are not compared.
+
+    Raises:
+        ProvisionError: the directory is invalid, or has the chart or the main image but not everything.
+    """
+    directory = images.user_directory()
+    if directory is None:
+        return False
+    present, chart = set(map(_repository, images.list_images(directory))), component.find_chart(directory)
+    missing = [image for image in component.images if _repository(image) not in present]
+    if not chart and component.images[0] in missing:
+        return False
+    if missing or not chart:
+        chart_file = f"{component.chart.name}-{component.chart.version}.tgz"
+        raise ProvisionError(
+            f"the {component.chart.release} add-on is incomplete",
+            where=f"--images {directory}",
+            observed=f"no {', '.join([*missing, *([] if chart else [chart_file])])}",
+            remedy="add them with `meshproof lab up --pull`, or with `docker save` and `helm pull`",
+        )
+    return True
+
+
+def pull(topology: LabTopology, progress: Progress) -> Path:
+    """Download what the user's image directory, or else the cache, lacks of the lab's CNI and CockroachDB.
+
+    Returns:
+        that directory.
+
+    Raises:
+        ProvisionError: the lab has no such component, skopeo is not installed, or a download failed.
+    """
+    database = topology.database and topology.profile != KUBEADM_OPERATOR
+    components = [*([CNIS[topology.cni]] if topology.cni in CNIS else []), *([COCKROACHDB] if database else [])]
+    if not components:
+        raise ProvisionError(
+            "this lab has no stand-in that an image can replace",
+            where="--pull",
+            expected="lab:kubeadm-calico, lab:kubeadm-cilium, or lab:kubeadm with --database",
+        )
+    if not shutil.which("skopeo"):
+        raise ProvisionError("skopeo is not installed", where="--pull", remedy="apt-get install skopeo")
+    helm = rootfs.ensure(progress) / "usr/local/bin/helm"
+    directory = images.user_directory() or cache_directory() / "images" / topology.profile
+    try:
+        (directory / ".partial").mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise ProvisionError(f"cannot create the directory: {error.strerror}", where=str(directory)) from None
+    StepRunner(cache_directory() / "images/logs", progress).run(
+        Step("download", file, partial(_download, directory, file, argv), _PULL_TIMEOUT_S)
+        for component in components
+        for file, argv in _downloads(component, helm, directory / ".partial")
+        if not (directory / file).exists()
+    )
+    return directory
+
+
+def _downloads(component: Component, helm: Path, target: Path) -> Iterator[tuple[str, list[str]]]:
+    """Yield the name of each file of a component, and the command that writes it to `target`."""
+    chart = component.chart
+    source = (chart.name, f"--repo={chart.repository}", f"--version={chart.version}")
+    yield f"{chart.name}-{chart.version}.tgz", [str(helm), "pull", *source, f"--destination={target}"]
+    for image in component.images:
+        file = image.partition("/")[2].replace("/", "-").replace(":", "-") + ".tar"
+        archive = f"docker-archive:{target / file}:{image}"
+        yield file, ["skopeo", "copy", "--retry-times=3", f"docker://{image}", archive]
+
+
+def _download(directory: Path, file: str, argv: list[str], step: StepContext) -> None:
+    (directory / ".partial" / file).unlink(missing_ok=True)  # skopeo does not overwrite an archive
+    step.run(argv)
+    (directory / ".partial" / file).rename(directory / file)
+
+
+def settings(folder: LabFolder, topology: LabTopology, addons: Collection[Addon]) -> AddonSettings | None:
+    """Return the settings that install those of `addons` that the lab runs for real, or None if there is none.
+
+    The Helm values files are written to `folder`.
+    """
+    real = {"cni": topology.real_cni, "policy": topology.real_cni, "cockroachdb": topology.real_database}
+    if not (selected := [addon for addon in addons if real.get(addon)]):
+        return None
+    directory = Path(KubeadmSettings.read(folder).images)
+    components = [CNIS[topology.cni] if each == "cni" else COCKROACHDB for each in selected if each != "policy"]
+    values = {each.chart.release: folder.path / f"{each.chart.release}-values.json" for each in components}
+    for each in components:
+        values[each.chart.release].write_text(json.dumps(each.values))
+    return AddonSettings(
+        skip=tuple(addon for addon in get_args(Addon) if addon not in selected),
+        charts={each.chart.release: chart for each in components if (chart := each.find_chart(directory))},
+        values=values,
+        bgp_password=supports_tcp_md5(),
+    )
+
+
+def install(folder: LabFolder, topology: LabTopology, *addons: Addon) -> None:
+    """Run the add-on stage, in the `internet` namespace of a bootstrapped lab. Raises ProvisionError."""
+    if chosen := settings(folder, topology, addons):
+        # The nodes' kubectl and Helm, with their caches in the lab's directory.
+        tools = Path(KubeadmSettings.read(folder).rootfs, "usr/local/bin")
+        os.environ.update(PATH=f"{tools}:{os.environ['PATH']}", HOME=str(folder.path))
+        environment = load_environment(folder.environment).model_copy(update={"addons": chosen})
+        regions = [region.name for region in topology.regions]
+        clusters = [ClusterHandle(name, str(folder.path / f"{name}.kubeconfig"), name) for name in regions]
+        install_addons(environment, clusters, folder.pki, StepRunner(folder.logs, NoProgress()))
+
+
+def _repository(image: str) -> str:
+    """Return an image's name without the tag, and without the prefixes that `docker save` omits."""
+    return image.rpartition(":")[0].removeprefix("docker.io/").removeprefix("library/")

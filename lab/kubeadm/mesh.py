@@ -1,0 +1,186 @@
+"""Run the simulated Calico or Cilium on real nodes.
+
+Their DaemonSet installs a CNI plugin, which containerd calls as it would any other. BIRD, etcd and Cilium's
+command-line tools run in the pods. The agents run in one process outside the nodes, as in the simulated profiles.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import shlex
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from analysis.core.plan import Cni
+from lab.cluster import rbac
+from lab.cluster.manifests import host_path, namespace, service_account
+from lab.cluster.mesh import CniMesh
+from lab.cluster.profiles import profile_of
+from lab.cluster.proxy import GLOBAL_TABLE, ServiceProxy
+from lab.kube.client import ENDPOINT_SLICES, PODS, SERVICES, ApiClient, KubeObject, Reflector
+from lab.kube.kubelet.network import PodNetwork
+from lab.kubeadm import cni_plugin
+from lab.kubeadm.images import CNI_PLUGIN
+from lab.kubeadm.power import node_roots
+from lab.runtime import netns
+from lab.runtime.agents_config import host_tree
+from lab.runtime.identities import ADMIN, ApiIdentity
+from lab.topology import LabNode, LabRegion, LabTopology
+
+log = logging.getLogger(__name__)
+
+_SOCKET = Path(cni_plugin.SOCKET).relative_to("/")
+SHARED_DIRECTORIES = {
+    Cni.CALICO_BGP: (_SOCKET.parent, "var/run/calico", "var/log/calico"),
+    Cni.CILIUM_CLUSTERMESH: (_SOCKET.parent, "var/run/cilium", "var/lib/cilium"),
+}
+"""The directories of a node that the agents use; machine.sh mounts them from `host_tree`."""
+
+_PLUGINS = {Cni.CALICO_BGP: ("10-calico", "calico"), Cni.CILIUM_CLUSTERMESH: ("05-cilium", "cilium-cni")}
+"""The names of the configuration file and of the plugin."""
+
+_BOOT_POLL_S = 0.25
+
+
+def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
+    """Return the CNI's objects in creation order, including the pods and ReplicaSets of its workloads."""
+    seed = profile_of(topology).seed
+    # Cilium's seed describes k3s nodes.
+    annotated = region.nodes if topology.cni is Cni.CALICO_BGP else ()
+    return [
+        *map(namespace, seed.namespaces()),
+        *seed.kinds(),
+        *(service_account(*account) for account in seed.service_accounts()),
+        *rbac.mesh_roles(topology.cni),
+        *(_node(node, seed.node_labels(node), seed.node_annotations(topology, node)) for node in annotated),
+        *seed.objects(topology, region),
+        *(_with_installer(each, topology.cni) for each in seed.workloads(topology, region)),
+    ]
+
+
+def _node(node: LabNode, labels: dict[str, str], annotated: dict[str, str]) -> KubeObject:
+    metadata = {"name": node.name, "labels": labels, "annotations": annotated}
+    return {"apiVersion": "v1", "kind": "Node", "metadata": metadata}
+
+
+def _with_installer(workload: KubeObject, cni: Cni) -> KubeObject:
+    """Add the init container that installs the CNI plugin to a DaemonSet."""
+    if workload["kind"] == "DaemonSet":
+        file, plugin = _PLUGINS[cni]
+        config = json.dumps({"cniVersion": cni_plugin.VERSION, "name": plugin, "plugins": [{"type": plugin}]})
+        script = f"install {CNI_PLUGIN} /cni-bin/{plugin}; echo {shlex.quote(config)} > /cni-conf/{file}.conflist"
+        pod = workload["spec"]["template"]["spec"]
+        pod["volumes"] += [host_path("cni-bin", "/opt/cni/bin"), host_path("cni-conf", "/etc/cni/net.d")]
+        pod["initContainers"] = [
+            {
+                "name": "install-cni",
+                "image": pod["containers"][0]["image"],
+                "command": ["sh", "-ec", script],
+                "volumeMounts": [{"name": name, "mountPath": f"/{name}"} for name in ("cni-bin", "cni-conf")],
+            }
+        ]
+    return workload
+
+
+async def run(topology: LabTopology, connect: Callable[[LabRegion, ApiIdentity], ApiClient]) -> None:
+    """Run the CNI of all regions until cancelled. The nodes' network namespaces must exist."""
+    module, fabric_ready = profile_of(topology).mesh, asyncio.Event()
+    fabric_ready.set()
+    async with AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
+        clients = {
+            (region.name, identity): await stack.enter_async_context(connect(region, identity))
+            for region in topology.regions
+            for identity in (ADMIN, *module.IDENTITIES)
+        }
+        mesh = module.create(topology, clients, fabric_ready)
+        tasks.create_task(mesh.run())
+        tasks.create_task(_report_boots(topology, mesh))
+        for region in topology.regions:
+            client, network = clients[region.name, ADMIN], mesh.network(region.name)
+            for node in region.nodes:
+                tasks.create_task(CniServer(node, client, network).run())
+            if topology.cni is Cni.CILIUM_CLUSTERMESH:
+                services, slices = Reflector(client, SERVICES), Reflector(client, ENDPOINT_SLICES)
+                nodes = [node.netns for node in region.nodes]
+                proxy = ServiceProxy(services, slices, nodes, region.plan.pod_cidr, mesh.remote_endpoints, GLOBAL_TABLE)
+                for task in (services.run(), slices.run(), proxy.run(fabric_ready)):
+                    tasks.create_task(task)
+
+
+async def _report_boots(topology: LabTopology, mesh: CniMesh) -> None:
+    known: dict[str, Path] = {}
+    while True:
+        for node, root in node_roots(topology.nodes).items():
+            if known.setdefault(node, root) != root:
+                known[node] = root
+                mesh.node_booted(node)
+        await asyncio.sleep(_BOOT_POLL_S)
+
+
+@dataclass(frozen=True)
+class _Sandbox:
+    """A connected pod. `netns` is the path of its network namespace, as the lab sees it."""
+
+    container: str
+    pod: KubeObject
+    netns: Path
+
+
+class CniServer:
+    """Serves the calls of one node's CNI plugin, and names each pod's network namespace "REGION.NAMESPACE.POD"."""
+
+    def __init__(self, node: LabNode, client: ApiClient, network: PodNetwork) -> None:
+        self._node = node
+        self._client = client
+        self._network = network
+        self._sandboxes: dict[str, _Sandbox] = {}
+        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+
+    async def run(self) -> None:
+        """Serve until cancelled."""
+        async with await asyncio.start_unix_server(self._reply, host_tree(self._node.name) / _SOCKET) as server:
+            await server.serve_forever()
+
+    async def call(self, variables: Mapping[str, str]) -> dict[str, Any]:
+        """Return the result of the call with these CNI_* environment variables.
+
+        The runtime repeats DEL, and may do so after it has added a new sandbox for a pod of the same name.
+        """
+        arguments = dict(pair.partition("=")[::2] for pair in variables["CNI_ARGS"].split(";"))
+        pod_namespace, pod_name = arguments["K8S_POD_NAMESPACE"], arguments["K8S_POD_NAME"]
+        name, container = f"{self._node.region}.{pod_namespace}.{pod_name}", variables["CNI_CONTAINERID"]
+        async with self._locks[name]:
+            command, current = variables["CNI_COMMAND"], self._sandboxes.get(name)
+            if current and (command == "ADD" or (command == "DEL" and current.container == container)):
+                await self._detach(name)
+            if command != "ADD":
+                return {}
+            pod = await self._client.get(PODS, pod_name, pod_namespace)
+            path = node_roots([self._node])[self._node.name] / "run/netns" / Path(variables["CNI_NETNS"]).name
+            self._sandboxes[name] = _Sandbox(container, pod, path)
+            netns.path(name).unlink(missing_ok=True)
+            netns.path(name).symlink_to(path)
+            address = await self._network.attach(pod, name)
+        interface = {"name": variables["CNI_IFNAME"], "sandbox": variables["CNI_NETNS"]}
+        return {"interfaces": [interface], "ips": [{"address": f"{address}/32", "interface": 0}]}
+
+    async def _detach(self, name: str) -> None:
+        sandbox, link = self._sandboxes.pop(name), netns.path(name)
+        await self._network.detach(sandbox.pod, name)
+        if link.is_symlink() and link.readlink() == sandbox.netns:  # else a successor on another node has the name
+            link.unlink()
+
+    async def _reply(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            result = await self.call(json.loads(await reader.readline()))
+        except Exception as error:  # the kubelet reports it in an event, and retries
+            log.warning("%s: CNI call failed: %r", self._node.name, error)
+            result = {"code": cni_plugin.TRY_AGAIN_LATER, "msg": str(error)}
+        writer.write(json.dumps(result).encode() + b"\n")
+        writer.close()

@@ -1,0 +1,114 @@
+"""Each lab profile as a newcomer meets it, and the Calico stand-in against captures of real Calico.
+
+Set MESHPROOF_TEST_LAB to the name of a running lab with a database to use it; select its profile with -k.
+"""
+
+import os
+import re
+import subprocess
+import sys
+from collections import Counter
+from contextlib import ExitStack
+from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
+
+import pytest
+
+from analysis.parsers.bird import parse_protocols, parse_routes
+from lab import state
+from lab.faults.control import LabControl, wait_for
+from lab.faults.steps.calico.bird import BIRDCL
+from lab.faults.steps.database_client import database_health_error
+from lab.launcher import await_stage, launch
+from lab.runtime.stages import Stage
+from lab.topology import TOPOLOGIES, kubeadm_calico
+from provision.lab_options import KUBEADM_CALICO
+from provision.progress import NoProgress
+from tests.cases.real_calico.captured_mesh import capture
+from tools.prove import DATABASE_TIMEOUT
+
+pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="real nodes need root"), pytest.mark.timeout(900)]
+on_calico = pytest.mark.parametrize("lab", [KUBEADM_CALICO], indirect=True)
+
+REFLECTOR, WORKER = "us-east-1/node-1", "us-east-1/node-2"
+"""The captures are from the same two nodes of a mesh with the same addresses."""
+REGIONS = kubeadm_calico("captured").plan.regions
+
+
+@pytest.fixture(scope="module")
+def lab(request, tmp_path_factory):
+    with pytest.MonkeyPatch.context() as patch, ExitStack() as cleanup:
+        if not (name := os.environ.get("MESHPROOF_TEST_LAB")):
+            name = request.param
+            patch.setenv("MESHPROOF_HOME", str(tmp_path_factory.mktemp("home")))
+            started = launch(TOPOLOGIES[name](name, database=True), state.claim(name), progress=NoProgress())
+            cleanup.callback(state.remove, started)
+            await_stage(started, Stage.READY, progress=NoProgress())
+        control = LabControl(name)
+        wait_for(lambda: not database_health_error(control), DATABASE_TIMEOUT, "the database")
+        yield control
+
+
+@pytest.mark.parametrize("lab", sorted(TOPOLOGIES, key=lambda name: name != KUBEADM_CALICO), indirect=True)
+def test_run_passes_with_the_unedited_output_of_init(lab, tmp_path):
+    def meshproof(*arguments):
+        variables = {**os.environ, "KUBECONFIG": str(lab.folder.admin_kubeconfig)}
+        command = [sys.executable, "-m", "meshproof", *arguments]
+        return subprocess.run(command, cwd=Path(__file__).parents[2], env=variables).returncode
+
+    draft = tmp_path / "draft.yaml"
+    assert meshproof("init", *(f"--context={region.name}" for region in lab.plan.regions), f"--output={draft}") == 0
+    assert meshproof("run", draft, f"--reports={tmp_path}") == 0
+
+
+def destination(prefix):
+    """Describe a prefix without its position in the pool, which real Calico chooses at random."""
+    for region in REGIONS:
+        if prefix.subnet_of(region.pod_cidr):
+            return f"/{prefix.prefixlen} of {region.name}"
+    return str(prefix)
+
+
+def service_region(prefix):
+    return next((region for region in REGIONS if prefix == region.service_cidr), None)
+
+
+def fib(ip_route):
+    """Return the distinct routes. Any node of a cluster may be the next hop for its service CIDR."""
+    routes = set()
+    # BIRD 2 adds a metric.
+    for line in re.sub(r" metric 32|cali\w+", "", ip_route.replace("default", "0.0.0.0/0")).splitlines():
+        before, text, after = re.match(r"(blackhole )?(\S+)(.*)", line).groups()
+        if region := service_region(prefix := IPv4Network(text)):
+            gateway = after.split()[1]
+            assert IPv4Address(gateway) in region.node_cidr
+            after = after.replace(gateway, "NODE")
+        routes.add((before, destination(prefix), *after.split()))
+    return routes
+
+
+@on_calico
+def test_kernel_routes_equal_those_of_real_calico(lab):
+    assert fib(lab.run(WORKER, ["ip", "route"]).out) == fib(capture("ip-route.txt"))
+
+
+@on_calico
+def test_bgp_routes_equal_those_of_real_calico(lab):
+    def learned(output):
+        best = (route for route in parse_routes(output) if route.best and route.protocol.startswith("Node_"))
+        return Counter((destination(route.prefix), route.protocol) for route in best)
+
+    assert learned(lab.run(WORKER, [*BIRDCL, "show", "route"]).out) == learned(capture("bird-route.txt"))
+
+
+@on_calico
+def test_bgp_sessions_equal_those_of_real_calico(lab):
+    def sessions(output):
+        return {
+            each.name: (bgp.state, bgp.peer_address, bgp.peer_as, bgp.reflector_client, bgp.hold_time)
+            for each in parse_protocols(output)
+            if (bgp := each.bgp)
+        }
+
+    output = lab.run(REFLECTOR, [*BIRDCL, "show", "protocols", "all"]).out
+    assert sessions(output) == sessions(capture("bird-protocols-all.txt"))

@@ -1,0 +1,63 @@
+"""The simulated CNI on real nodes: CNI calls, and Calico's objects against those of a real mesh."""
+
+import asyncio
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+
+from lab.kubeadm import mesh
+from lab.runtime import netns
+from lab.topology import kubeadm_calico
+from tests.cases.real_calico import captured_mesh
+
+LAB = kubeadm_calico("x")
+NODE = LAB.nodes[1]
+LINK = "us-east-1.db.db-0"
+
+SERVER_DEFAULTS = {
+    *("allowedUses", "assignmentMode", "serviceLoadBalancerAggregation", "floatingIPs", "reportingInterval"),
+    *("bpfConnectTimeLoadBalancing", "bpfHostNetworkedNATWithoutCTLB", "bpfLogLevel", "usageReportingEnabled"),
+}
+"""Fields that Calico 3.31 fills in, and that affect no route."""
+
+
+@pytest.mark.parametrize("kind", ["IPPool", "BGPConfiguration", "BGPPeer", "FelixConfiguration"])
+def test_objects_have_the_values_of_real_calico(kind):
+    real = [each["spec"] for each in captured_mesh.objects(kind)]
+    ours = [each["spec"] for each in mesh.objects(LAB, LAB.regions[0]) if each["kind"] == kind]
+    assert len(ours) == len(real)
+    for spec in real:
+        assert [each for each in ours if all(each.get(key) == spec[key] for key in spec.keys() - SERVER_DEFAULTS)], spec
+
+
+@pytest.fixture
+def cni(tmp_path, monkeypatch):
+    monkeypatch.setattr(netns, "NETNS_DIR", tmp_path)
+    monkeypatch.setattr(mesh, "node_roots", lambda _nodes: {NODE.name: tmp_path})
+    network = SimpleNamespace(attach=AsyncMock(return_value="192.168.0.130"), detach=AsyncMock())
+    server = mesh.CniServer(NODE, AsyncMock(), network)
+
+    def call(command, container):
+        variables = {"COMMAND": command, "CONTAINERID": container, "NETNS": f"/var/run/netns/{container}"}
+        variables |= {"IFNAME": "eth0", "ARGS": "IgnoreUnknown=1;K8S_POD_NAMESPACE=db;K8S_POD_NAME=db-0"}
+        return asyncio.run(server.call({f"CNI_{name}": value for name, value in variables.items()}))
+
+    return SimpleNamespace(call=call, network=network)
+
+
+def test_add_connects_and_del_is_idempotent(cni):
+    assert cni.call("ADD", "a")["ips"] == [{"address": "192.168.0.130/32", "interface": 0}]
+    assert netns.path(LINK).readlink().name == "a"
+    assert cni.call("DEL", "a") == cni.call("DEL", "a") == {}
+    assert cni.network.detach.await_count == 1
+    assert not netns.path(LINK).is_symlink()
+
+
+def test_late_del_keeps_the_successor_connected(cni):
+    cni.call("ADD", "a")
+    cni.call("ADD", "b")
+    assert cni.network.detach.await_count == 1
+    cni.call("DEL", "a")
+    assert cni.network.detach.await_count == 1
+    assert netns.path(LINK).readlink().name == "b"
