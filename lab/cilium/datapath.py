@@ -99,12 +99,12 @@ class KernelDatapath:
         except kernel.KernelError:
             kernel.delete_if_present("ip", self._netns, _TEAR_DOWN)
             raise
-        self._local = local
+        self._local, self._tunnels = local, frozenset()
 
     def tear_down(self) -> None:
         """Delete what remains of the devices and policy routing rules that `set_up` created."""
         if self._local is not None:
-            self._local, self._tunnels = None, frozenset()
+            self._local = None
             kernel.delete_if_present("ip", self._netns, _TEAR_DOWN)
 
     def sync(self, entries: Collection[TunnelEntry]) -> None:
@@ -113,7 +113,7 @@ class KernelDatapath:
         Raises:
             KernelError: a command failed; the next call retries the remaining changes.
         """
-        if self._local is None:
+        if (local := self._local) is None:  # a reboot may call `tear_down` meanwhile
             return
         desired = frozenset(entries)
         removed, added = self._tunnels - desired, desired - self._tunnels
@@ -122,7 +122,7 @@ class KernelDatapath:
         commands += [f"neigh del {node} dev {TUNNEL_DEVICE}" for node in _node_ips(removed) - _node_ips(desired)]
         if commands:
             kernel.delete_if_present("ip", self._netns, commands)
-        kernel.ip(self._netns, [command for entry in sorted(added) for command in add_tunnel(self._local, entry)])
+        kernel.ip(self._netns, [command for entry in sorted(added) for command in add_tunnel(local, entry)])
         self._tunnels = desired
 
     @property

@@ -117,8 +117,8 @@ def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
     """Return cilium-config, the CiliumNodes with preallocated pod CIDRs, and the isolation policy."""
     policy = isolation_policy(topology, region)
     return [
-        config_map(NAMESPACE, "cilium-config", settings(region)),
         *(cilium_node(node.name, node.address, node.block, node.tunnel_address) for node in region.nodes),
+        config_map(NAMESPACE, "cilium-config", settings(region)),  # with it, the operator creates missing CiliumNodes
         *([policy] if policy is not None else []),
     ]
 

@@ -189,23 +189,29 @@ class ServiceProxy:
         self._nodes = tuple(node_namespaces)
         self._pod_cidr = pod_cidr
         self._remote_endpoints = remote_endpoints
+        self._loaded: dict[str, str] = {}
+        self._changed = asyncio.Event()
+
+    def node_booted(self, node: str) -> None:
+        """Load the node's table again."""
+        self._loaded.pop(node, None)
+        self._changed.set()
 
     async def run(self, fabric_ready: asyncio.Event) -> None:
         """Sync the rules from `fabric_ready` until cancelled. The caller runs the reflectors."""
-        changed = asyncio.Event()
+        changed = self._changed
         for reflector in (self._services, self._slices):
             reflector.add_handler(lambda _change: changed.set())
         self._remote_endpoints.add_listener(changed.set)
         await synced(self._services, self._slices)
         await fabric_ready.wait()
         changed.set()
-        loaded: dict[str, str] = {}
         while True:
             await changed.wait()
             await asyncio.sleep(DEBOUNCE_S)
             changed.clear()
             tables = self._tables()
-            outdated = [node for node in self._nodes if tables[node] != loaded.get(node)]
+            outdated = [node for node in self._nodes if tables[node] != self._loaded.get(node)]
             try:
                 await asyncio.gather(
                     *(asyncio.to_thread(kernel.load_rules, node, self._table, tables[node]) for node in outdated)
@@ -215,7 +221,7 @@ class ServiceProxy:
                 await asyncio.sleep(RETRY_S)
                 changed.set()
                 continue
-            loaded = tables
+            self._loaded |= {node: tables[node] for node in outdated}
 
     def _tables(self) -> dict[str, str]:
         global_services = {

@@ -20,7 +20,6 @@ from typing import Any
 from analysis.core.plan import Cni
 from lab.cluster import rbac
 from lab.cluster.manifests import host_path, namespace, service_account
-from lab.cluster.mesh import CniMesh
 from lab.cluster.profiles import profile_of
 from lab.cluster.proxy import GLOBAL_TABLE, ServiceProxy
 from lab.kube.client import ENDPOINT_SLICES, PODS, SERVICES, ApiClient, KubeObject, Reflector
@@ -100,26 +99,31 @@ async def run(topology: LabTopology, connect: Callable[[LabRegion, ApiIdentity],
         }
         mesh = module.create(topology, clients, fabric_ready)
         tasks.create_task(mesh.run())
-        tasks.create_task(_report_boots(topology, mesh))
         for region in topology.regions:
             client, network = clients[region.name, ADMIN], mesh.network(region.name)
+            tasks.create_task(_on_reboot(region, mesh.node_booted))
             for node in region.nodes:
                 tasks.create_task(CniServer(node, client, network).run())
             if topology.cni is Cni.CILIUM_CLUSTERMESH:
                 services, slices = Reflector(client, SERVICES), Reflector(client, ENDPOINT_SLICES)
                 nodes = [node.netns for node in region.nodes]
                 proxy = ServiceProxy(services, slices, nodes, region.plan.pod_cidr, mesh.remote_endpoints, GLOBAL_TABLE)
-                for task in (services.run(), slices.run(), proxy.run(fabric_ready)):
+                for task in (
+                    services.run(),
+                    slices.run(),
+                    proxy.run(fabric_ready),
+                    _on_reboot(region, proxy.node_booted),
+                ):
                     tasks.create_task(task)
 
 
-async def _report_boots(topology: LabTopology, mesh: CniMesh) -> None:
+async def _on_reboot(region: LabRegion, notify: Callable[[str], None]) -> None:
     known: dict[str, Path] = {}
     while True:
-        for node, root in node_roots(topology.nodes).items():
+        for node, root in node_roots(region.nodes).items():
             if known.setdefault(node, root) != root:
                 known[node] = root
-                mesh.node_booted(node)
+                notify(node)
         await asyncio.sleep(_BOOT_POLL_S)
 
 

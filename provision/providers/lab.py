@@ -32,7 +32,7 @@ from provision.environment.file import load_environment
 from provision.environment.model import Environment
 from provision.environment.sections.provider import LabSettings
 from provision.errors import EnvironmentSpecError, ProvisionError
-from provision.lab_options import PolicyPeers, Timers
+from provision.lab_options import IMAGES_VARIABLE, PolicyPeers, Timers
 from provision.progress import NoProgress
 
 if TYPE_CHECKING:
@@ -281,6 +281,12 @@ def _topology(environment: Environment, settings: LabSettings, *, database: bool
             where=environment.name,
             remedy="start from the environment.yaml that "
             f"`meshproof lab up lab:{environment.profile} --name NAME` writes",
+        )
+    if topology.real_database and database_engine(topology.profile) != topology.engine:
+        raise ProvisionError(
+            "this lab has no CockroachDB images",
+            where=f"{environment.name}: database.engine",
+            remedy=f"set ${IMAGES_VARIABLE} (docs/guides/lab-kubeadm.md), or use the engine {POSTGRESQL}",
         )
     return select_cni(topology)
 
