@@ -158,8 +158,9 @@ def _engine_objects(
 
 
 def _readiness_probe(path: str) -> dict[str, Any]:
-    """Return the vendor's readiness probe, with no initial delay and a 1 s period."""
-    return {"httpGet": {"path": path, "port": "http", "scheme": "HTTPS"}, "periodSeconds": 1, "failureThreshold": 2}
+    """Return the vendor's readiness probe, with no initial delay, a 1 s period, and a timeout for a busy host."""
+    request = {"path": path, "port": "http", "scheme": "HTTPS"}
+    return {"httpGet": request, "periodSeconds": 1, "timeoutSeconds": 5, "failureThreshold": 2}
 
 
 def _container_ports(plan: DatabasePlan) -> list[dict[str, Any]]:
