@@ -7,7 +7,7 @@ import sys
 from datetime import timedelta
 from functools import partial
 
-from analysis.core.plan import Cni
+from analysis.core.plan import Cni, Encapsulation
 from lab.boot.container import ContainerConfig, Daemon, LabContainer, StartError
 from lab.cluster import readiness
 from lab.kube.reader import UnreadableError
@@ -46,6 +46,8 @@ class KubeadmContainer(LabContainer):
 
     def _start_nodes(self) -> None:
         self._start_internet()
+        if self._topology.encapsulation is Encapsulation.IPIP:
+            self._start(Daemon("ipip", "lab.kubeadm.ipip", tuple(node.netns for node in self._topology.nodes)))
         arguments = (str(self._folder.agents), *map(str, self._config.listeners))
         self._start(Daemon("agents", "lab.kubeadm.agents", arguments, listeners=True))
         for node in self._topology.nodes:

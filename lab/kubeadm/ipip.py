@@ -1,11 +1,12 @@
-#!/usr/bin/python3 -IS
-"""Provide `tunl0` on a node: the kernel's IP-in-IP device (RFC 2003) or, without that module, a TUN relay.
+"""Provide `tunl0` on the nodes: the kernel's IP-in-IP device (RFC 2003) or, without that module, a TUN relay.
+
+Usage, inside the lab: `python -m lab.kubeadm.ipip NETNS...`.
 
 The relay sends real IP-in-IP through a raw socket, so routes, filters and captures are those of the kernel's device.
 Unlike it, the relay uses only the first next hop of a route, and does not report a lower path MTU to the sender.
-
-This script runs on the node, so it uses only the standard library.
 """
+
+from __future__ import annotations
 
 import fcntl
 import os
@@ -13,20 +14,20 @@ import select
 import signal
 import socket
 import struct
-import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 
+from lab.runtime import kernel, netns
+
 DEVICE = "tunl0"
 _TUNSETIFF, _TUNSETLINK, _IFF_TUN_NO_PI, _ARPHRD_TUNNEL = 0x400454CA, 0x400454CD, 0x1001, 768
-_SO_RCVBUFFORCE, _RTMGRP_IPV4_ROUTE = 33, 0x40
+_SO_SNDBUFFORCE, _SO_RCVBUFFORCE, _RTMGRP_IPV4_ROUTE = 32, 33, 0x40
 _IP_MTU_DISCOVER, _PMTUDISC_DONT, _PMTUDISC_DO = 10, 0, 2
-_HEADER_BYTES, _DONT_FRAGMENT = 20, 0x40
-_BURST = 64
-"""Packets in one direction before the other is served."""
+_DONT_FRAGMENT = 0x40
+_MAX_PACKET, _BUFFER_BYTES = 1 << 16, 1 << 24
 
 
 def next_hops(table: str) -> Callable[[bytes], str | None]:
@@ -47,57 +48,79 @@ def next_hops(table: str) -> Callable[[bytes], str | None]:
     return lookup
 
 
-def _has_kernel_device() -> bool:
-    """Creating any tunnel loads the module, which adds `tunl0` to every network namespace."""
-    create = f"ip link add ipip0 type ipip remote 192.0.2.1 && ip link del ipip0 && ip link show {DEVICE}"
-    return subprocess.run(["sh", "-c", create], capture_output=True, check=False).returncode == 0
+class _Relay:
+    """The TUN device and raw socket of one node. Its handlers raise OSError if a packet is dropped."""
 
+    def __init__(self, namespace: str) -> None:
+        self._namespace = namespace
+        self._next_hop = next_hops("")
+        with netns.inside(namespace):
+            self._tun = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
+            fcntl.ioctl(self._tun, _TUNSETIFF, struct.pack("16sH", DEVICE.encode(), _IFF_TUN_NO_PI))
+            fcntl.ioctl(self._tun, _TUNSETLINK, _ARPHRD_TUNNEL)
+            self._raw = socket.socket(socket.AF_INET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_IPIP)
+            self._routes = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
+        self._routes.bind((0, _RTMGRP_IPV4_ROUTE))
+        # The queues hold a burst of probes. Packets that wait at a peering still count against the send buffer.
+        kernel.ip(namespace, [f"link set {DEVICE} txqueuelen 20000"])
+        for option in (_SO_SNDBUFFORCE, _SO_RCVBUFFORCE):
+            self._raw.setsockopt(socket.SOL_SOCKET, option, _BUFFER_BYTES)
+        self.handlers = {
+            self._tun: self._encapsulate,
+            self._raw.fileno(): self._decapsulate,
+            self._routes.fileno(): self._read_routes,
+        }
 
-def _encapsulate(tun: int, raw: socket.socket, next_hop: Callable[[bytes], str | None]) -> None:
-    for _ in range(_BURST):
-        packet = os.read(tun, 65536)
-        if packet[0] >> 4 == 4 and (gateway := next_hop(packet[16:20])):
+    def _encapsulate(self) -> None:
+        packet = os.read(self._tun, _MAX_PACKET)
+        if packet[0] >> 4 == 4 and (gateway := self._next_hop(packet[16:20])):
             # The outer header inherits DF (RFC 2003, section 3.1).
             discovery = _PMTUDISC_DO if packet[6] & _DONT_FRAGMENT else _PMTUDISC_DONT
-            raw.setsockopt(socket.SOL_IP, _IP_MTU_DISCOVER, discovery)
-            raw.sendto(packet, (gateway, 0))
+            self._raw.setsockopt(socket.SOL_IP, _IP_MTU_DISCOVER, discovery)
+            self._raw.sendto(packet, (gateway, 0))
+
+    def _decapsulate(self) -> None:
+        packet = self._raw.recv(_MAX_PACKET)
+        os.write(self._tun, packet[(packet[0] & 15) * 4 :])
+
+    def _read_routes(self) -> None:
+        with suppress(OSError):  # ENOBUFS: notifications were lost
+            self._routes.recv(_MAX_PACKET)
+        with netns.inside(self._namespace):
+            self._next_hop = next_hops(Path("/proc/thread-self/net/route").read_text())
 
 
-def _decapsulate(tun: int, raw: socket.socket) -> None:
-    for _ in range(_BURST):
-        packet = raw.recv(65536)
-        if len(inner := packet[(packet[0] & 15) * 4 :]) >= _HEADER_BYTES:
-            os.write(tun, inner)
+def _has_kernel_device(namespace: str) -> bool:
+    """Creating any tunnel loads the module, which adds `tunl0` to every network namespace."""
+    try:
+        kernel.ip(namespace, ["link add ipip0 type ipip remote 192.0.2.1", "link del ipip0", f"link show {DEVICE}"])
+    except kernel.KernelError:
+        return False
+    return True
 
 
-def _relay() -> None:
-    tun = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
-    fcntl.ioctl(tun, _TUNSETIFF, struct.pack("16sH", DEVICE.encode(), _IFF_TUN_NO_PI))
-    fcntl.ioctl(tun, _TUNSETLINK, _ARPHRD_TUNNEL)
-    # Both queues must hold a burst of probes while the relay waits for a CPU.
-    subprocess.run(["ip", "link", "set", DEVICE, "txqueuelen", "20000"], check=True)
-    raw = socket.socket(socket.AF_INET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_IPIP)
-    raw.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, 1 << 24)
-    changes = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
-    changes.bind((0, _RTMGRP_IPV4_ROUTE))
-    next_hop = next_hops("")
+def main(namespaces: Sequence[str]) -> None:
+    """Run until the lab stops."""
+    if _has_kernel_device(namespaces[0]):
+        signal.pause()
+        return
+    handlers = {fd: handler for namespace in namespaces for fd, handler in _Relay(namespace).handlers.items()}
+    # Like the kernel's own packet processing, the relay must not wait for a time slice.
+    try:
+        os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
+    except PermissionError:
+        with suppress(PermissionError):
+            os.nice(-20)
+    poller = select.epoll()
+    for fd in handlers:
+        poller.register(fd, select.EPOLLIN)
     while True:
-        readable = select.select([changes.fileno(), tun, raw.fileno()], [], [])[0]
-        # An OSError is an empty queue or a dropped packet.
-        if changes.fileno() in readable:
-            with suppress(OSError):
-                changes.recv(65536)
-            next_hop = next_hops(Path("/proc/net/route").read_text())
-        if tun in readable:
-            with suppress(OSError):
-                _encapsulate(tun, raw, next_hop)
-        if raw.fileno() in readable:
-            with suppress(OSError):
-                _decapsulate(tun, raw)
+        for fd, _ in poller.poll():
+            try:
+                handlers[fd]()
+            except OSError:
+                continue
 
 
 if __name__ == "__main__":
-    if _has_kernel_device():
-        signal.pause()
-    else:
-        _relay()
+    main(sys.argv[1:])

@@ -112,6 +112,7 @@ boot() {
 reset_network() {
     local link
     nft flush ruleset
+    ip route flush proto bird
     for link in $(ip -brief link show type veth | cut -d@ -f1); do
         [[ $link == eth0 ]] || ip link delete "$link" 2>/dev/null || true
     done

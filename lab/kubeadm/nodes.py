@@ -10,7 +10,6 @@ from pathlib import Path
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
-from analysis.core.plan import Encapsulation
 from lab.kubeadm import images, mesh, workloads
 from lab.kubeadm.settings import KubeadmSettings
 from lab.network.resolver import RESOLV_CONF
@@ -51,7 +50,7 @@ def write_disks(folder: LabFolder, topology: LabTopology) -> None:
     known_hosts = []
     for node in topology.nodes:
         disk = host_tree(node.name) / "upper"
-        _copy_image(disk, ipip=topology.encapsulation is Encapsulation.IPIP)
+        _copy_image(disk)
         for shared in mesh.SHARED_DIRECTORIES[topology.cni] if topology.simulated_cni else ():
             (host_tree(node.name) / shared).mkdir(parents=True)
         (folder.logs / node.name).mkdir(exist_ok=True)
@@ -82,13 +81,9 @@ def command(node: LabNode, settings: KubeadmSettings) -> list[str]:
     return netns.command(node.netns, ["bash", str(_HERE / "machine.sh"), *arguments])
 
 
-def _copy_image(disk: Path, *, ipip: bool) -> None:
+def _copy_image(disk: Path) -> None:
     """Copy the node files with explicit modes: a checkout's depend on its umask, and sshd checks them."""
     shutil.copytree(_HERE / "node", disk)
-    if ipip:
-        shutil.copy(_HERE / "ipip.py", disk / "usr/local/sbin/ipip")
-        (disk / "etc/systemd/enabled").mkdir()
-        (disk / "etc/systemd/enabled/ipip").touch()
     for path in (disk, *disk.rglob("*")):
         path.chmod(0o755 if path.is_dir() or path.read_bytes().startswith(b"#!") else 0o644)
 

@@ -16,6 +16,7 @@ from pathlib import Path
 from socket import if_nametoindex
 from typing import Any
 
+from analysis.core.plan import Encapsulation
 from lab.network import cloud
 from lab.network.cloud import SUBNET_BRIDGE
 from lab.runtime import kernel, netns
@@ -26,6 +27,8 @@ NODE_INTERFACE = "eth0"
 
 PEERING_RATE = "300mbit"
 """Without a rate limit, pod throughput relative to node throughput would measure only CPU speed."""
+IPIP_PEERING_RATE = "50mbit"
+"""What the TUN relay, which stands in for a missing ipip module, can carry for all regions at once."""
 
 _WORKERS = 4
 _GATEWAY_LINKS = int(IPv4Address("169.254.200.0"))
@@ -196,10 +199,11 @@ def _allow_unprivileged_ping() -> None:
 
 
 def _limit_peerings(topology: LabTopology, region: LabRegion) -> None:
+    rate = IPIP_PEERING_RATE if topology.encapsulation is Encapsulation.IPIP else PEERING_RATE
     kernel.tc(
         region.router,
         (
-            f"qdisc add dev {other.name} root tbf rate {PEERING_RATE} burst 128kb latency 50ms"
+            f"qdisc add dev {other.name} root tbf rate {rate} burst 128kb latency 50ms"
             for other in topology.neighbours(region.name)
         ),
     )
