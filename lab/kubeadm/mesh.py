@@ -59,7 +59,7 @@ def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
         *rbac.mesh_roles(topology.cni),
         *(_node(node, seed.node_labels(node), seed.node_annotations(topology, node)) for node in annotated),
         *seed.objects(topology, region),
-        *(_with_installer(each, topology.cni) for each in seed.workloads(topology, region)),
+        *(_for_real_kubelet(each, topology.cni) for each in seed.workloads(topology, region)),
     ]
 
 
@@ -68,13 +68,17 @@ def _node(node: LabNode, labels: dict[str, str], annotated: dict[str, str]) -> K
     return {"apiVersion": "v1", "kind": "Node", "metadata": metadata}
 
 
-def _with_installer(workload: KubeObject, cni: Cni) -> KubeObject:
-    """Add the init container that installs the CNI plugin to a DaemonSet."""
+def _for_real_kubelet(workload: KubeObject, cni: Cni) -> KubeObject:
+    """Add CPU requests to a workload, and to a DaemonSet the init container that installs the CNI plugin."""
+    if workload["kind"] not in ("DaemonSet", "Deployment"):
+        return workload
+    pod = workload["spec"]["template"]["spec"]
+    # A BestEffort pod gets no CPU while probes run, and commands in it time out.
+    pod["containers"][0]["resources"] = {"requests": {"cpu": "100m"}}
     if workload["kind"] == "DaemonSet":
         file, plugin = _PLUGINS[cni]
         config = json.dumps({"cniVersion": cni_plugin.VERSION, "name": plugin, "plugins": [{"type": plugin}]})
         script = f"install {CNI_PLUGIN} /cni-bin/{plugin}; echo {shlex.quote(config)} > /cni-conf/{file}.conflist"
-        pod = workload["spec"]["template"]["spec"]
         pod["volumes"] += [host_path("cni-bin", "/opt/cni/bin"), host_path("cni-conf", "/etc/cni/net.d")]
         pod["initContainers"] = [
             {
