@@ -31,25 +31,28 @@ class ControlPlaneOutage:
     def stopped(self, region: str) -> AbstractContextManager[None]:
         """Return a context that scales the Deployment to zero, then restores it and waits for readiness.
 
+        The Tigera operator is paused meanwhile if it owns Typha; version 1.40 restores the replicas otherwise.
+
         Raises:
             ProbeError: the Deployment could not be looked up.
             RequirementInconclusive: the Deployment does not exist.
             OutageError: scaling was rejected or timed out.
         """
-        from probes.runtime.permissions import CONTROL_PLANES
+        from probes.runtime.permissions import CONTROL_PLANES, TIGERA_OPERATOR
         from probes.runtime.preflight import agents_namespace
 
         fleet = self._mesh.fleet
         cluster, name = self._mesh.cluster(region), CONTROL_PLANES[fleet.plan.cni]
         namespace = agents_namespace(cluster, fleet.plan.cni)
         try:
-            cluster.get(f"/apis/apps/v1/namespaces/{namespace}/deployments/{name}/scale")
+            deployment = cluster.get(f"/apis/apps/v1/namespaces/{namespace}/deployments/{name}")
         except ApiError as error:
             if error.status != HTTPStatus.NOT_FOUND:
                 raise
             advice = "; if the design has no Typha, set cni.typha: false" if fleet.plan.cni is Cni.CALICO_BGP else ""
             raise RequirementInconclusive(f"{region} has no Deployment {namespace}/{name}{advice}") from None
-        return deployment_scaled_to_zero(fleet, region, namespace, name)
+        managed = any(owner["kind"] == "Installation" for owner in deployment["metadata"].get("ownerReferences", ()))
+        return deployment_scaled_to_zero(fleet, region, namespace, name, TIGERA_OPERATOR if managed else None)
 
 
 def in_ipcache(address: IPv4Address) -> Condition:

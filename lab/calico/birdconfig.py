@@ -26,8 +26,11 @@ _TIMER_OPTIONS = {
     "graceful restart on; graceful restart time 5;",
     Timers.CALICO: "connect delay time 2; connect retry time 5; error wait time 5,30; graceful restart on;",
 }
-_GRACEFUL_RESTART_WAIT_S = {Timers.FAST: 5, Timers.CALICO: 240}
-"""How long BIRD waits for its peers to converge after a graceful restart."""
+_GRACEFUL_RESTART_WAIT_S = 5
+"""How long a starting BIRD withholds routes until all its peers have converged.
+
+Calico 3.31 leaves it at 240 s, so a region that returns while another is still down stays unreachable for that long.
+"""
 
 
 @dataclass(frozen=True)
@@ -92,7 +95,7 @@ def render(
     """Return the contents of bird.cfg. `tunnel_nodes` are the nodes of all clusters."""
     blocks = [block.cidr for block in cluster.blocks if block.node == node.name]
     parts = [
-        _preamble(node, timers),
+        _preamble(node),
         _tunnel_table(node, tunnel_nodes),
         _blackhole_routes(blocks, cluster.bgp.service_cidrs),
         _filters(cluster, node, blocks),
@@ -151,13 +154,13 @@ def _as_number(cluster: CalicoCluster, node: CalicoNode) -> int:
     return node.as_number or cluster.bgp.as_number
 
 
-def _preamble(node: CalicoNode, timers: Timers) -> str:
+def _preamble(node: CalicoNode) -> str:
     # By default BIRD logs to syslog and from there to the host's console, which takes a second.
     return f"""\
 # Generated from Calico resources. Manual edits are overwritten when one of them changes.
 log stderr all;
 router id {node.address.ip};
-graceful restart wait {_GRACEFUL_RESTART_WAIT_S[timers]};
+graceful restart wait {_GRACEFUL_RESTART_WAIT_S};
 ipv4 table master4;
 ipv4 table tunnels;
 

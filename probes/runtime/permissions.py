@@ -49,6 +49,9 @@ CALICO_WORKLOADS = (
     ("deployments", "calico-kube-controllers"),
 )
 OPERATOR_GROUP = "operator.tigera.io"
+TIGERA_OPERATOR = ("tigera-operator", "tigera-operator")
+"""The namespace and name of the operator's Deployment."""
+
 RBAC_GROUP = "rbac.authorization.k8s.io"
 
 CILIUM_GROUP = "cilium.io"
@@ -321,8 +324,8 @@ def database_disruption_rules(namespace: str) -> tuple[RbacRule, ...]:
 
 
 def operator_rules(namespace: str, name: str) -> tuple[RbacRule, ...]:
-    """Return the permissions to scale the Deployment `database.operator`."""
-    purpose = "to pause the database's operator during an outage (--allow-disruption)"
+    """Return the permissions to scale an operator's Deployment: `database.operator`, or the Tigera operator."""
+    purpose = "to pause an operator that would undo an outage (--allow-disruption)"
     return tuple(RbacRule(verb, "apps", "deployments/scale", namespace, purpose, name) for verb in ("get", "update"))
 
 
@@ -446,6 +449,7 @@ def disruption_rules(cni: Cni, namespace: str) -> tuple[RbacRule, ...]:
             RbacRule(verb, "apps", "deployments/scale", namespace, purpose, CONTROL_PLANES[cni])
             for verb in ("get", "update")
         ),
+        *(operator_rules(*TIGERA_OPERATOR) if (cni, namespace) == (Cni.CALICO_BGP, CALICO_NAMESPACES[0]) else ()),
     )
 
 

@@ -132,19 +132,28 @@ def snapshot_replicas(handle: ClusterHandle, namespace: str, resource: str, name
 
 
 @contextmanager
-def deployment_scaled_to_zero(fleet: Fleet, region: str, namespace: str, name: str) -> Iterator[None]:
+def deployment_scaled_to_zero(
+    fleet: Fleet, region: str, namespace: str, name: str, operator: tuple[str, str] | None = None
+) -> Iterator[None]:
     """Scale a Deployment to zero for the duration of the block, then wait until all replicas are Ready again.
+
+    `operator` is the (namespace, name) of a Deployment that would undo this. It is stopped first and restored last.
 
     Raises:
         OutageError: scaling failed or timed out.
     """
-    handle = fleet.cluster(region)
+    handle, ttl = fleet.cluster(region), timedelta(minutes=3) + 4 * fleet.plan.budgets.convergence
     with journaled(fleet) as record:
         workload = with_timer(fleet, snapshot_replicas(handle, namespace, DEPLOYMENTS, name))
-        record(f"{name} of {region} scaled to zero", [workload])
-        start_timer(fleet, workload, timedelta(minutes=3) + 4 * fleet.plan.budgets.convergence)
+        paused = (
+            [with_timer(fleet, snapshot_replicas(handle, operator[0], DEPLOYMENTS, operator[1]))] if operator else []
+        )
+        record(f"{name} of {region} scaled to zero", [workload, *paused])
+        for each in (*paused, workload):
+            start_timer(fleet, each, ttl)
         try:
-            scale_to_zero(handle, workload)
+            for each in (*paused, workload):
+                scale_to_zero(handle, each)
             yield
         finally:
             workload.apply()  # before the journal heals, in order to wait for Ready pods

@@ -53,6 +53,37 @@ def without_typha(fleet):
     return deployment_scaled_to_zero(fleet, EAST, "calico-system", "calico-typha")
 
 
+class OperatedApi(FakeApi):
+    """Tigera operator 1.40 scales Typha back up for as long as it runs."""
+
+    def __init__(self):
+        super().__init__()
+        self.operator = FakeApi()
+
+    def get(self, path, **parameters):
+        if "tigera-operator" in path:
+            return self.operator.get(as_typha(path), **parameters)
+        return super().get(path, **parameters)
+
+    def update(self, path, content):
+        if "tigera-operator" in path:
+            self.operator.update(as_typha(path), content)
+        elif not self.operator.pods:
+            super().update(path, content)
+
+
+def as_typha(path):
+    return path.replace("tigera-operator", "calico-system", 1).replace("tigera-operator", "calico-typha")
+
+
+@pytest.mark.usefixtures("api")
+def test_pauses_the_operator_that_would_undo_it(connect, fleet):
+    api = connect(outage, OperatedApi())
+    with deployment_scaled_to_zero(fleet, EAST, "calico-system", "calico-typha", ("tigera-operator",) * 2):
+        assert (api.pods, api.operator.pods) == (0, 0)
+    assert (api.pods, api.operator.pods) == (2, 2)
+
+
 def test_scales_to_zero_and_restores(api, fleet):
     with without_typha(fleet):
         assert api.pods == 0
