@@ -133,7 +133,8 @@ requirements:
         budget expired, a history check is undecided, or the replica placement across four regions is unknown.
     remedy: >-
       If writes were acknowledged, distribute the voting replicas so that no region has a quorum alone. If they resumed
-      late, check `budgets.rejoin` in the environment file and read the pod logs in `histories/`.
+      late, check `budgets.rejoin` in the environment file and read the pod logs in `histories/`. With Calico, a rebooted
+      region exports no routes for up to 240 s while one of its BGP peers is still down.
     layer: service
     symptom_of: [failover-failure]
 

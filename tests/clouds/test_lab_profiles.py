@@ -21,7 +21,7 @@ from lab.faults.steps.calico.bird import BIRDCL
 from lab.faults.steps.database_client import database_health_error
 from lab.launcher import await_stage, launch
 from lab.runtime.stages import Stage
-from lab.topology import TOPOLOGIES, kubeadm_calico
+from lab.topology import SIMULATED, TOPOLOGIES, kubeadm_calico
 from provision.lab_options import KUBEADM_CALICO
 from provision.progress import NoProgress
 from tests.cases.real_calico.captured_mesh import capture
@@ -45,7 +45,8 @@ def lab(request, tmp_path_factory):
             cleanup.callback(state.remove, started)
             await_stage(started, Stage.READY, progress=NoProgress())
         control = LabControl(name)
-        wait_for(lambda: not database_health_error(control), DATABASE_TIMEOUT, "the database")
+        if control.plan.profile in SIMULATED:  # the other labs are not ready before their database is
+            wait_for(lambda: not database_health_error(control), DATABASE_TIMEOUT, "the database")
         yield control
 
 
