@@ -35,7 +35,8 @@ def enforcement(deployed):
 def test_allowed_flows_pass_and_denied_flows_drop(enforcement):
     assert {gap.parts for gap in enforcement.gaps} <= {("sctp",), (CLOSED_NODE_PORTS,)}
     denied = [trial for trial in enforcement.trials if trial.control is not None]
-    assert {trial.outcome for trial in denied} == {ProbeOutcome.DROPPED}
+    assert denied
+    assert [trial for trial in denied if trial.outcome is not ProbeOutcome.DROPPED] == []
     assert {trial.control for trial in denied} == {True}
     assert True not in {trial.received for trial in denied}
     allowed = [trial for trial in enforcement.trials if trial.control is None]
