@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from statistics import median
@@ -34,6 +34,9 @@ HANDSHAKES = 16
 
 MAX_ROUNDS = 8
 """The maximum number of transfers for a pair that is too slow."""
+
+MAX_PASSES = 3
+"""Repeats raise the median of a pair's peers, and with it the limit that the pair has to meet."""
 
 MAX_HOST_PAIRS = 4
 """The slow node pairs that are measured in the host network too, to tell the underlay from the pod network."""
@@ -193,6 +196,14 @@ def _compare_with_nodes(transfers: Transfers, measured: dict[PodPair, PathMeasur
             path.errors.append(transfers.errors.get(pair, "no transfer"))
 
 
+def below_raised_limit(
+    samples: Iterable[ThroughputSample], goals: Mapping[NodePair, float], limits: Mapping[NodePair, float]
+) -> list[NodePair]:
+    """Return the pairs that met their last goal, if any, but miss their limit, slowest first. All are bytes/s."""
+    slow = (each for each in samples if goals.get(each.pair, 0) <= each.steady < limits[each.pair])
+    return [each.pair for each in sorted(slow, key=lambda each: each.rate)]
+
+
 def _measure_nodes(transfers: Transfers, budgets: Budgets) -> list[ThroughputSample]:
     """Transfer once for each planned pair, and again where that was too slow or failed."""
     prober, cost = transfers.prober, NODE_TRANSFER_BYTES * OVERHEAD
@@ -202,15 +213,20 @@ def _measure_nodes(transfers: Transfers, budgets: Budgets) -> list[ThroughputSam
 
     planned = prober.plan("throughput", cost)
     samples = run(dict.fromkeys(planned, 0))
-    limits, floor = throughput_limits(budgets, samples.values()), budgets.throughput_mbps * 1e6 / 8
-    slow = sorted((pair for pair in samples if samples[pair].steady < limits[pair]), key=lambda p: samples[p].rate)
-    slow += (pair for pair in planned if pair in transfers.errors and pair not in samples)
-    slow = slow[: max(0, prober.affordable("throughput repeats", cost * MAX_ROUNDS) - MAX_HOST_PAIRS)]
+    floor, goals = budgets.throughput_mbps * 1e6 / 8, dict[NodePair, float]()
     repeated: dict[NodePair, ThroughputSample] = {}
-    for region in dict.fromkeys(pair.source[0] for pair in slow):
-        # One region at a time: a full queue also delays the acknowledgements of the opposite direction.
-        repeated |= run({pair: limits.get(pair, floor) for pair in slow if pair.source[0] == region})
-    samples |= repeated
+    for _ in range(MAX_PASSES):
+        limits = throughput_limits(budgets, samples.values())
+        slow = below_raised_limit(samples.values(), goals, limits)
+        slow += (pair for pair in planned if pair in transfers.errors and pair not in samples and pair not in goals)
+        if not slow:
+            break
+        slow = slow[: max(0, prober.affordable("throughput repeats", cost * MAX_ROUNDS) - MAX_HOST_PAIRS)]
+        goals |= {pair: limits.get(pair, floor) for pair in slow}
+        for region in dict.fromkeys(pair.source[0] for pair in slow):
+            # One region at a time: a full queue also delays the acknowledgements of the opposite direction.
+            repeated |= run({pair: goals[pair] for pair in slow if pair.source[0] == region})
+        samples |= repeated
     slow = [pair for pair, sample in repeated.items() if sample.ceiling < limits.get(pair, floor)]
     samples |= run(
         {host: limits.get(pair, floor) for pair in slow[:MAX_HOST_PAIRS] for host in prober.between_hosts([pair])}
