@@ -224,14 +224,9 @@ class ServiceProxy:
             self._loaded |= {node: tables[node] for node in outdated}
 
     def _tables(self) -> dict[str, str]:
-        global_services = {
-            (service["metadata"]["namespace"], service["metadata"]["name"])
-            for service in self._services
-            if self._remote_endpoints.is_global(service)
-        }
-
-        is_global = self._remote_endpoints.is_global
-        services = [service for service in self._services if self._table == TABLE or is_global(service)]
+        shared = list(filter(self._remote_endpoints.is_global, self._services))
+        global_services = {(service["metadata"]["namespace"], service["metadata"]["name"]) for service in shared}
+        services = shared if self._table == GLOBAL_TABLE else self._services
 
         @cache
         def table(remote: frozenset[RemoteEndpoint]) -> str:

@@ -43,9 +43,14 @@ class Component:
     images: tuple[str, ...]
     values: dict[str, Any] = field(default_factory=dict)
 
+    @property
+    def chart_file(self) -> str:
+        """The name under which `helm pull` saves the pinned chart."""
+        return f"{self.chart.name}-{self.chart.version}.tgz"
+
     def find_chart(self, directory: Path) -> Path | None:
         """Return the pinned chart archive in a directory, else one of another version, else None."""
-        pinned = directory / f"{self.chart.name}-{self.chart.version}.tgz"
+        pinned = directory / self.chart_file
         return pinned if pinned.exists() else next(directory.glob(f"{self.chart.name}-*.tgz"), None)
 
 
@@ -86,11 +91,10 @@ def is_provided(component: Component) -> bool:
     if not chart and component.images[0] in missing:
         return False
     if missing or not chart:
-        chart_file = f"{component.chart.name}-{component.chart.version}.tgz"
         raise ProvisionError(
             f"the {component.chart.release} add-on is incomplete",
             where=f"--images {directory}",
-            observed=f"no {', '.join([*missing, *([] if chart else [chart_file])])}",
+            observed=f"no {', '.join([*missing, *([] if chart else [component.chart_file])])}",
             remedy="add them with `meshproof lab up --pull`, or with `docker save` and `helm pull`",
         )
     return True
@@ -134,7 +138,7 @@ def _downloads(component: Component, helm: Path, target: Path) -> Iterator[tuple
     """Yield the name of each file of a component, and the command that writes it to `target`."""
     chart = component.chart
     source = (chart.name, f"--repo={chart.repository}", f"--version={chart.version}")
-    yield f"{chart.name}-{chart.version}.tgz", [str(helm), "pull", *source, f"--destination={target}"]
+    yield component.chart_file, [str(helm), "pull", *source, f"--destination={target}"]
     for image in component.images:
         file = image.partition("/")[2].replace("/", "-").replace(":", "-") + ".tar"
         archive = f"docker-archive:{target / file}:{image}"

@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from lab.boot.images import container_argv
+from lab.boot.images import container_argv, container_programs
 from lab.calico import seed as calico
 from lab.cilium import seed as cilium
 from lab.database import standin
@@ -50,10 +50,9 @@ CNI_PLUGIN = "/opt/lab/cni-plugin"
 
 def stand_in_archive() -> bytes:
     """Return the images of the simulated Calico and Cilium, with the CNI plugin and Cilium's command-line tools."""
-    package = Path(__file__).parents[1]
-    tool = (package / "cilium/dbg/program.py").read_bytes()
-    programs = {f"usr/local/bin/{name}": tool for name in ("cilium", "cilium-dbg", "cilium-health")}
-    programs[CNI_PLUGIN.lstrip("/")] = (package / "kubeadm/cni_plugin.py").read_bytes()
+    tools = container_programs({"image": cilium.AGENT_IMAGE})
+    programs = {f"usr/local/bin/{name}": file.read_bytes() for name, file in tools.items()}
+    programs[CNI_PLUGIN.lstrip("/")] = Path(__file__).with_name("cni_plugin.py").read_bytes()
     configs = {image: {"Entrypoint": container_argv({"image": image})} for image in _STAND_INS}
     return archive(configs, [_tar(programs, mode=0o755)])
 

@@ -172,17 +172,15 @@ class CniServer:
             pod = await self._client.get(PODS, pod_name, pod_namespace)
             path = node_roots([self._node])[self._node.name] / "run/netns" / Path(variables["CNI_NETNS"]).name
             self._sandboxes[name] = _Sandbox(container, pod, path)
-            netns.path(name).unlink(missing_ok=True)
-            netns.path(name).symlink_to(path)
+            netns.link(name, path)
             address = await self._network.attach(pod, name)
         interface = {"name": variables["CNI_IFNAME"], "sandbox": variables["CNI_NETNS"]}
         return {"interfaces": [interface], "ips": [{"address": f"{address}/32", "interface": 0}]}
 
     async def _detach(self, name: str) -> None:
-        sandbox, link = self._sandboxes.pop(name), netns.path(name)
+        sandbox = self._sandboxes.pop(name)
         await self._network.detach(sandbox.pod, name)
-        if link.is_symlink() and link.readlink() == sandbox.netns:  # else a successor on another node has the name
-            link.unlink()
+        netns.unlink(name, sandbox.netns)
 
     async def _reply(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:

@@ -102,13 +102,9 @@ class Enforcer:
                             current[file] = sandbox
         previous, self._sandboxes = self._sandboxes, current
         for file in previous.keys() - current.keys():
-            link = netns.path(f"{self._region.name}.{previous[file].pod}")
-            if link.is_symlink() and link.readlink() == previous[file].netns:
-                link.unlink()
+            netns.unlink(f"{self._region.name}.{previous[file].pod}", previous[file].netns)
         for file in current.keys() - previous.keys():
-            link = netns.path(f"{self._region.name}.{current[file].pod}")
-            link.unlink(missing_ok=True)
-            link.symlink_to(current[file].netns)
+            netns.link(f"{self._region.name}.{current[file].pod}", current[file].netns)
         return previous.keys() != current.keys()
 
     async def _load(self, roots: dict[str, Path]) -> None:

@@ -66,6 +66,18 @@ def delete(name: str) -> None:
     target.unlink()
 
 
+def link(name: str, target: Path) -> None:
+    """Give a name to the namespace that is mounted at `target`, taking it from any other."""
+    path(name).unlink(missing_ok=True)
+    path(name).symlink_to(target)
+
+
+def unlink(name: str, target: Path) -> None:
+    """Undo `link`, unless another namespace has taken the name since."""
+    if path(name).is_symlink() and path(name).readlink() == target:
+        path(name).unlink()
+
+
 @contextmanager
 def inside(name: str) -> Iterator[None]:
     """Move the calling thread into the namespace for the duration of the block.
