@@ -14,7 +14,7 @@ class AddressPool:
 
     Attributes:
         disabled: no addresses are allocated from it, as with a pool for a remote CIDR.
-        encapsulation: "ipip", "vxlan" or "none".
+        encapsulation: "ipip", "vxlan" or "none"; "ipip+vxlan" for an invalid pool that enables both.
         encapsulation_mode: "always", "cross-subnet" or "never".
         block_size: the prefix length of its blocks.
     """

@@ -274,7 +274,7 @@ def judge_no_ipip(plan: Plan, inventory: Inventory, addressing: Addressing, comp
             *(
                 Finding(f"{pool.region}: pool {pool.name} ({pool.cidr})", "another encapsulation", ipip, cause)
                 for pool in pools
-                if pool.encapsulation == ipip
+                if ipip in pool.encapsulation
             ),
         ],
         gaps=[

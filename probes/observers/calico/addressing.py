@@ -48,10 +48,9 @@ def read_pool(region: str, item: KubeObject) -> AddressPool | None:
     spec = item["spec"]
     if ":" in spec["cidr"]:
         return None
-    ipip, vxlan = spec.get("ipipMode") or "Never", spec.get("vxlanMode") or "Never"
-    encapsulation, mode = (
-        ("ipip", ipip) if ipip != "Never" else ("vxlan", vxlan) if vxlan != "Never" else ("none", "Never")
-    )
+    # Only Calico's API server rejects a pool with both; a custom resource can have them.
+    modes = {kind: mode for kind in ("ipip", "vxlan") if (mode := spec.get(f"{kind}Mode") or "Never") != "Never"}
+    encapsulation, mode = "+".join(modes) or "none", next(iter(modes.values()), "Never")
     return AddressPool(
         region=region,
         name=item["metadata"]["name"],

@@ -143,6 +143,7 @@ def test_pool_defaults():
     [
         ({"ipipMode": "Always"}, "ipip", "always"),
         ({"ipipMode": "Never", "vxlanMode": "CrossSubnet"}, "vxlan", "cross-subnet"),
+        ({"ipipMode": "Always", "vxlanMode": "Always"}, "ipip+vxlan", "always"),
         ({"ipipMode": "Never", "vxlanMode": "Never"}, "none", "never"),
     ],
 )
