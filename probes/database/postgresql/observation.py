@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
@@ -70,8 +70,8 @@ def observe(database: PatroniClient) -> DatabaseFacts:
     status_read = Event()
     with ThreadPoolExecutor(thread_name_prefix="database") as pool, ExitStack() as finish:
         finish.callback(status_read.set)
-        writes = pool.submit(_probe_writes, database, status_read)
         health = pool.submit(_health, database)
+        writes = pool.submit(_probe_writes, database, health, status_read)
         durability = pool.submit(lambda: _commits_synchronously(database, _read_strict_mode(database, gaps), gaps))
         statuses = _read_statuses(database)
         nodes, names = _nodes(database, statuses, gaps)
@@ -288,8 +288,9 @@ class _Writes:
         )
 
 
-def _probe_writes(database: PatroniClient, status_read: Event) -> _Writes:
+def _probe_writes(database: PatroniClient, health: Future[tuple[HealthResponse, ...]], status_read: Event) -> _Writes:
     """Large rows wait for `status_read`: they delay the tunnels and the standbys, which would fail other checks."""
+    wait([health])  # CREATE DATABASE writes megabytes of WAL, and a standby that lags by one fails /readiness
     writes = None
     try:
         with _writers(database) as (writers, errors):
