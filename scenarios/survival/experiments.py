@@ -1,11 +1,11 @@
 """Define the outage experiments of a run and map requirements to them.
 
-Requirements share outages to keep the disruption short. Regions fail back to back, which also tests repeated failover.
+Requirements share outages to keep the disruption short. They run back to back, which also tests repeated failover.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum
 
@@ -81,6 +81,18 @@ def plan_experiments(plan: Plan, modes: Iterable[OutageMode], *, all_outages: bo
         )
     supported = frozenset(modes)
     return tuple(experiment for experiment in experiments if experiment.mode in supported)
+
+
+def next_experiment(pending: Sequence[Experiment], primary_region: Callable[[], str]) -> Experiment:
+    """Return the first pending experiment, but kill the pods of the primary's region after those of the others.
+
+    The series then causes one failover instead of up to one per region. If `primary_region` returns "", the first
+    region is assumed.
+    """
+    kills = [each for each in pending if each.mode is OutageMode.PODS and each.targets is TargetRegions.NAMED]
+    if len(kills) > 1 and pending[0] is kills[0] and primary_region() in ("", kills[0].region):
+        return kills[1]
+    return pending[0]
 
 
 def experiments_for(requirement: str, experiments: Iterable[Experiment]) -> tuple[Experiment, ...]:

@@ -89,6 +89,22 @@ def test_first_read_runs_all_experiments(tmp_path):
     assert executed == [item.name for item in DEFAULT[:3]]
 
 
+@pytest.mark.parametrize("primary", REGIONS)
+def test_pods_of_the_primary_region_are_killed_last(tmp_path, primary):
+    executed = []
+
+    def run(experiment):
+        executed.append(experiment)
+        return outage(experiment.name)
+
+    def primary_region():  # CockroachDB has none until the first experiment creates the workload's database
+        return primary if executed else ""
+
+    OutageCache(tmp_path, DEFAULT, lambda _experiments: nullcontext(run), primary_region).read(DEFAULT[0])
+    assert [each.region for each in executed if each.region] == sorted(REGIONS, key=primary.__eq__)
+    assert [each.mode for each in executed] == [each.mode for each in DEFAULT]
+
+
 def test_failure_is_not_retried(tmp_path):
     def fail(experiment):
         raise OSError("the API refused")
