@@ -24,6 +24,7 @@ _API_VERSIONS = {
     "KubeletConfiguration": "kubelet.config.k8s.io/v1beta1",
     "KubeProxyConfiguration": "kubeproxy.config.k8s.io/v1alpha1",
 }
+_JOIN = "JoinConfiguration"
 _TOKEN_TTL = timedelta(minutes=30)
 
 
@@ -34,11 +35,13 @@ class Kubeadm:
         self._cluster = cluster
         self._first = first
         self._token = f"{secrets.token_hex(3)}.{secrets.token_hex(8)}"
+        self._join_overrides: dict[str, Any] = {}
         self.kubeconfig: dict[str, Any] = {}
 
     def init(self, step: StepContext) -> None:
         """Start the control plane."""
         cgroup_driver, _, overrides = self._first.call(step, "kubeadm:settings").partition("\n")
+        self._join_overrides = (yaml.safe_load(overrides) or {}).get(_JOIN, {})
         config = init_configuration(self._cluster, cgroup_driver, overrides)
         secret = json.dumps(_token_secret(self._token))
         self.kubeconfig = yaml.safe_load(self._first.call(step, "kubeadm:init", config=config, token_secret=secret))
@@ -54,7 +57,8 @@ class Kubeadm:
             "discovery": {"bootstrapToken": discovery},
             "nodeRegistration": _registration(self._cluster, worker.host),
         }
-        worker.call(step, "kubeadm:join", config=_render({"JoinConfiguration": config}), ca_hash=ca_hash)
+        rendered = _render({_JOIN: _merge(config, self._join_overrides)})
+        worker.call(step, "kubeadm:join", config=rendered, ca_hash=ca_hash)
 
 
 def init_configuration(cluster: ClusterSpec, cgroup_driver: str, overrides: str = "") -> str:
@@ -87,7 +91,8 @@ def init_configuration(cluster: ClusterSpec, cgroup_driver: str, overrides: str 
         # Pods get no swap by default, so the host may keep its own.
         "KubeletConfiguration": {"cgroupDriver": cgroup_driver, "failSwapOn": False},
     }
-    return _render(_merge(documents, yaml.safe_load(overrides) or {}))
+    merged = _merge(documents, yaml.safe_load(overrides) or {})
+    return _render({kind: fields for kind, fields in merged.items() if kind != _JOIN})
 
 
 def _registration(cluster: ClusterSpec, host: Host) -> dict[str, Any]:

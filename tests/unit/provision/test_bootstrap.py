@@ -2,18 +2,22 @@
 
 import asyncio
 import hashlib
+import json
 import re
 import shutil
 import subprocess
+from base64 import b64encode
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Network
+from unittest.mock import Mock
 
 import asyncssh
 import pytest
 import yaml
 
+from lab.faults.steps.untrusted_ca import untrusted_ca_pem
 from provision.bootstrap.cluster import bootstrap
-from provision.bootstrap.kubeadm import init_configuration
+from provision.bootstrap.kubeadm import Kubeadm, init_configuration
 from provision.bootstrap.ssh import SCRIPTS, RemoteHost
 from provision.cluster_spec import ClusterSpec, Distribution, Host
 from provision.errors import ProvisionError
@@ -95,6 +99,23 @@ def test_a_machine_image_extends_the_kubeadm_configuration():
 
     assert [each["name"] for each in cluster["controllerManager"]["extraArgs"]] == ["node-cidr-mask-size", "v"]
     assert kubelet["cgroupDriver"] == "systemd"
+
+
+def test_join_overrides_apply_only_to_workers():
+    overrides = "JoinConfiguration: {nodeRegistration: {ignorePreflightErrors: [Swap]}}"
+    admin = json.dumps(
+        {"clusters": [{"cluster": {"certificate-authority-data": b64encode(untrusted_ca_pem()).decode()}}]}
+    )
+    first, worker = Mock(host=CLUSTER.hosts[0]), Mock(host=CLUSTER.hosts[1])
+    first.call.side_effect = [f"systemd\n{overrides}", admin, ""]
+    kubeadm = Kubeadm(CLUSTER, first)
+
+    kubeadm.init(Mock())
+    kubeadm.join(worker, Mock())
+
+    assert "JoinConfiguration" not in first.call.call_args_list[1].kwargs["config"]
+    registration = json.loads(worker.call.call_args.kwargs["config"])["nodeRegistration"]
+    assert (registration["name"], registration["ignorePreflightErrors"]) == (CLUSTER.hosts[1].name, ["Swap"])
 
 
 @pytest.mark.parametrize(
