@@ -20,13 +20,15 @@ BIRD_CONFIG = "/var/run/calico/bird.cfg"
 _ENTRYPOINTS: tuple[tuple[str, tuple[str, ...]], ...] = (
     # Like calico-node, wait for confd's output and stop BIRD with SIGKILL: without a NOTIFICATION, peers retain its
     # routes under graceful restart. The configuration is next to the socket because pods share the host's /etc.
+    # Unlike calico-node, skip graceful restart recovery after a reboot, where it would wait 240 s for a dead peer.
     (
         r"calico/node",
         (
             "sh",
             "-c",
             f"{shell_wait_until('test -s ' + BIRD_CONFIG)}; trap 'kill -KILL $bird' TERM; "
-            f"bird -R -f -s {BIRD_SOCKET} -c {BIRD_CONFIG} & bird=$!; wait $bird",
+            f"bird $(ip route show proto bird | grep -q . && echo -R) -f -s {BIRD_SOCKET} -c {BIRD_CONFIG} & "
+            "bird=$!; wait $bird",
         ),
     ),
     (r"coredns", ("sh", "-c", server.CONTAINER_SCRIPT)),

@@ -30,7 +30,7 @@ from lab.runtime.host import coredns_program
 from lab.topology import API_SERVER_PORT, LabNode, LabRegion, LabTopology
 
 COREDNS_IMAGE = "registry.k8s.io/coredns/coredns:v1.12.1"
-PAUSE_IMAGE = "registry.k8s.io/pause:3.8"
+PAUSE_IMAGE = "lab.test/pause:3.10.1"
 
 _DNS_REPLICAS = 2
 _DNS_LABELS = {"k8s-app": "kube-dns"}
@@ -212,7 +212,7 @@ def corefile(topology: LabTopology, region: LabRegion) -> str:
 .:53 {{
     errors
     health {{
-        lameduck 5s
+        lameduck 1s
     }}
     ready
     kubernetes {region.plan.cluster_domain} in-addr.arpa ip6.arpa {{
@@ -240,11 +240,11 @@ def _upstreams(topology: LabTopology, other: LabRegion) -> list[str]:
     return [f"{node.address}:{other.dns_port}" for node in other.nodes[:_MAX_UPSTREAMS]]
 
 
-def demo_pod(node: LabNode, number: int, image: str = PAUSE_IMAGE) -> KubeObject:
+def demo_pod(node: LabNode, number: int) -> KubeObject:
     """Return an idle sample pod for the node."""
     spec = {
         "automountServiceAccountToken": False,
-        "containers": [{"name": "pause", "image": image}],
+        "containers": [{"name": "pause", "image": PAUSE_IMAGE}],
         "nodeName": node.name,
         "restartPolicy": "Always",
         "terminationGracePeriodSeconds": 1,

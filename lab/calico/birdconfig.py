@@ -26,11 +26,6 @@ _TIMER_OPTIONS = {
     "graceful restart on; graceful restart time 5;",
     Timers.CALICO: "connect delay time 2; connect retry time 5; error wait time 5,30; graceful restart on;",
 }
-_GRACEFUL_RESTART_WAIT_S = 5
-"""How long a starting BIRD withholds routes until all its peers have converged.
-
-Calico 3.31 leaves it at 240 s, so a region that returns while another is still down stays unreachable for that long.
-"""
 
 
 @dataclass(frozen=True)
@@ -160,7 +155,6 @@ def _preamble(node: CalicoNode) -> str:
 # Generated from Calico resources. Manual edits are overwritten when one of them changes.
 log stderr all;
 router id {node.address.ip};
-graceful restart wait {_GRACEFUL_RESTART_WAIT_S};
 ipv4 table master4;
 ipv4 table tunnels;
 

@@ -92,7 +92,7 @@ def configuration(
                 {"auth": "reject"},
                 {"encoding": "UTF8"},
                 {"locale": "C"},
-                {"wal-segsize": "4"},
+                {"wal-segsize": "1"},
                 "no-sync",
             ],
         },
@@ -101,6 +101,7 @@ def configuration(
             "connect_address": f"{host}:{plan.sql_port}",
             "data_dir": f"{folders.data}/pgdata",
             "bin_dir": folders.bin_dir,
+            "basebackup": {"checkpoint": "fast", "compress": "server-lz4"},
             "use_unix_socket": True,
             "use_unix_socket_repl": True,
             "authentication": _authentication(folders),
@@ -136,6 +137,7 @@ def _dynamic_configuration() -> dict[str, Any]:
                 "max_replication_slots": 8,
                 "max_worker_processes": 4,
                 "wal_log_hints": "on",
+                "wal_keep_size": "16MB",
             },
         },
     }
@@ -168,9 +170,9 @@ def _parameters(folders: MemberPaths) -> dict[str, Any]:
         # Loading the JIT compiler takes longer than any statement here.
         "jit": "off",
         "shared_buffers": "32MB",
-        "max_wal_size": "64MB",
-        "min_wal_size": "16MB",
-        "wal_keep_size": "64MB",
+        # pg_rewind copies all WAL files of the new primary.
+        "max_wal_size": "16MB",
+        "min_wal_size": "2MB",
         "wal_sender_timeout": "3s",
         "wal_receiver_timeout": "3s",
         "wal_receiver_status_interval": "1s",

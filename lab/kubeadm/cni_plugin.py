@@ -1,12 +1,11 @@
 #!/usr/bin/python3 -IS
 """The CNI plugin (specification 1.0.0) of the simulated Calico and Cilium: pass each call to `mesh.CniServer`.
 
-containerd runs this script on the node, so it uses only the standard library.
+containerd runs this script several times for every pod. Importing `json`, `os` and `socket` would quadruple its run
+time, so it sends its environment as it is, and prints the reply as it is.
 """
 
-import json
-import os
-import socket
+import _socket
 import sys
 
 SOCKET = "/var/run/lab-cni/cni.sock"
@@ -17,18 +16,18 @@ TRY_AGAIN_LATER = 11
 
 def main() -> int:
     """Print the result or the error, and return the exit code."""
-    result: dict[str, object] = {"supportedVersions": [VERSION]}
-    if os.environ.get("CNI_COMMAND") != "VERSION":
-        request = {name: value for name, value in os.environ.items() if name.startswith("CNI_")}
-        try:
-            with socket.socket(socket.AF_UNIX) as connection, connection.makefile("rb") as reply:
-                connection.connect(SOCKET)
-                connection.sendall(json.dumps(request).encode() + b"\n")
-                result = json.loads(reply.readline())
-        except (OSError, ValueError) as error:
-            result = {"code": TRY_AGAIN_LATER, "msg": f"no reply on {SOCKET}: {error}"}
-    json.dump({"cniVersion": VERSION, **result}, sys.stdout)
-    return int("code" in result)
+    try:
+        with open("/proc/self/environ", "rb") as environment:  # noqa: PTH123 - no imports
+            connection = _socket.socket(_socket.AF_UNIX)
+            connection.connect(SOCKET)
+            connection.sendall(environment.read())
+            connection.shutdown(_socket.SHUT_WR)
+        reply = connection.recv(1 << 16, _socket.MSG_WAITALL).decode()
+    except OSError:
+        reply = ""
+    reply = reply or f'{{"cniVersion": "{VERSION}", "code": {TRY_AGAIN_LATER}, "msg": "no reply on {SOCKET}"}}'
+    sys.stdout.write(reply)
+    return int('"code":' in reply)
 
 
 if __name__ == "__main__":

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from lab.boot.images import container_argv, container_programs
+from lab.boot.seed import PAUSE_IMAGE
 from lab.calico import seed as calico
 from lab.cilium import seed as cilium
 from lab.database import standin
@@ -23,7 +24,6 @@ from lab.kubeadm.rootfs import COREDNS, KUBERNETES, POSTGRESQL
 from provision.errors import ProvisionError
 from provision.lab_options import IMAGES_VARIABLE
 
-PAUSE = "lab.test/pause:3.10.1"
 PYTHON = "docker.io/library/python:3.12-slim"  # the default probe image, by name only
 STAND_IN = standin.StandInImages(
     member=f"lab.test/postgresql-patroni:{POSTGRESQL}",
@@ -32,10 +32,12 @@ STAND_IN = standin.StandInImages(
 )
 
 _NAME = "io.containerd.image.name"
+_ENVIRONMENT = ("PATH=/usr/local/bin:/usr/sbin:/usr/bin", "GOMAXPROCS=1", "GOGC=300")
+"""Dozens of Go programs share the host's cores. Their idle threads and garbage collection would take half the CPU."""
 _CONFIGS: Mapping[str, Mapping[str, Any]] = {
     **{f"lab.test/kube-{name}:v{KUBERNETES}": {} for name in ("apiserver", "controller-manager", "scheduler", "proxy")},
     f"lab.test/coredns:v{COREDNS}": {"Entrypoint": ["coredns"]},
-    PAUSE: {"Entrypoint": ["catatonit", "-P"], "User": "65535:65535"},
+    PAUSE_IMAGE: {"Entrypoint": ["catatonit", "-P"], "User": "65535:65535"},
     STAND_IN.etcd: {"Entrypoint": ["etcd"]},
     STAND_IN.member: {"Entrypoint": standin.entry_point(real_image=True)},
     PYTHON: {"Cmd": ["python3"]},
@@ -53,8 +55,13 @@ def stand_in_archive() -> bytes:
     tools = container_programs({"image": cilium.AGENT_IMAGE})
     programs = {f"usr/local/bin/{name}": file.read_bytes() for name, file in tools.items()}
     programs[CNI_PLUGIN.lstrip("/")] = Path(__file__).with_name("cni_plugin.py").read_bytes()
-    configs = {image: {"Entrypoint": container_argv({"image": image})} for image in _STAND_INS}
-    return archive(configs, [_tar(programs, mode=0o755)])
+    configs = {image: {"Entrypoint": ["catatonit", "--", *container_argv({"image": image})]} for image in _STAND_INS}
+    return archive(configs, [program_layer(programs)])
+
+
+def program_layer(programs: Mapping[str, bytes]) -> bytes:
+    """Return a layer with executable files, given by relative path."""
+    return _tar(programs, mode=0o755)
 
 
 def archive(configs: Mapping[str, Mapping[str, Any]] = _CONFIGS, layers: Sequence[bytes] = ()) -> bytes:
@@ -76,7 +83,11 @@ def archive(configs: Mapping[str, Mapping[str, Any]] = _CONFIGS, layers: Sequenc
     manifests = []
     for name, settings in configs.items():
         # The label makes image IDs unique; a pod's status could otherwise show another image's name.
-        process = {"Env": ["PATH=/usr/local/bin:/usr/sbin:/usr/bin"], "Labels": {"name": name}, **settings}
+        process = {
+            "Env": _ENVIRONMENT,
+            "Labels": {"name": name},
+            **settings,
+        }
         config = blob("config.v1+json", {**common, "config": process})
         manifest = blob("manifest.v1+json", {"schemaVersion": 2, "config": config, "layers": stack})
         manifests.append(manifest | {"annotations": {_NAME: name}})

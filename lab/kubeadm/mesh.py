@@ -75,6 +75,7 @@ def _for_real_kubelet(workload: KubeObject, cni: Cni) -> KubeObject:
     pod = workload["spec"]["template"]["spec"]
     # A BestEffort pod gets no CPU while probes run, and commands in it time out.
     pod["containers"][0]["resources"] = {"requests": {"cpu": "100m"}}
+    pod["containers"][0].get("readinessProbe", {}).update(periodSeconds=1, timeoutSeconds=5)
     if workload["kind"] == "DaemonSet":
         file, plugin = _PLUGINS[cni]
         config = json.dumps({"cniVersion": cni_plugin.VERSION, "name": plugin, "plugins": [{"type": plugin}]})
@@ -160,6 +161,8 @@ class CniServer:
 
         The runtime repeats DEL, and may do so after it has added a new sandbox for a pod of the same name.
         """
+        if variables["CNI_COMMAND"] == "VERSION":
+            return {"supportedVersions": [cni_plugin.VERSION]}
         arguments = dict(pair.partition("=")[::2] for pair in variables["CNI_ARGS"].split(";"))
         pod_namespace, pod_name = arguments["K8S_POD_NAMESPACE"], arguments["K8S_POD_NAME"]
         name, container = f"{self._node.region}.{pod_namespace}.{pod_name}", variables["CNI_CONTAINERID"]
@@ -184,9 +187,10 @@ class CniServer:
 
     async def _reply(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
-            result = await self.call(json.loads(await reader.readline()))
+            variables = (await reader.read()).decode().split("\0")
+            result = await self.call(dict(pair.partition("=")[::2] for pair in variables))
         except Exception as error:  # the kubelet reports it in an event, and retries
             log.warning("%s: CNI call failed: %r", self._node.name, error)
             result = {"code": cni_plugin.TRY_AGAIN_LATER, "msg": str(error)}
-        writer.write(json.dumps(result).encode() + b"\n")
+        writer.write(json.dumps({"cniVersion": cni_plugin.VERSION, **result}).encode())
         writer.close()

@@ -29,7 +29,7 @@ KUBERNETES, COREDNS, CNI_PLUGINS, POSTGRESQL = "1.34.3", "1.8.4", "1.3.0", "17"
 
 _SUITE = "trixie"
 _DEBIAN = (
-    *("containerd", "etcd-server", "catatonit", "openssh-server", "sudo", "mount", "procps", "kmod"),
+    *("containerd", "crun", "etcd-server", "catatonit", "openssh-server", "sudo", "mount", "procps", "kmod"),
     *("iproute2", "iptables", "nftables", "ipset", "conntrack", "ethtool", "iputils-ping", "python3", "bird2"),
     f"postgresql-{POSTGRESQL}",
     *(f"python3-{name}" for name in ("dateutil", "etcd", "psutil", "psycopg2", "yaml")),  # for Patroni

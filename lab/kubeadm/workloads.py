@@ -60,9 +60,9 @@ def objects(topology: LabTopology, region: LabRegion, secrets: list[KubeObject])
         *(
             (_free_volume(node, plan.storage or 0) for node in region.nodes)
             if topology.real_database
-            else _for_real_controllers(database.objects(topology, region, plan, images.PAUSE, images.STAND_IN))
+            else _for_real_controllers(database.objects(topology, region, plan, seed.PAUSE_IMAGE, images.STAND_IN))
         ),
-        *(seed.demo_pod(node, number, images.PAUSE) for node, number in samples),
+        *(seed.demo_pod(node, number) for node, number in samples),
         *rbac.verifier_roles(topology.plan, region.name),
         *(remote_pods.policies(topology.plan, region.plan) if topology.cni is Cni.NATIVE else ()),
     ]

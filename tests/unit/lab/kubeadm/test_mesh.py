@@ -1,12 +1,16 @@
 """The simulated CNI on real nodes: CNI calls, and Calico's objects against those of a real mesh."""
 
 import asyncio
+import json
+import sys
+from pathlib import Path
+from subprocess import PIPE
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
 
-from lab.kubeadm import mesh
+from lab.kubeadm import cni_plugin, mesh
 from lab.runtime import netns
 from lab.topology import kubeadm_calico
 from tests.cases.real_calico import captured_mesh
@@ -61,3 +65,22 @@ def test_late_del_keeps_the_successor_connected(cni):
     cni.call("DEL", "a")
     assert cni.network.detach.await_count == 1
     assert netns.path(LINK).readlink().name == "b"
+
+
+def test_plugin_relays_the_call_and_the_error_status(tmp_path):
+    script = f"from lab.kubeadm import cni_plugin as p; p.SOCKET = {str(tmp_path / 's')!r}; raise SystemExit(p.main())"
+
+    async def call(command):
+        variables = {"CNI_COMMAND": command, "PYTHONPATH": str(Path(cni_plugin.__file__).parents[2])}
+        plugin = await asyncio.create_subprocess_exec(sys.executable, "-c", script, env=variables, stdout=PIPE)
+        output, _ = await plugin.communicate()
+        return plugin.returncode, json.loads(output)
+
+    async def calls():
+        unserved = await call("VERSION")
+        async with await asyncio.start_unix_server(mesh.CniServer(NODE, None, None)._reply, tmp_path / "s"):
+            return unserved, await call("VERSION"), await call("ADD")
+
+    unserved, version, invalid = asyncio.run(calls())
+    assert version == (0, {"cniVersion": "1.0.0", "supportedVersions": ["1.0.0"]})
+    assert [(status, reply["code"]) for status, reply in (unserved, invalid)] == [(1, cni_plugin.TRY_AGAIN_LATER)] * 2

@@ -1,11 +1,22 @@
 # How a lab node differs from a cloud instance. The bootstrap stage merges this into its kubeadm configuration.
 InitConfiguration:
   patches: {directory: /etc/meshproof/patches}
+  # A node cannot read the configuration of the host's kernel: Debian's has no /proc/config.gz.
+  nodeRegistration: {ignorePreflightErrors: [SystemVerification]}
+JoinConfiguration:
+  nodeRegistration: {ignorePreflightErrors: [SystemVerification]}
 ClusterConfiguration:
   imageRepository: lab.test
   dns: {imageTag: v1.8.4}
   etcd:
-    local: {imageTag: 3.5.16-0} # kubeadm chooses etcd's flags by the tag
+    local:
+      imageTag: 3.5.16-0 # kubeadm chooses etcd's flags by the tag
+      # Fewer timer wake-ups: there is one member, and its disk is in memory.
+      extraArgs:
+        - {name: heartbeat-interval, value: "500"}
+        - {name: election-timeout, value: "2500"}
+        - {name: backend-batch-interval, value: 5s}
+        - {name: experimental-watch-progress-notify-interval, value: 10m}
   apiServer:
     extraArgs: [{name: token-auth-file, value: /etc/kubernetes/pki/tokens.csv}]
   # There is one replica of each, and on a busy machine it would lose its lease and exit.
