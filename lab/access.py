@@ -56,13 +56,15 @@ class LabAccess:
         except FileNotFoundError:
             raise ProvisionError("the lab is still starting", where=self._lab.state.name) from None
 
-    def command(self, location: str, argv: Sequence[str]) -> list[str]:
+    def command(self, location: str, argv: Sequence[str], *, network_only: bool = False) -> list[str]:
         """Return the command line that runs `argv` at a location as the lab's root; use it with `environment()`.
+
+        With `network_only`, a real node's file system and PID namespace are not entered.
 
         Raises:
             ProvisionError: the location is unknown, or the lab is not running.
         """
-        return self.management_command(command_at(self._netns(location), argv))
+        return self.management_command(command_at(self._netns(location), argv, network_only=network_only))
 
     def pods(self, region: str) -> tuple[LabPod, ...]:
         """Return the region's scheduled pods. Raises ProvisionError if the API server does not respond."""

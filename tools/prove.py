@@ -41,7 +41,7 @@ from lab.faults.control import LabControl, wait_for  # noqa: E402
 from lab.faults.model import Fault, FaultError, PlantedFault  # noqa: E402
 from lab.faults.steps.database_client import database_health_error  # noqa: E402
 from lab.runtime.stages import Stage  # noqa: E402
-from lab.topology import TOPOLOGIES  # noqa: E402
+from lab.topology import SIMULATED, TOPOLOGIES  # noqa: E402
 from provision.progress import NoProgress  # noqa: E402
 from tools.proof import Catalogues, FaultTrial, LabKind, PreviousResults, ProofRecord, current_revision, load_results  # noqa: E402
 from tools.suite_server import SuiteServer, SuitesTimeoutError  # noqa: E402
@@ -125,16 +125,30 @@ class SuiteRun:
 
 
 class TrialLab:
-    """A lab that runs fault trials in sequence. Use it as a context manager."""
+    """A lab that runs fault trials in sequence. Use it as a context manager.
+
+    Attributes:
+        reusable: False after a fault could not be applied or healed, which leaves the lab's state unknown.
+    """
 
     def __init__(
-        self, kind: LabKind, number: int, scratch: Path, evidence: Path, *, narrow: bool = False, name: str = ""
+        self,
+        kind: LabKind,
+        number: int,
+        scratch: Path,
+        evidence: Path,
+        *,
+        narrow: bool = False,
+        name: str = "",
+        nodes: int = 0,
     ) -> None:
         self.profile, self._database = kind
         self.name = name or f"{LAB_PREFIX}{os.getpid()}-{number}"
         self._reports = scratch / self.name
         self._evidence = evidence
+        self.reusable = True
         self._narrow = narrow
+        self._size: dict[str, Any] = {"nodes": nodes} if nodes else {}
         self._server: SuiteServer | None = None
         self._control: LabControl | None = None
         self._lab: state.Lab | None = None
@@ -144,7 +158,7 @@ class TrialLab:
         self._reports.mkdir(parents=True, exist_ok=True)
         self._server = SuiteServer(self._reports)
         folder = state.claim(self.name)
-        topology = TOPOLOGIES[self.profile](self.name, database=self._database)
+        topology = TOPOLOGIES[self.profile](self.name, database=self._database, **self._size)
         self._lab = launcher.launch(topology, folder, progress=NoProgress())
         launcher.await_stage(self._lab, Stage.READY, progress=NoProgress())
         self._control = LabControl(self.name)
@@ -207,8 +221,10 @@ class TrialLab:
         started = time.monotonic()
         planted = PlantedFault(fault, self.control)
         error, run = "", None
+        self.reusable = False
         try:
             planted.apply()
+            self.reusable = True
             wait_for(lambda: fault.confirm(self.control), CONFIRM_TIMEOUT, f"{fault.name} to take effect")
             run = self.run_suites(*self._selection(fault), *fault.options)
         except FaultError as failure:
@@ -218,7 +234,7 @@ class TrialLab:
             self.control.wait_healthy(HEAL_TIMEOUT)
             self._await_database()
         except FaultError as failure:
-            error = f"{error}; {failure}" if error else str(failure)
+            error, self.reusable = f"{error}; {failure}" if error else str(failure), False
         failing = run.failing if run else {}
         places = run.places(fault.requirement) if run else []
         misplaced = bool(fault.place) and places != [fault.place]
@@ -302,14 +318,14 @@ class Backlog(Generic[K]):
 def prove(catalogues: Catalogues, labs: int, reports: Path, record: ProofRecord, *, narrow: bool = False) -> None:
     """Run every fault that has no passing trial on record, in `labs` parallel labs.
 
-    A lab is replaced after a trial error. `narrow` checks only each fault's requirement and skips the baseline, so it
-    detects neither false alarms nor uncovered requirements.
+    A lab is replaced if a fault could not be applied or healed. `narrow` checks only each fault's requirement and
+    skips the baseline, so it detects neither false alarms nor uncovered requirements.
     """
-    by_kind: dict[LabKind, list[Fault]] = {}
+    by_kind: dict[tuple[LabKind, int], list[Fault]] = {}
     for profile, faults in catalogues.items():
         for fault in faults:
             if not record.has_passed(profile, fault):
-                by_kind.setdefault((profile, fault.database), []).append(fault)
+                by_kind.setdefault(((profile, fault.database), fault.nodes), []).append(fault)
     backlog = Backlog(by_kind)
     total = sum(map(len, by_kind.values()))
     count = itertools.count(1)
@@ -321,20 +337,21 @@ def prove(catalogues: Catalogues, labs: int, reports: Path, record: ProofRecord,
 
         def work(number: int) -> None:
             while task := backlog.assign_lab():
-                kind, first = task
+                queue, first = task
+                kind, nodes = queue
                 try:
-                    with TrialLab(kind, number, Path(scratch), evidence, narrow=narrow) as lab:
+                    with TrialLab(kind, number, Path(scratch), evidence, narrow=narrow, nodes=nodes) as lab:
                         if first and not narrow and not record.has_baseline(kind):
                             record.add_baseline(kind, lab.run_baseline())
-                        while fault := backlog.take(kind):
+                        while fault := backlog.take(queue):
                             trial = lab.run_trial(fault)
                             record.add(trial)
                             _print_progress(trial, next(count), total)
-                            if trial.error:
+                            if not lab.reusable:
                                 break
                 except Exception as error:  # the other labs continue; the remaining faults count as not tried
                     print(f"{kind[0]}: {type(error).__name__}: {error}", file=sys.stderr, flush=True)
-                    backlog.discard(kind)
+                    backlog.discard(queue)
 
         # Daemon threads, so that an interrupt does not wait for running trials.
         threads = [threading.Thread(target=work, args=(number,), daemon=True) for number in range(min(labs, total))]
@@ -356,7 +373,10 @@ def _print_progress(trial: FaultTrial, count: int, total: int) -> None:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="prove", description="Verify that the suites detect every planted fault.")
     parser.add_argument(
-        "--profile", action="append", choices=sorted(CATALOGUES), help="only this profile; repeatable (default: all)"
+        "--profile",
+        action="append",
+        choices=sorted(CATALOGUES),
+        help="only this profile; repeatable (default: the simulated ones)",
     )
     parser.add_argument("--fault", action="append", metavar="NAME", help="only this fault; repeatable")
     parser.add_argument("--sample", type=int, metavar="N", help="only N faults, spread over the catalogues")
@@ -377,7 +397,7 @@ def _parser() -> argparse.ArgumentParser:
 
 def _select_faults(options: argparse.Namespace) -> dict[str, list[Fault]]:
     """Return the selected faults by profile. Raise ValueError for an unknown name."""
-    selected = [(profile, fault) for profile in options.profile or CATALOGUES for fault in CATALOGUES[profile]()]
+    selected = [(profile, fault) for profile in options.profile or SIMULATED for fault in CATALOGUES[profile]()]
     if options.fault:
         if unknown := sorted(set(options.fault) - {fault.name for _, fault in selected}):
             raise ValueError(f"unknown fault {', '.join(unknown)}; see `--list`")
@@ -402,7 +422,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # exit quietly when piped to `head`
         for profile, faults in catalogues.items():
             for fault in faults:
-                print(f"{profile:13} {fault.name:32} {fault.requirement:15} {fault.summary}")
+                print(f"{profile:14} {fault.name:32} {fault.requirement:15} {fault.summary}")
         return 0
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)  # background jobs inherit an ignored SIGINT

@@ -7,6 +7,7 @@ they compete with start-up for CPU.
 from __future__ import annotations
 
 import json
+import math
 import socket
 import struct
 import sys
@@ -121,7 +122,7 @@ def check_pods(cluster: AdminReader, skip_namespace: str) -> None:
     for pod in cluster.items(f"/api/v1/pods?labelSelector=!{_PROBE_LABEL}"):
         if pod["metadata"]["namespace"] == skip_namespace:
             continue
-        if not is_ready(pod):
+        if not is_ready(pod) or "deletionTimestamp" in pod["metadata"]:
             name = f"{pod['metadata']['namespace']}/{pod['metadata']['name']}"
             phase = pod.get("status", {}).get("phase", "unknown")
             reason = pod.get("status", {}).get("message", "")
@@ -140,8 +141,12 @@ def check_workloads(cluster: AdminReader, skip_namespace: str) -> None:
 
 
 def _check_replicas(cluster: AdminReader, workload: dict[str, Any], desired: int, ready: int) -> None:
+    metadata, status = workload["metadata"], workload.get("status", {})
+    name = f"{metadata['namespace']}/{metadata['name']}"
+    outdated = status.get("currentRevision") != status.get("updateRevision") or status.get("replicas", 0) > desired
+    if outdated or status.get("observedGeneration", math.inf) < metadata.get("generation", 0):
+        raise NotReadyError(f"{cluster.region}: {name} is rolling out")
     if not 0 < desired <= ready:
-        name = f"{workload['metadata']['namespace']}/{workload['metadata']['name']}"
         raise NotReadyError(f"{cluster.region}: {name} has {ready} of {desired} replicas ready")
 
 

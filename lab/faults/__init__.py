@@ -1,7 +1,7 @@
 """The fault catalogue, with one module or package for each area of the suites.
 
-Modules are discovered. In an area, `calico` and `cilium` list the faults of one CNI in `FAULTS`; every other module has
-a function `faults(lab)` that is called for each profile.
+Modules are discovered. A module has a function `faults(lab)`, or a tuple `FAULTS` that names nodes of the simulated
+profile. In an area, `calico` and `cilium` apply to one CNI, and every other module to both.
 """
 
 from __future__ import annotations
@@ -12,10 +12,11 @@ from functools import partial
 from importlib import import_module
 from pkgutil import iter_modules
 
+from analysis.core.plan import Cni
 from lab.faults.expectations import SAME_PATHS
 from lab.faults.model import Fault
 from lab.topology import TOPOLOGIES, LabTopology
-from provision.lab_options import AWS_CALICO, AZURE_CILIUM
+from provision.lab_options import AWS_CALICO, AZURE_CILIUM, KUBEADM_CALICO, KUBEADM_CILIUM
 
 AREAS = (
     "addressing",
@@ -32,12 +33,26 @@ AREAS = (
 )
 """Lowest layer first."""
 
-_CNI_MODULES = {"calico": AWS_CALICO, "cilium": AZURE_CILIUM}
+_CNI_MODULES = {"calico": Cni.CALICO_BGP, "cilium": Cni.CILIUM_CLUSTERMESH}
+_SIMULATED = {Cni.CALICO_BGP: AWS_CALICO, Cni.CILIUM_CLUSTERMESH: AZURE_CILIUM}
 
 
 def _catalogue(profile: str) -> tuple[Fault, ...]:
     lab = TOPOLOGIES[profile]("faults")
     return tuple(_with_same_paths(fault) for area in AREAS for fault in _discover(f"{__name__}.{area}", lab))
+
+
+def _real_node_catalogue(profile: str, covered_by: str = "") -> tuple[Fault, ...]:
+    """Return the first fault of each requirement that has none in the profile `covered_by`."""
+    from lab.faults.real_nodes import adapt
+
+    covered = {fault.requirement for fault in CATALOGUES[covered_by]()} if covered_by else set()
+    lab, faults = TOPOLOGIES[profile]("faults"), []
+    for fault in _catalogue(profile):
+        if fault.requirement not in covered:
+            covered.add(fault.requirement)
+            faults.append(adapt(lab, fault))
+    return tuple(faults)
 
 
 def _with_same_paths(fault: Fault) -> Fault:
@@ -48,16 +63,22 @@ def _with_same_paths(fault: Fault) -> Fault:
 
 
 def _discover(name: str, lab: LabTopology) -> Iterator[Fault]:
-    if profile := _CNI_MODULES.get(name.rpartition(".")[2]):
-        yield from import_module(name).FAULTS if profile == lab.profile else ()
-    elif hasattr(module := import_module(name), "__path__"):
+    if _CNI_MODULES.get(name.rpartition(".")[2], lab.cni) is not lab.cni:
+        return
+    if hasattr(module := import_module(name), "__path__"):
         for child in iter_modules(module.__path__, f"{name}."):
             yield from _discover(child.name, lab)
-    else:
-        yield from module.faults(lab)
+    if hasattr(module, "FAULTS"):
+        nodes = len(TOPOLOGIES[_SIMULATED[lab.cni]]("faults").regions[0].nodes)
+        yield from (replace(fault, nodes=nodes) for fault in module.FAULTS)
+    if hasattr(module, "faults"):
+        yield from (replace(fault, nodes=len(lab.regions[0].nodes)) for fault in module.faults(lab))
 
 
 CATALOGUES: dict[str, Callable[[], tuple[Fault, ...]]] = {
-    profile: partial(_catalogue, profile) for profile in _CNI_MODULES.values()
+    AWS_CALICO: partial(_catalogue, AWS_CALICO),
+    AZURE_CILIUM: partial(_catalogue, AZURE_CILIUM),
+    KUBEADM_CALICO: partial(_real_node_catalogue, KUBEADM_CALICO),
+    KUBEADM_CILIUM: partial(_real_node_catalogue, KUBEADM_CILIUM, covered_by=KUBEADM_CALICO),
 }
-"""By profile, a function that returns its faults. They name nodes and addresses of a lab of the default size."""
+"""By profile, a function that returns its faults. On real nodes, each requirement has one fault in one profile."""

@@ -68,7 +68,7 @@ class LabControl:
     def run(self, location: str, argv: Sequence[str], *, text: str | None = None, check: bool = True) -> CommandOutput:
         """Run a command on a node, in a pod or on a router; see `Control.run`."""
         try:
-            command = self._entry.command(location, argv)
+            command = self._entry.command(location, argv, network_only=True)
         except ProvisionError as error:
             raise FaultError(str(error)) from error
         return _run_command(command, f"{location}: {' '.join(argv)}", text, check)
@@ -90,20 +90,38 @@ class LabControl:
 
     def replace(self, region: str, path: str, manifest: dict[str, Any]) -> None:
         """Replace an object regardless of its resourceVersion and UID."""
-        metadata = {key: value for key, value in manifest["metadata"].items() if key not in ("resourceVersion", "uid")}
-        self._write(region, "PUT", path, {**manifest, "metadata": metadata})
+
+        def attempt() -> bool:
+            # Custom resources take no unconditional update.
+            current = (self.get(region, path) or {}).get("metadata", {})
+            identity = {key: current[key] for key in ("resourceVersion", "uid", "managedFields") if key in current}
+            try:
+                self._call(region, "PUT", path, {**manifest, "metadata": manifest["metadata"] | identity})
+            except client.ApiException as error:
+                if error.status != HTTPStatus.CONFLICT:
+                    raise FaultError(f"{region}: PUT {path}: {error.reason} {error.body}") from error
+                return False
+            return True
+
+        wait_for(attempt, COMMAND_TIMEOUT, f"an update of {path} in {region} without a conflict")
 
     def patch(self, region: str, path: str, patch: dict[str, Any]) -> None:
         """Apply a JSON merge patch."""
         self._write(region, "PATCH", path, patch, content_type="application/merge-patch+json")
 
     def delete(self, region: str, path: str) -> None:
-        """Delete an object without a grace period, ignoring 404."""
-        try:
-            self._call(region, "DELETE", path, {"gracePeriodSeconds": 0})
-        except client.ApiException as error:
-            if error.status != HTTPStatus.NOT_FOUND:
-                raise FaultError(f"{region}: DELETE {path}: {error.reason} {error.body}") from error
+        """Delete an object without a grace period, and wait for its finalizers. Ignores 404."""
+
+        def uid() -> str | None:
+            return str(current["metadata"]["uid"]) if (current := self.get(region, path)) else None
+
+        if deleted := uid():
+            try:
+                self._call(region, "DELETE", path, {"gracePeriodSeconds": 0})
+            except client.ApiException as error:
+                if error.status != HTTPStatus.NOT_FOUND:
+                    raise FaultError(f"{region}: DELETE {path}: {error.reason} {error.body}") from error
+            wait_for(lambda: uid() != deleted, COMMAND_TIMEOUT, f"the deletion of {path} in {region}")
 
     def wait_healthy(self, timeout: timedelta) -> None:
         """Wait until the lab passes its start-up readiness checks.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from typing import Any
@@ -11,8 +12,8 @@ from analysis.facts import POSTGRESQL, SecurityRule
 from lab.dns import server
 from lab.faults.model import Confirm, Control, Create, Fault, FaultError, NftFilter, Patch
 from lab.faults.steps.cloud import edit_security_group, security_group_has, with_rule
-from lab.faults.steps.node import drop_in_region, node_location, table_is_loaded
-from lab.faults.steps.objects import field_equals
+from lab.faults.steps.node import command_succeeds, drop_in_region, in_node, node_location, table_is_loaded
+from lab.faults.steps.objects import EditObject, SyncVolumes, field_equals, item_paths
 from lab.kube.objects import is_ready
 from lab.network.cloud import ANY_SOURCE, UDP
 from lab.runtime.agents_config import host_tree
@@ -21,6 +22,7 @@ from lab.topology import DATABASE_REPLICAS, LabNode, LabRegion, LabTopology
 COREFILE = "/api/v1/namespaces/kube-system/configmaps/coredns"
 DEPLOYMENT = "/apis/apps/v1/namespaces/kube-system/deployments/coredns"
 DOMAIN = "svc.cluster.local"
+_SERVERS = "/api/v1/namespaces/kube-system/pods?labelSelector=k8s-app=kube-dns"
 _SYSTEM_SERVICES = "/api/v1/namespaces/kube-system/services"
 _STALE_PORT = 32123
 _OPENED_PORT = 30053
@@ -37,25 +39,28 @@ CorefileEdit = Callable[[str], str]
 
 @dataclass(frozen=True)
 class EditCorefile:
-    """Edit a cluster's Corefile."""
+    """Edit a cluster's Corefile. Its servers reload it."""
 
     region: LabRegion
     change: CorefileEdit
 
     def apply(self, control: Control) -> dict[str, Any]:
         """Write the Corefile and return the previous ConfigMap."""
-        before = control.get(self.region.name, COREFILE)
-        if before is None:
-            raise FaultError(f"{self.region.name}: {COREFILE} not found")
-        text = self.change(before["data"]["Corefile"])
-        if text == before["data"]["Corefile"]:
-            raise FaultError(f"{self.region.name}: the edit does not change the Corefile")
-        control.patch(self.region.name, COREFILE, {"data": {"Corefile": text}})
+        edit = EditObject(self.region.name, COREFILE, self._patch)
+        before: dict[str, Any] = SyncVolumes(self.region.name, _SERVERS, edit).apply(control)
         return before
 
     def heal(self, control: Control, saved: dict[str, Any]) -> None:
-        """Restore the ConfigMap."""
+        """Restore the ConfigMap and replace the servers, whose caches hold the results of the fault."""
         control.replace(self.region.name, COREFILE, saved)
+        for path in item_paths(control, self.region.name, _SERVERS):
+            control.delete(self.region.name, path)
+
+    def _patch(self, config_map: dict[str, Any]) -> dict[str, Any]:
+        text = self.change(config_map["data"]["Corefile"])
+        if text == config_map["data"]["Corefile"]:
+            raise FaultError(f"{self.region.name}: the edit does not change the Corefile")
+        return {"data": {"Corefile": text}}
 
 
 def _zone(region: LabRegion) -> str:
@@ -136,7 +141,10 @@ def _resolves(source: LabRegion, name: str) -> Confirm:
     return _query_returns(source, name, lambda response: response.startswith("0 ") and response != "0 0")
 
 
-def _reload_failed(node: LabNode) -> Confirm:
+def _reload_failed(lab: LabTopology, node: LabNode) -> Confirm:
+    if lab.real_nodes:
+        grep = "grep -Eq 'reload failed|parse failed' /var/log/pods/kube-system_coredns-*/coredns/*.log"
+        return command_succeeds(node_location(node), in_node(node, "sh", "-c", grep))
     log = host_tree(node.name) / server.FOLDER / server.LOG
     return lambda control: (
         "reload failed" in control.run(node_location(node), ["tail", "-n", "1", str(log)], check=False).out
@@ -151,8 +159,8 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
         *_upstream_faults(lab, first, second, third),
         *_transport_faults(lab, first, second, third),
         *_pod_record_faults(second),
-        _restart_fails(first, second),
-        _single_replica_restart_fails(third, second),
+        _restart_fails(lab, first, second),
+        _single_replica_restart_fails(lab, third, second),
     )
 
 
@@ -210,7 +218,7 @@ def _corefile_faults(lab: LabTopology, first: LabRegion, second: LabRegion, thir
                     second, lambda text: text.replace(_server_block(text, first), _server_block(text, first) + "}\n")
                 ),
             ),
-            confirm=_reload_failed(second.nodes[0]),
+            confirm=_reload_failed(lab, second.nodes[0]),
         ),
         Fault(
             name="private-names-shared",
@@ -230,7 +238,8 @@ def _corefile_faults(lab: LabTopology, first: LabRegion, second: LabRegion, thir
             layer=Layer.DNS,
             requirement="NET-DNS-011",
             steps=(
-                EditCorefile(first, lambda text: text.replace("ttl 2\n", "ttl 3600\n")),
+                # On real nodes, the root zone's cache also limits the TTL.
+                EditCorefile(first, lambda text: re.sub(r"(ttl|cache(?= 2\n +loop)) 2\n", r"\1 3600\n", text)),
                 EditCorefile(
                     third,
                     lambda text: text.replace(
@@ -447,8 +456,8 @@ def _pod_record_faults(region: LabRegion) -> tuple[Fault, ...]:
             summary=f"the headless Service of {region.name} omits pods that are not Ready",
             layer=Layer.DNS,
             requirement="NET-DNS-009",
-            steps=(Patch(region.name, f"{services}/cockroachdb", {"spec": {"publishNotReadyAddresses": False}}),),
-            confirm=field_equals(region.name, f"{services}/cockroachdb", ("spec", "publishNotReadyAddresses"), False),
+            steps=(Patch(region.name, f"{services}/cockroachdb", {"spec": {"publishNotReadyAddresses": None}}),),
+            confirm=field_equals(region.name, f"{services}/cockroachdb", ("spec", "publishNotReadyAddresses"), None),
         ),
         Fault(
             name="wrong-subdomain",
@@ -474,19 +483,19 @@ def _pod_record_faults(region: LabRegion) -> tuple[Fault, ...]:
     )
 
 
-def _single_replica_restart_fails(region: LabRegion, other: LabRegion) -> Fault:
-    base = _restart_fails(region, other)
+def _single_replica_restart_fails(lab: LabTopology, region: LabRegion, other: LabRegion) -> Fault:
+    base = _restart_fails(lab, region, other)
     return replace(
         base,
         name="single-dns-server-fails-on-restart",
         summary=f"{region.name} has a single DNS replica, which cannot restart with its Corefile",
         requirement="NET-DNS-014",
         steps=(Patch(region.name, DEPLOYMENT, {"spec": {"replicas": 1}}), *base.steps),
-        confirm=lambda control: any(_reload_failed(node)(control) for node in region.nodes),
+        confirm=lambda control: any(_reload_failed(lab, node)(control) for node in region.nodes),
     )
 
 
-def _restart_fails(region: LabRegion, other: LabRegion) -> Fault:
+def _restart_fails(lab: LabTopology, region: LabRegion, other: LabRegion) -> Fault:
     return Fault(
         name="dns-servers-fail-on-restart",
         summary=f"the DNS servers of {region.name} failed to reload their Corefile and cannot restart with it",
@@ -500,7 +509,7 @@ def _restart_fails(region: LabRegion, other: LabRegion) -> Fault:
                 ),
             ),
         ),
-        confirm=_reload_failed(region.nodes[0]),
+        confirm=_reload_failed(lab, region.nodes[0]),
         follows=frozenset({"NET-DNS-004"}),
     )
 

@@ -35,8 +35,9 @@ class CommandOutput:
 class Control(Protocol):
     """Administrative access to a lab's nodes and Kubernetes APIs.
 
-    A location is "REGION/NAME", as in `meshproof lab exec`: a node, a pod, or "REGION/vpc" for the VPC router. A path
-    is an API path such as "/api/v1/nodes/NAME". Failures raise `FaultError`.
+    A location is "REGION/NAME", as in `meshproof lab exec`: a node, a pod, or "REGION/vpc" for the VPC router. Commands
+    run in its network namespace, with the host's programs and files. A path is an API path such as
+    "/api/v1/nodes/NAME". Failures raise `FaultError`.
     """
 
     @property
@@ -70,7 +71,7 @@ class Control(Protocol):
         ...
 
     def delete(self, region: str, path: str) -> None:
-        """Delete an object if it exists."""
+        """Delete an object if it exists, and wait until it is gone."""
         ...
 
 
@@ -203,6 +204,7 @@ class Fault:
         database: whether the fault needs a running database.
         place: if set, the requirement must name this node, link or direction, and no other.
         options: additional options for the run.
+        nodes: the nodes per region that the steps assume; set by the catalogue.
     """
 
     name: str
@@ -215,6 +217,7 @@ class Fault:
     database: bool = False
     place: str = ""
     options: tuple[str, ...] = ()
+    nodes: int = 0
 
 
 class PlantedFault:

@@ -8,15 +8,16 @@ from lab.runtime import netns
 from lab.runtime.agents_config import host_tree
 from lab.runtime.node_files import FOLDERS
 
-# For a real node, enter its namespaces. For a simulated one, mount its /sys, its CNI control sockets and those of its
-# /etc directories that also exist on the host.
-_ENTER_SCRIPT = """\
+_ENTER_NODE = """\
 if [ -e "$1/pid" ]; then
     read -r pid < "$1/pid" || { echo "$0 is powered off" >&2; exit 126; }
     shift
-    exec nsenter --target "$pid" --mount --uts --ipc --pid /usr/bin/env -i HOME=/root TERM="$TERM" \
+    exec nsenter --target "$pid" --mount --uts --ipc --pid /usr/bin/env -i HOME=/root TERM="$TERM" GOMAXPROCS=1 \
         PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin KUBECONFIG=/etc/kubernetes/admin.conf "$@"
 fi
+"""
+# Mount the namespace's /sys, the node's CNI control sockets and those of its /etc directories that the host has too.
+_MOUNT_NODE_FILES = """\
 mount -t sysfs sysfs /sys 2>/dev/null
 for cni in calico cilium; do
     if [ -d "$1/var/run/$cni" ]; then mkdir -p "/run/$cni" && mount --bind "$1/var/run/$cni" "/run/$cni"; fi
@@ -29,10 +30,12 @@ exec "$@"
 """.replace("FOLDERS", " ".join(FOLDERS))
 
 
-def command_at(name: str, argv: Sequence[str]) -> list[str]:
+def command_at(name: str, argv: Sequence[str], *, network_only: bool = False) -> list[str]:
     """Return the command line that runs `argv` in the named namespace, from inside the lab.
 
+    On a real node, it also enters the file system and PID namespace, unless `network_only` is set.
     As in a shell, the exit code is 127 if the program is not found and 126 if it cannot be run.
     """
-    enter = ["unshare", "--mount", "--propagation", "slave", "sh", "-c", _ENTER_SCRIPT, name, str(host_tree(name))]
+    script = _MOUNT_NODE_FILES if network_only else _ENTER_NODE + _MOUNT_NODE_FILES
+    enter = ["unshare", "--mount", "--propagation", "slave", "sh", "-c", script, name, str(host_tree(name))]
     return netns.command(name, [*enter, *argv])

@@ -47,7 +47,7 @@ _NODE_UNOBSERVED = MESH_PATHS | {
 }
 """Affected by a node that runs neither a probe pod nor a CNI agent."""
 
-_NODE_ABSENT = _NODE_UNOBSERVED | {
+NODE_ABSENT = _NODE_UNOBSERVED | {
     "NET-ROUTE-005",
     "NET-ROUTE-006",
     "NET-UNDR-006",
@@ -60,14 +60,14 @@ _NODE_ABSENT = _NODE_UNOBSERVED | {
 """Affected by a Node object that has no machine."""
 
 _STRAY_SUBNET = "10.99.1.1/24"
-_STRAY_NODE = "10.99.1.12"
+STRAY_NODE = "10.99.1.12"
 
 
 def faults(lab: LabTopology) -> tuple[Fault, ...]:
     """Return the CNI-independent addressing faults."""
     first, second, third = lab.regions[:3]
     if lab.cni is Cni.CALICO_BGP:
-        overlapped, node, follows = first, first.nodes[2], {"NET-ROUTE-005", "NET-ROUTE-011", "MESH-CP-016"}
+        overlapped, node, follows = first, first.nodes[-2], {"NET-ROUTE-005", "NET-ROUTE-011", "MESH-CP-016"}
     else:
         overlapped, node, follows = third, first.nodes[1], {"NET-ROUTE-007", "NET-ROUTE-019", "MESH-CP-012"}
     return (
@@ -80,7 +80,8 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
     )
 
 
-def _not_ready_node(name: str, address: object) -> dict[str, Any]:
+def not_ready_node(name: str, address: object) -> dict[str, Any]:
+    """Return a Node that has no machine."""
     return {
         "apiVersion": "v1",
         "kind": "Node",
@@ -155,7 +156,7 @@ def _cluster_ip_outside_cidr(region: LabRegion) -> Fault:
 
 
 def _node_address_outside_subnet(node: LabNode, follows: frozenset[str]) -> Fault:
-    addresses = [{"type": "InternalIP", "address": _STRAY_NODE}, {"type": "Hostname", "address": "127.0.0.1"}]
+    addresses = [{"type": "InternalIP", "address": STRAY_NODE}, {"type": "Hostname", "address": "127.0.0.1"}]
     return Fault(
         name="node-address-outside-subnet",
         summary=f"{node.name} reports an InternalIP outside all node subnets",
@@ -184,9 +185,9 @@ def _node_name_used_twice(region: LabRegion, node: LabNode) -> Fault:
         summary=f"{region.name} also has a node named {node.name}",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-012",
-        steps=(Create(region.name, "/api/v1/nodes", _not_ready_node(node.name, region.plan.node_cidr[99])),),
+        steps=(Create(region.name, "/api/v1/nodes", not_ready_node(node.name, region.plan.node_cidr[99])),),
         confirm=object_exists(region.name, f"/api/v1/nodes/{node.name}"),
-        follows=_NODE_ABSENT | {"NET-ADDR-013"},
+        follows=NODE_ABSENT | {"NET-ADDR-013"},
     )
 
 
@@ -197,7 +198,7 @@ def _unplanned_node(region: LabRegion) -> Fault:
         summary=f"{region.name} has an unplanned node that is NotReady",
         layer=Layer.ADDRESSING,
         requirement="NET-ADDR-013",
-        steps=(Create(region.name, "/api/v1/nodes", _not_ready_node(name, region.plan.node_cidr[99])),),
+        steps=(Create(region.name, "/api/v1/nodes", not_ready_node(name, region.plan.node_cidr[99])),),
         confirm=object_exists(region.name, f"/api/v1/nodes/{name}"),
-        follows=_NODE_ABSENT,
+        follows=NODE_ABSENT,
     )

@@ -38,6 +38,7 @@ from lab.faults.steps.objects import (
 from lab.faults.steps.untrusted_ca import untrusted_ca_pem
 from lab.topology import API_SERVER_PORT, VXLAN_VNI
 
+OLD_VERSION = "v3.20.6"
 _WEST_A = WEST.nodes[1]
 _DEPLOYMENTS = "/apis/apps/v1/namespaces/calico-system/deployments"
 _BINDINGS = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings"
@@ -197,8 +198,8 @@ FAULTS: tuple[Fault, ...] = (
         summary=f"Typha in {OHIO.name} runs an outdated version",
         layer=Layer.CONTROL,
         requirement="MESH-CP-014",
-        steps=(set_image_tag(OHIO.name, f"{_DEPLOYMENTS}/{TYPHA}", "v3.20.6"),),
-        confirm=runs_image_with_tag(OHIO.name, f"{_DEPLOYMENTS}/{TYPHA}", "v3.20.6"),
+        steps=(set_image_tag(OHIO.name, f"{_DEPLOYMENTS}/{TYPHA}", OLD_VERSION),),
+        confirm=runs_image_with_tag(OHIO.name, f"{_DEPLOYMENTS}/{TYPHA}", OLD_VERSION),
         follows=FEDERATION_DOWN | {"MESH-CP-001"},
     ),
     Fault(

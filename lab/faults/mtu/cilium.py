@@ -7,10 +7,11 @@ from lab.cilium.datapath import MTU_SETTING, ROUTE_MTU, VXLAN_OVERHEAD
 from lab.faults.model import Fault, Patch
 from lab.faults.mtu import path_mtu
 from lab.faults.steps.cilium.components import AGENT, SetTunnelMapEntry, WithRestart, tunnel_map_has, tunnel_route
-from lab.faults.steps.cilium.topology import CONFIG, EASTUS, EUROPE, WESTUS
+from lab.faults.steps.cilium.topology import CONFIG, EASTUS, EUROPE, LAB, WESTUS
 from lab.faults.steps.objects import field_equals
-from lab.faults.steps.tun_relay import TunRelay, relay_is_active, tunnels_to
-from lab.topology import CILIUM_PORT, UNDERLAY_MTU, LabRegion
+from lab.faults.steps.tun_relay import TunRelay, relay_is_active
+from lab.faults.steps.tunnel import tunnel_of
+from lab.topology import UNDERLAY_MTU, LabRegion
 
 _KVSTORE_QUERIES = frozenset({f"MESH-CP-{number:03}" for number in (2, 3, 4, 5, 6, 7, 9, 18)})
 """Requirements that query remote kvstores, whose certificates and responses exceed the reduced PMTU."""
@@ -37,7 +38,7 @@ FAULTS: tuple[Fault, ...] = (
         WESTUS,
         EUROPE,
         # A VXLAN device in external mode takes DF from the route's tunnel metadata, where `ip route` cannot set it.
-        [TunRelay(node, tunnels_to(EUROPE, CILIUM_PORT), set_df=True) for node in WESTUS.nodes],
+        [TunRelay(node, tunnel_of(LAB).selector_to(EUROPE), set_df=True) for node in WESTUS.nodes],
         relay_is_active(WESTUS.nodes[-1]),
     ),
     path_mtu.tunnel_mtu_too_small(

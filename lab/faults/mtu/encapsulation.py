@@ -16,7 +16,8 @@ from lab.faults.model import Confirm, Fault, NftFilter, Patch, RunCommand, Step
 from lab.faults.steps.calico.topology import CALICO
 from lab.faults.steps.cloud import EditRouterChain, edit_security_group, router_location, with_rule
 from lab.faults.steps.node import command_succeeds, node_location
-from lab.network.cloud import ANY_SOURCE, CHECKED, TABLE, UDP
+from lab.faults.steps.tunnel import tunnel_of
+from lab.network.cloud import ANY_SOURCE, CHECKED, TABLE
 from lab.topology import (
     AZURE,
     CILIUM_PORT,
@@ -56,7 +57,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         )
         felix = f"{CALICO}/felixconfigurations/default"
         any_source = Patch(second.name, felix, {"spec": {"externalNodesList": [str(ANY_SOURCE)]}})
-        yield _tunnel_open_to_all(lab, second, VXLAN_PORT, (any_source,), frozenset({"NET-ROUTE-015"}))
+        yield _tunnel_open_to_all(lab, second, (any_source,), frozenset({"NET-ROUTE-015"}))
     else:
         yield _wrong_tunnel(
             a,
@@ -67,7 +68,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
             f"encap ip id {CILIUM_VNI} dst {b.address} via {b.address}",
         )
         # Cilium does not filter tunnel packets by source: only the security group does.
-        yield _tunnel_open_to_all(lab, second, CILIUM_PORT, (), frozenset())
+        yield _tunnel_open_to_all(lab, second, (), frozenset())
 
 
 def _unencapsulated_both_ways(lab: LabTopology, a: LabNode, b: LabNode) -> Fault:
@@ -130,12 +131,12 @@ def _wrong_tunnel(a: LabNode, b: LabNode, name: str, mismatch: str, device: str,
     )
 
 
-def _tunnel_open_to_all(
-    lab: LabTopology, region: LabRegion, port: int, steps: Sequence[Step], follows: frozenset[str]
-) -> Fault:
-    """Open the tunnel port to any source in the security group. `steps` disable the nodes' own source filter."""
+def _tunnel_open_to_all(lab: LabTopology, region: LabRegion, steps: Sequence[Step], follows: frozenset[str]) -> Fault:
+    """Open the tunnel protocol to any source in the security group. `steps` disable the nodes' own source filter."""
     priority = 370 if lab.cloud == AZURE else None
-    rule = SecurityRule("tunnel-debug", True, UDP, (ANY_SOURCE,), ports=(port, port), priority=priority)
+    tunnel = tunnel_of(lab)
+    ports = (tunnel.port, tunnel.port) if tunnel.port else None
+    rule = SecurityRule("tunnel-debug", True, tunnel.protocol, (ANY_SOURCE,), ports=ports, priority=priority)
     return Fault(
         name="foreign-tunnels-accepted",
         summary=f"{region.name} accepts encapsulated packets from any source",

@@ -8,10 +8,7 @@ from datetime import timedelta
 
 from analysis.core.formatting import qualify_name
 from analysis.core.layer import Layer
-from analysis.core.plan import Cni
 from analysis.formation.members import database_of
-from lab.calico import birdconfig
-from lab.cilium import datapath
 from lab.faults.expectations import DATABASE_POD_DOWN, MESH_PATHS, OVERLAY_DOWN, PATH_QUALITY
 from lab.faults.model import Control, Fault, FaultError, NftFilter, RunCommand, Step
 from lab.faults.steps.node import (
@@ -22,8 +19,9 @@ from lab.faults.steps.node import (
     node_location,
     table_is_loaded,
 )
-from lab.faults.steps.tun_relay import TunRelay, relay_is_active, tunnels_to
-from lab.topology import CILIUM_PORT, VXLAN_PORT, LabNode, LabRegion, LabTopology
+from lab.faults.steps.tun_relay import TunRelay, relay_is_active
+from lab.faults.steps.tunnel import tunnel_of
+from lab.topology import LabNode, LabRegion, LabTopology
 
 _THROUGHPUT = frozenset({"NET-POD-013", "NET-POD-019", "NET-MTU-003"})
 _RANDOM_LOSS = MESH_PATHS | _THROUGHPUT | {"NET-POD-006", "NET-POD-008", "NET-POD-022", "NET-MTU-005", "NET-MTU-009"}
@@ -144,14 +142,14 @@ def _ecmp(lab: LabTopology) -> Iterator[Fault]:
 
 def _delay(lab: LabTopology) -> Iterator[Fault]:
     first, second, third = lab.regions[:3]
-    port = VXLAN_PORT if lab.cni is Cni.CALICO_BGP else CILIUM_PORT
+    tunnel = tunnel_of(lab)
     slow, jittery = second.nodes[1], third.nodes[0]
     yield Fault(
         name="delay-on-one-node",
         summary=f"the tunnels of {_name(slow)} add 12 ms, which is within the budget but far above its peers",
         layer=Layer.ENCAPSULATION,
         requirement="NET-POD-017",
-        steps=(TunRelay(slow, f"iif lo ipproto udp dport {port}", delay=timedelta(milliseconds=12)),),
+        steps=(TunRelay(slow, f"iif lo {tunnel.selector}", delay=timedelta(milliseconds=12)),),
         confirm=relay_is_active(slow),
         follows=frozenset({"NET-POD-018", "NET-POD-019"}),
         place=_name(slow),
@@ -174,7 +172,7 @@ def _delay(lab: LabTopology) -> Iterator[Fault]:
         summary=f"the tunnels from {_name(jittery)} to {second.name} add 0 to 40 ms at random",
         layer=Layer.ENCAPSULATION,
         requirement="NET-POD-018",
-        steps=(TunRelay(jittery, tunnels_to(second, port), jitter=timedelta(milliseconds=40)),),
+        steps=(TunRelay(jittery, tunnel.selector_to(second), jitter=timedelta(milliseconds=40)),),
         confirm=relay_is_active(jittery),
         follows=frozenset({"NET-POD-015", "NET-POD-017", "NET-POD-019"}),
         place=f"{_name(jittery)} <-> {second.name}",
@@ -390,7 +388,7 @@ def _database_ports(lab: LabTopology) -> Iterator[Fault]:
             follows=follows,
         )
         yield replace(fault, database=True)
-    tunnel = birdconfig.TUNNEL_DEVICE if lab.cni is Cni.CALICO_BGP else datapath.TUNNEL_DEVICE
+    tunnel = tunnel_of(lab).device
     yield Fault(
         name="delay-on-sql-port",
         summary=f"{_name(b)} delays the packets from other nodes to port {sql} by 15 ms",

@@ -7,9 +7,6 @@ from collections.abc import Sequence
 from datetime import timedelta
 
 from analysis.core.layer import Layer
-from analysis.core.plan import Cni
-from lab.calico import birdconfig
-from lab.cilium import datapath
 from lab.faults.expectations import MESH_PATHS, POD_SNAT, REMOTE_DNS
 from lab.faults.model import Confirm, Control, Create, Fault, NftFilter, RunCommand
 from lab.faults.steps.node import (
@@ -21,8 +18,9 @@ from lab.faults.steps.node import (
     table_is_loaded,
 )
 from lab.faults.steps.objects import PODS, object_exists, pause_pod
-from lab.faults.steps.tun_relay import TunRelay, relay_is_active, tunnels_to
-from lab.topology import CILIUM_PORT, VXLAN_PORT, LabNode, LabRegion, LabTopology
+from lab.faults.steps.tun_relay import TunRelay, relay_is_active
+from lab.faults.steps.tunnel import Tunnel, tunnel_of
+from lab.topology import LabNode, LabRegion, LabTopology
 
 _RUN_LABEL = "meshproof/run"
 _RATE_LIMIT = "tbf rate 2mbit burst 16kb latency 400ms"
@@ -31,9 +29,8 @@ _RATE_LIMIT = "tbf rate 2mbit burst 16kb latency 400ms"
 def faults(lab: LabTopology) -> tuple[Fault, ...]:
     """Return the pod traffic faults for a lab."""
     first, second, third = lab.regions[:3]
-    a, b = first.nodes[-3:-1]
-    calico = lab.cni is Cni.CALICO_BGP
-    tunnel, port = (birdconfig.TUNNEL_DEVICE, VXLAN_PORT) if calico else (datapath.TUNNEL_DEVICE, CILIUM_PORT)
+    a, b = first.nodes[-3:-1] if len(first.nodes) > 2 else reversed(first.nodes)
+    tunnel = tunnel_of(lab).device
     return (
         _one_way_drop(first, second),
         _tcp_blocked(first, third),
@@ -43,7 +40,7 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
         _neighbour_dropped(a, b),
         _hidden_hop(a, second, tunnel),
         _endpoint_map_full(second.nodes[-1]),
-        _slow_tunnel(first, second, port),
+        _slow_tunnel(first, second, tunnel_of(lab)),
         _throttled_tunnel(first.nodes, tunnel),
         _probe_pod_left_behind(a),
     )
@@ -167,7 +164,7 @@ def _endpoint_map_full(node: LabNode) -> Fault:
     )
 
 
-def _slow_tunnel(source: LabRegion, target: LabRegion, port: int) -> Fault:
+def _slow_tunnel(source: LabRegion, target: LabRegion, tunnel: Tunnel) -> Fault:
     sender = source.nodes[0]
     return Fault(
         name="slow-tunnel",
@@ -175,7 +172,7 @@ def _slow_tunnel(source: LabRegion, target: LabRegion, port: int) -> Fault:
         layer=Layer.ENCAPSULATION,
         requirement="NET-POD-012",
         steps=tuple(
-            TunRelay(node, tunnels_to(target, port), delay=timedelta(milliseconds=20)) for node in source.nodes
+            TunRelay(node, tunnel.selector_to(target), delay=timedelta(milliseconds=20)) for node in source.nodes
         ),
         confirm=_rtt_exceeds(sender, target.nodes[0].tunnel_address, milliseconds=15),
         follows=frozenset({"NET-POD-013"}),

@@ -12,12 +12,18 @@ from typing import Any
 from lab.faults.control import wait_for
 from lab.faults.model import PLANTED_TABLE, Confirm, Control, NftFilter
 from lab.runtime.identities import ADMIN
+from lab.runtime.namespace_exec import command_at
 from lab.topology import API_SERVER_PORT, LabNode, LabRegion
 
 
 def node_location(node: LabNode) -> str:
     """Return the `Control.run` location of a node."""
     return f"{node.region}/{node.alias}"
+
+
+def in_node(node: LabNode, *argv: str) -> tuple[str, ...]:
+    """Return a command that runs in a real node's file system and PID namespace."""
+    return tuple(command_at(node.netns, argv))
 
 
 def kernel_routes(control: Control, location: str, prefix: str | None = None) -> list[dict[str, Any]]:

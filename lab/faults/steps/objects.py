@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from lab.boot.seed import PAUSE_IMAGE
-from lab.faults.model import Confirm, Control, FaultError
+from lab.faults.model import Confirm, Control, FaultError, Step
 from lab.topology import LabNode
 
 PODS = "/api/v1/namespaces/default/pods"
@@ -94,6 +94,39 @@ class EditObject:
     def heal(self, control: Control, saved: dict[str, Any]) -> None:
         """Restore the object."""
         control.replace(self.region, self.path, saved)
+
+
+@dataclass(frozen=True)
+class SyncVolumes:
+    """Change a ConfigMap or Secret, and annotate the pods at the API path `pods` that mount it.
+
+    A kubelet updates a pod's volumes when the pod changes, and otherwise only about once a minute.
+    """
+
+    region: str
+    pods: str
+    change: Step
+
+    def apply(self, control: Control) -> Any:
+        """Apply the change."""
+        saved = self.change.apply(control)
+        self._annotate(control, "applied")
+        return saved
+
+    def heal(self, control: Control, saved: Any) -> None:
+        """Revert the change."""
+        self.change.heal(control, saved)
+        self._annotate(control, None)
+
+    def _annotate(self, control: Control, value: str | None) -> None:
+        for path in item_paths(control, self.region, self.pods):
+            control.patch(self.region, path, {"metadata": {"annotations": {"meshproof/fault": value}}})
+
+
+def item_paths(control: Control, region: str, collection: str) -> list[str]:
+    """Return the API paths of the objects in a namespaced collection, whose path may have a selector."""
+    items = (control.get(region, collection) or {})["items"]
+    return [f"{collection.partition('?')[0]}/{item['metadata']['name']}" for item in items]
 
 
 def set_image_tag(region: str, path: str, tag: str) -> EditObject:

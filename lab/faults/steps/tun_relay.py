@@ -10,7 +10,7 @@ from datetime import timedelta
 
 from lab.faults.model import Confirm, Control
 from lab.faults.steps.node import node_location, start_script
-from lab.topology import LabNode, LabRegion
+from lab.topology import LabNode
 
 _DEVICE = "relay0"
 _TABLE = 99
@@ -61,11 +61,6 @@ class TunRelay:
         """Remove the routing rules and stop the relay."""
         rules = "; ".join(f"ip rule del preference {preference}" for preference in (_DIVERT, _SKIP, _RESUME))
         control.run(node_location(self.node), ["sh", "-c", f"{rules}; kill {saved}; true"])
-
-
-def tunnels_to(target: LabRegion, port: int) -> str:
-    """Return the `ip rule` selector for tunnel packets to a region's nodes."""
-    return f"to {target.plan.node_cidr} ipproto udp dport {port}"
 
 
 def relay_is_active(node: LabNode) -> Confirm:

@@ -186,7 +186,7 @@ def _provider_faults(lab: LabTopology, first: LabRegion, second: LabRegion, thir
         yield _unplanned_rule(lab, first)
         yield _planned_rule_missing(lab, third)
     else:
-        yield _unencapsulated_in_subnet(first)
+        yield _unencapsulated_in_subnet(first, f"{lab.encapsulation.value}Mode")
 
 
 def _peering_forbids(region: LabRegion, other: LabRegion, setting: str, follows: frozenset[str]) -> Fault:
@@ -217,15 +217,15 @@ def _peering_forbids(region: LabRegion, other: LabRegion, setting: str, follows:
     )
 
 
-def _unencapsulated_in_subnet(region: LabRegion) -> Fault:
+def _unencapsulated_in_subnet(region: LabRegion, mode: str) -> Fault:
     pool = f"{CALICO}/ippools/default-ipv4-ippool"
     return Fault(
         name="unencapsulated-with-source-dest-check",
         summary=f"pod traffic within {region.name} is unencapsulated while the source/destination check is on",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-016",
-        steps=(Patch(region.name, pool, {"spec": {"vxlanMode": "CrossSubnet"}}),),
-        confirm=field_equals(region.name, pool, ("spec", "vxlanMode"), "CrossSubnet"),
+        steps=(Patch(region.name, pool, {"spec": {mode: "CrossSubnet"}}),),
+        confirm=field_equals(region.name, pool, ("spec", mode), "CrossSubnet"),
         follows=_INTRA_CLUSTER_DOWN | {"NET-MTU-005"},
     )
 
@@ -290,9 +290,10 @@ def _tunnel_blocked(lab: LabTopology, region: LabRegion, source: LabRegion) -> F
         )
         change, confirm = with_rule(rule), security_group_has(lab, region, rule.name)
     else:
+        name = lab.encapsulation.value
         allowed = ", ".join(str(other.plan.node_cidr) for other in lab.regions if other != source)
-        change = with_sources("vxlan", f"{{ {allowed} }}")
-        confirm = security_group_has(lab, region, rf'{source.plan.node_cidr}.*"vxlan"', present=False)
+        change = with_sources(name, f"{{ {allowed} }}")
+        confirm = security_group_has(lab, region, rf'{source.plan.node_cidr}.*"{name}"', present=False)
     return Fault(
         name="security-group-blocks-tunnel",
         summary=f"the security group of {region.name} blocks tunnel traffic from {source.name}",

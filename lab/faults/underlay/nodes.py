@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from ipaddress import IPv4Address
 
 from analysis.core.layer import Layer
-from analysis.core.plan import Cni
 from lab.boot.images import python_interpreter
 from lab.faults.expectations import MESH_PATHS, UNDERLAY_DOWN
 from lab.faults.model import Confirm, Control, Fault, NftFilter, Patch, RunCommand
@@ -20,10 +19,11 @@ from lab.faults.steps.cloud import (
 )
 from lab.faults.steps.node import command_succeeds, node_location, table_is_loaded
 from lab.faults.steps.objects import field_equals
+from lab.faults.steps.tunnel import Tunnel, tunnel_of
 from lab.network.cloud import NOT_TRANSITIVE
 from lab.runtime.agents_config import host_tree
 from lab.runtime.node_files import SYSCTL_FILE
-from lab.topology import ADMIN_ADDRESS, API_SERVER_PORT, AWS, CILIUM_PORT, VXLAN_PORT, LabNode, LabRegion, LabTopology
+from lab.topology import ADMIN_ADDRESS, API_SERVER_PORT, AWS, LabNode, LabRegion, LabTopology
 
 _KUBELET_PORT, _SSH_PORT = 10250, 22
 _PUBLIC_HOP = IPv4Address("203.0.113.7")
@@ -47,7 +47,7 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
         _transit_bypasses_peering(first, second, third),
         *_bgp_closed(lab, third),
         _mesh_port_filtered(lab, second, first),
-        _tunnel_filtered(first.nodes[-2], third.nodes[2], VXLAN_PORT if lab.cni is Cni.CALICO_BGP else CILIUM_PORT),
+        _tunnel_filtered(first.nodes[-2], third.nodes[:3][-1], tunnel_of(lab)),
         _ssh_closed(third.nodes[-1]),
         _no_forwarding_after_a_reboot(second.nodes[-1]),
         _kubelet_filtered(first.nodes[-1]),
@@ -226,11 +226,16 @@ def _small_node(node: LabNode) -> Fault:
     )
 
 
+def clock_wrapper(python: str) -> str:
+    """Return a script that runs a probe in the interpreter `python`, with its clock 30 s ahead."""
+    return _CLOCK_OFFSET_WRAPPER.format(python=python, seconds=_SECONDS_AHEAD)
+
+
 def _clock_ahead(node: LabNode) -> Fault:
     """Offset `time.time` with a wrapper for the node's Python: the lab shares the host's clock and cannot set it."""
     folder = host_tree(node.name) / "usr/local/bin"
     program = folder / "python3"
-    script = _CLOCK_OFFSET_WRAPPER.format(python=python_interpreter(), seconds=_SECONDS_AHEAD)
+    script = clock_wrapper(python_interpreter())
     return Fault(
         name="clock-ahead",
         summary=f"the clock of {node.name} is {_SECONDS_AHEAD} s ahead",
@@ -264,7 +269,7 @@ def _drop_inbound(node: LabNode, match: str) -> NftFilter:
     )
 
 
-def _tunnel_filtered(a: LabNode, b: LabNode, port: int) -> Fault:
+def _tunnel_filtered(a: LabNode, b: LabNode, tunnel: Tunnel) -> Fault:
     region = a.region
     return Fault(
         name="tunnel-filtered-between-two-nodes",
@@ -275,7 +280,7 @@ def _tunnel_filtered(a: LabNode, b: LabNode, port: int) -> Fault:
             NftFilter(
                 f"{region}/vpc",
                 "  chain forward { type filter hook forward priority -10; "
-                f"ip saddr {a.address} ip daddr {b.address} udp dport {port} counter drop; }}",
+                f"ip saddr {a.address} ip daddr {b.address} {tunnel.nft_match} counter drop; }}",
             ),
         ),
         confirm=table_is_loaded(f"{region}/vpc"),

@@ -9,9 +9,10 @@ import pytest
 
 from analysis.core.catalogue import load_catalogue
 from lab.faults import CATALOGUES
+from lab.topology import SIMULATED
 
 ROOT = Path(__file__).parents[4]
-CATALOGUE = {profile: faults() for profile, faults in CATALOGUES.items()}
+CATALOGUE = {profile: CATALOGUES[profile]() for profile in SIMULATED}
 FAULTS = [pytest.param(fault, id=f"{profile}-{fault.name}") for profile in CATALOGUE for fault in CATALOGUE[profile]]
 MISSING_CAPABILITIES = {"aws-calico": {"tunnel-map", "encryption"}, "azure-cilium": {"bgp", "encryption"}}
 COCKROACHDB_ONLY = {
@@ -72,6 +73,12 @@ def test_faults_target_checked_requirements(profile, requirements):
 def test_checked_requirements_have_faults(profile, requirements):
     proven = {fault.requirement for fault in CATALOGUE[profile]}
     assert set(checked_requirements(profile, requirements)) - proven == UNPROVEN[profile]
+
+
+def test_real_nodes_have_one_fault_for_each_requirement():
+    real = [fault for profile in CATALOGUES.keys() - SIMULATED for fault in CATALOGUES[profile]()]
+    simulated = {fault.requirement for faults in CATALOGUE.values() for fault in faults}
+    assert sorted(fault.requirement for fault in real) == sorted(simulated)
 
 
 def test_unproven_requirements_are_documented():

@@ -1,0 +1,43 @@
+"""How faults match the tunnel of a lab's CNI."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from analysis.core.plan import Cni, Encapsulation
+from lab.calico import birdconfig
+from lab.cilium import datapath
+from lab.network.cloud import IPIP, UDP
+from lab.topology import CILIUM_PORT, VXLAN_PORT, LabRegion, LabTopology
+
+
+@dataclass(frozen=True)
+class Tunnel:
+    """A tunnel device, with the IP protocol and, for VXLAN, the UDP port of its outer packets."""
+
+    device: str
+    protocol: int
+    port: int | None = None
+
+    @property
+    def nft_match(self) -> str:
+        """The nftables match for outer packets."""
+        return f"udp dport {self.port}" if self.port else f"ip protocol {self.protocol}"
+
+    @property
+    def selector(self) -> str:
+        """The `ip rule` selector for outer packets."""
+        return f"ipproto {self.protocol}" + (f" dport {self.port}" if self.port else "")
+
+    def selector_to(self, target: LabRegion) -> str:
+        """Return the `ip rule` selector for outer packets to a region's nodes."""
+        return f"to {target.plan.node_cidr} {self.selector}"
+
+
+def tunnel_of(lab: LabTopology) -> Tunnel:
+    """Return the tunnel of a Calico or Cilium lab."""
+    if lab.encapsulation is Encapsulation.IPIP:
+        return Tunnel(birdconfig.IPIP_DEVICE, IPIP)
+    if lab.cni is Cni.CALICO_BGP:
+        return Tunnel(birdconfig.TUNNEL_DEVICE, UDP, VXLAN_PORT)
+    return Tunnel(datapath.TUNNEL_DEVICE, UDP, CILIUM_PORT)
