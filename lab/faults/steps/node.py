@@ -120,7 +120,8 @@ class ForwardingWatchdog:
     """Run a health script that stops forwarding on a node while all `addresses` refuse `port` or are unreachable.
 
     A timeout does not count as a failure. Addresses with an established connection are not probed: with graceful
-    restart, BIRD treats a second connection as a peer restart and drops the session.
+    restart, BIRD treats a second connection as a peer restart and drops the session. API servers are always probed,
+    because a kubelet's idle connection outlasts a short outage.
 
     Attributes:
         hold_down: how long the node keeps dropping after an address has recovered.
@@ -165,7 +166,7 @@ def in_session(address):
                 return True
     return False
 def is_down(address):
-    if in_session(address):
+    if port != {API_SERVER_PORT} and in_session(address):
         return False
     try:
         socket.create_connection((address, port), 0.5).close()
