@@ -33,7 +33,7 @@ STAND_IN = standin.StandInImages(
 
 _NAME = "io.containerd.image.name"
 _ENVIRONMENT = ("PATH=/usr/local/bin:/usr/sbin:/usr/bin", "GOMAXPROCS=1", "GOGC=300")
-"""Dozens of Go programs share the host's cores. Their idle threads and garbage collection would take half the CPU."""
+"""Dozens of Go programs share the host's cores. These settings save idle threads and garbage collections."""
 _CONFIGS: Mapping[str, Mapping[str, Any]] = {
     **{f"lab.test/kube-{name}:v{KUBERNETES}": {} for name in ("apiserver", "controller-manager", "scheduler", "proxy")},
     f"lab.test/coredns:v{COREDNS}": {"Entrypoint": ["coredns"]},
