@@ -7,7 +7,7 @@ that do not fit, mounts Secrets read-only, and needs the image that a pod names.
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Any
@@ -197,11 +197,11 @@ def _wrong_subdomain(lab: LabTopology, fault: Fault) -> Fault:
 
 def _key_world_readable(lab: LabTopology, fault: Fault) -> Fault:
     def change(stateful_set: dict[str, Any]) -> dict[str, Any]:
-        def volumes() -> Iterator[dict[str, Any]]:
-            for each in stateful_set["spec"]["template"]["spec"]["volumes"]:
-                yield each | {"secret": each["secret"] | {"defaultMode": 0o444}} if "secret" in each else each
-
-        return {"spec": {"template": {"spec": {"volumes": list(volumes())}}}}
+        volumes = [
+            each | {"secret": each["secret"] | {"defaultMode": 0o444}} if "secret" in each else each
+            for each in stateful_set["spec"]["template"]["spec"]["volumes"]
+        ]
+        return {"spec": {"template": {"spec": {"volumes": volumes}}}}
 
     region = lab.regions[0]
     return replace(fault, steps=(EditObject(region.name, stateful_set_path(database_of(lab.plan), region), change),))

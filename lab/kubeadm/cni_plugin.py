@@ -1,8 +1,8 @@
 #!/usr/bin/python3 -IS
 """The CNI plugin (specification 1.0.0) of the simulated Calico and Cilium: pass each call to `mesh.CniServer`.
 
-containerd runs this script several times for every pod. Importing `json`, `os` and `socket` would quadruple its run
-time, so it sends its environment as it is, and prints the reply as it is.
+containerd runs this script several times for every pod. Importing `json`, `os` and `socket` would slow every call,
+so it sends its environment as it is, and prints the reply as it is.
 """
 
 import _socket
