@@ -24,6 +24,10 @@ PROJECT = Path(__file__).parents[2]
 SYSTEM, REFLECTOR = "calico-system", "us-east-1-node-1"
 LOCAL_RR, REMOTE_RR, OBSERVER = "us-east-1/node-1", "us-east-2/node-1", "us-east-2/node-2"
 POD_CIDR = ip_network("192.168.0.0/18")
+NO_OUTBOUND_BGP = (
+    "add table ip passive; add chain ip passive output { type filter hook output priority 0; }; "
+    "add rule ip passive output tcp dport 179 tcp flags == syn reject with tcp reset"
+)
 START_MARKER, END_MARKER = "203.0.113.0/25", "203.0.113.128/25"
 
 
@@ -46,9 +50,12 @@ class TimedLab:
         )
         return result.stdout
 
+    def show(self, location, subject):
+        return self.run(location, "birdcl", "-r", "-s", "/var/run/calico/bird.ctl", "show", subject)
+
     def sessions(self):
         """Return the remote reflector's {session: established} and the raw birdcl output."""
-        output = self.run(REMOTE_RR, "birdcl", "-r", "-s", "/var/run/calico/bird.ctl", "show", "protocols", "all")
+        output = self.show(REMOTE_RR, "protocols all")
         protocols = [part for part in output.split("\n\n") if " BGP " in part.partition("\n")[0]]
         return {part.split()[0]: "Established" in part.partition("\n")[0] for part in protocols}, output
 
@@ -58,11 +65,16 @@ class TimedLab:
         return {pod.metadata.name: pod.metadata.uid for pod in pods if pod.spec.node_name == REFLECTOR}
 
     def restart_agent(self):
-        """Delete the reflector's calico-node and wait for its replacement's sessions."""
+        """Delete the reflector's calico-node and wait for its replacement to complete graceful restart recovery.
+
+        Peers delete the routes of a speaker that restarts again before its End-of-RIB (RFC 4724, section 4.2).
+        """
+        assert eventually(lambda: "Neighbor graceful restart active" not in self.sessions()[1])
         (before,) = self.agents()
         self._core.delete_namespaced_pod(before, SYSTEM, grace_period_seconds=1)
         assert eventually(lambda: self.agents().keys() - {before})
         assert eventually(lambda: all(self.sessions()[0].values()))
+        assert eventually(lambda: "recovery in progress" not in self.show(LOCAL_RR, "status"))
 
     @contextmanager
     def without_agent(self):
@@ -107,7 +119,10 @@ def timed(request, home):
     lab = launch(topology, state.claim(topology.name), progress=NoProgress())
     try:
         await_stage(lab, Stage.READY, progress=NoProgress())
-        yield TimedLab(lab, request.param)
+        timed = TimedLab(lab, request.param)
+        # Only the peers reconnect: BIRD treats the late half of a connection collision as another restart.
+        timed.run(LOCAL_RR, "nft", NO_OUTBOUND_BGP)
+        yield timed
     finally:
         state.remove(lab)
 
