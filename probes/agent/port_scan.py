@@ -48,14 +48,15 @@ def port_scan(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
                 (reached if code in (0, errno.ECONNREFUSED) else undecided).append(port)
                 sock.close()
             full = not more or len(in_flight) >= window
-            for fd, _mask in poll.poll(0.02 if full else 0, 4096):
+            # Read the clock first: a response that arrives while the process is descheduled is not a timeout.
+            cutoff = time.monotonic() - timeout
+            for fd, _mask in poll.poll(0.02 if full else 0, window):
                 sock, port, _launched = in_flight.pop(fd)
                 code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
                 if code in (0, errno.ECONNREFUSED, errno.ECONNRESET):
                     reached.append(port)
                     sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_ON_CLOSE)
                 sock.close()
-            cutoff = time.monotonic() - timeout
             while in_flight:
                 fd, (sock, _port, launched) = next(iter(in_flight.items()))
                 if launched > cutoff:

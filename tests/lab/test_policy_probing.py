@@ -33,7 +33,7 @@ def enforcement(deployed):
 
 
 def test_allowed_flows_pass_and_denied_flows_drop(enforcement):
-    assert {gap.parts for gap in enforcement.gaps} <= {("sctp",), (CLOSED_NODE_PORTS,)}
+    assert [gap for gap in enforcement.gaps if gap.parts not in {("sctp",), (CLOSED_NODE_PORTS,)}] == []
     denied = [trial for trial in enforcement.trials if trial.control is not None]
     assert denied
     assert [trial for trial in denied if trial.outcome is not ProbeOutcome.DROPPED] == []

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from analysis.core.fleet import Capability
 from analysis.facts import Enforcement, Gap
-from probes.observers.policy.flows import probe_flows
+from probes.observers.policy.flows import await_flows, probe_flows
 from probes.observers.policy.ipv6 import merge_families, probe_ipv6
 from probes.observers.policy.matrix import FlowMatrix, to_flow_endpoint
 from probes.observers.policy.nodeport_bypass import probe_node_ports
@@ -30,6 +30,8 @@ def observe_enforcement(mesh: Mesh, probe_set: ProbeSet) -> Enforcement:
         return Enforcement((), (), gaps=(Gap("", "flows under policy", "the environment file has no policy section"),))
     with deployed_test_pods(mesh, probe_set) as pod_set:
         matrix = FlowMatrix.build(mesh, probe_set, pod_set)
+        # Policy admits a new pod only after its address has propagated, and a port scan is never repeated.
+        await_flows(mesh, matrix.endpoints, matrix.database_flows(), within=mesh.fleet.plan.budgets.pod_ready)
         with ThreadPoolExecutor(max_workers=5, thread_name_prefix="policy") as pool:
             sweep_job = pool.submit(sweep_ports, mesh, matrix, SweepWidth(mesh.port_scan_width))
             change_job = pool.submit(probe_propagation, mesh, probe_set, matrix, pod_set)

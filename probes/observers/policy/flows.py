@@ -18,6 +18,7 @@ from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.runtime.agent_client import AgentRun, Operation, column, run_agent
 from probes.runtime.mesh import Mesh
+from probes.runtime.polling import poll
 from probes.runtime.probe_pods import ProbePod
 
 TIMEOUT_S = 1.3
@@ -143,6 +144,15 @@ def quick_probe(
 ) -> TrialBatch:
     """Probe each flow once without controls, for polling. `timeout` is in seconds."""
     return _try_once(mesh, endpoints, [replace(flow, controls=()) for flow in flows], timeout=timeout, tries=1)
+
+
+def await_flows(mesh: Mesh, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec], *, within: timedelta) -> None:
+    """Wait until none of the flows is dropped. A timeout is not an error: subsequent probes record the state."""
+    poll(
+        lambda: quick_probe(mesh, endpoints, flows).trials,
+        until=lambda trials: all(trial.outcome is not ProbeOutcome.DROPPED for trial in trials),
+        within=within,
+    )
 
 
 def _try_once(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import permutations
 
 from analysis.core.cidr import cluster_ipv4
 from analysis.core.plan import CLIENT, DATABASE, PolicyPlan, PolicyRole
@@ -129,6 +130,11 @@ class FlowMatrix:
         flows += self._from_nodes(database)
         flows += self._fragmented(database, no_role)
         return list(dict.fromkeys(flows))
+
+    def database_flows(self) -> list[FlowSpec]:
+        """Return the declared flows between database test pods."""
+        pairs = permutations(self.select(PeerKind.ROLE, DATABASE), 2)
+        return [flow for pair in pairs for flow in self.listener_flows(*pair) if flow.must_pass]
 
     def listener_flows(self, source: int, target: int) -> Iterator[FlowSpec]:
         """Yield a flow to each listener of the target, and an ICMP echo."""

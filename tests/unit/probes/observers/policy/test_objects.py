@@ -12,15 +12,18 @@ import pytest
 from analysis.core.fleet import Capability
 from analysis.core.plan import AllowedFlow, PolicyPlan, PolicyRole
 from analysis.core.verdict import Outcome
-from analysis.facts import PeerKind, Policies, PolicyObject, PolicyService, ProbeMode, ProbeOutcome
+from analysis.facts import FlowTrial, PeerKind, Policies, PolicyObject, PolicyService, ProbeMode, ProbeOutcome
 from analysis.policy.judges.admission import judge_admission
 from analysis.policy.judges.denied import judge_undeclared_ingress
 from kube.errors import ApiError
+from probes.observers.policy import enforcement, flows
 from probes.observers.policy.admission import LAST_APPLIED, dry_run_policies, policy_path, pruned_fields
 from probes.observers.policy.enforcement import observe_enforcement
+from probes.observers.policy.flows import TrialBatch
 from probes.observers.policy.matrix import _discover_endpoints
 from probes.observers.policy.objects import observe_policies, read_policies
 from probes.observers.policy.pods import TEST_POD_ROLE
+from probes.observers.policy.port_scan import SweepResults
 from probes.observers.policy.remote_endpoints import read_network_sets
 from probes.observers.policy.spoofing import SPOOFING_DISABLED
 from probes.runtime import deploy
@@ -253,6 +256,23 @@ def loopback_mesh(make_mesh, make_cluster):
 def exec_noninteractive(execute, *args, on_stdout=None, **options):
     """Drop the interactive callback: the fake pod closes the agent's stdin immediately."""
     return execute(*args, **options)
+
+
+def test_port_scan_waits_for_policy_to_admit_the_test_pods(loopback_mesh, monkeypatch):
+    mesh, probe_set = loopback_mesh
+    plan = mesh.fleet.plan
+    budgets = replace(plan.budgets, pod_ready=timedelta(minutes=1))
+    mesh.fleet = replace(mesh.fleet, plan=replace(plan, budgets=budgets))
+    outcomes, unused_at_scan = [ProbeOutcome.DROPPED, ProbeOutcome.DROPPED, ProbeOutcome.OPEN], []
+
+    def quick_probe(_mesh, _endpoints, declared):
+        assert {flow.port for flow in declared} == {26257}
+        return TrialBatch((FlowTrial(0, 1, "TCP", 26257, outcomes.pop(0)),))
+
+    monkeypatch.setattr(flows, "quick_probe", quick_probe)
+    monkeypatch.setattr(enforcement, "sweep_ports", lambda *_: unused_at_scan.append(len(outcomes)) or SweepResults(()))
+    observe_enforcement(mesh, probe_set)
+    assert unused_at_scan == [0]
 
 
 def test_probes_all_roles_and_deletes_pods(loopback_mesh):
