@@ -33,6 +33,9 @@ AREAS = (
 )
 """Lowest layer first."""
 
+K3S_ONLY = frozenset({"MESH-CP-013", "MESH-CP-019"})
+"""Requirements on k3s' embedded etcd, which do not apply to kubeadm nodes."""
+
 _CNI_MODULES = {"calico": Cni.CALICO_BGP, "cilium": Cni.CILIUM_CLUSTERMESH}
 _SIMULATED = {Cni.CALICO_BGP: AWS_CALICO, Cni.CILIUM_CLUSTERMESH: AZURE_CILIUM}
 
@@ -43,13 +46,13 @@ def _catalogue(profile: str) -> tuple[Fault, ...]:
 
 
 def _real_node_catalogue(profile: str, covered_by: str = "") -> tuple[Fault, ...]:
-    """Return the first fault of each requirement that has none in the profile `covered_by`."""
+    """Return the first fault of each applicable requirement that has none in the profile `covered_by`."""
     from lab.faults.real_nodes import adapt
 
     covered = {fault.requirement for fault in CATALOGUES[covered_by]()} if covered_by else set()
     lab, faults = TOPOLOGIES[profile]("faults"), []
     for fault in _catalogue(profile):
-        if fault.requirement not in covered:
+        if fault.requirement not in covered | K3S_ONLY:
             covered.add(fault.requirement)
             faults.append(adapt(lab, fault))
     return tuple(faults)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from analysis.core.catalogue import load_catalogue
-from lab.faults import CATALOGUES
+from lab.faults import CATALOGUES, K3S_ONLY
 from lab.topology import SIMULATED
 
 ROOT = Path(__file__).parents[4]
@@ -78,7 +78,7 @@ def test_checked_requirements_have_faults(profile, requirements):
 def test_real_nodes_have_one_fault_for_each_requirement():
     real = [fault for profile in CATALOGUES.keys() - SIMULATED for fault in CATALOGUES[profile]()]
     simulated = {fault.requirement for faults in CATALOGUE.values() for fault in faults}
-    assert sorted(fault.requirement for fault in real) == sorted(simulated)
+    assert sorted(fault.requirement for fault in real) == sorted(simulated - K3S_ONLY)
 
 
 def test_unproven_requirements_are_documented():
