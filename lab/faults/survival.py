@@ -41,8 +41,7 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
         _split_brain("database-split-brain", "DB-SURV-003"),
         _split_brain("database-writes-without-majority", "DB-SURV-006"),
         _no_grace_period(lab),
-        # `first` fails first, before any outage has recreated the pod that runs the script.
-        _failures_propagate(second, first),
+        _failures_propagate(first, second),
         _depends_on_api_server(lab),
         _depends_on_mesh_control_plane(lab),
         _client_failover_blocked(lab),
@@ -163,16 +162,18 @@ def _no_grace_period(lab: LabTopology) -> Fault:
     )
 
 
-def _failures_propagate(region: LabRegion, other: LabRegion) -> Fault:
+def _failures_propagate(first: LabRegion, second: LabRegion) -> Fault:
+    """Let both members watch each other: either may fail first, and a recreated pod no longer runs the script."""
+    steps = KillOnPeerLoss(first.name, second.name), KillOnPeerLoss(second.name, first.name)
     return database_fault(
         "database-failures-propagate",
-        f"the database member in {region.name} is killed when the one in {other.name} is unreachable",
+        f"the database members in {first.name} and {second.name} are each killed when the other is unreachable",
         "DB-SURV-010",
-        KillOnPeerLoss(region.name, other.name),
+        *steps,
         confirm=lambda control: (
             "create_connection"
             in control.run(
-                pod_location(database_of(control.plan), region.name),
+                pod_location(database_of(control.plan), first.name),
                 ["sh", "-c", "cat /proc/[0-9]*/cmdline 2> /dev/null"],
                 check=False,
             ).out
