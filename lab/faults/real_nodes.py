@@ -1,7 +1,7 @@
 """Variants of faults that real Kubernetes rejects or reverts in their simulated form.
 
 A real API server validates ClusterIPs and immutable fields. A real kubelet overwrites its Node's status, rejects pods
-that do not fit, mounts Secrets read-only, and needs the image that a pod names.
+that do not fit, mounts Secrets read-only, needs the image that a pod names, and serves exec on its own port.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from lab.faults.expectations import DATABASE_POD_DOWN
 from lab.faults.model import Control, Create, Delete, Fault, Patch, RunCommand, Step
 from lab.faults.steps.cloud import router_location
 from lab.faults.steps.database import stateful_set_path, succeeds_in_container
-from lab.faults.steps.node import command_succeeds, in_node, node_location, node_path
+from lab.faults.steps.node import command_succeeds, in_node, node_location, node_path, table_is_loaded
 from lab.faults.steps.objects import PODS, EditObject, EditSecret, SyncVolumes, field_equals, object_exists, pause_pod
 from lab.faults.steps.policy import RestartPod, all_of, database_pod_path
-from lab.faults.underlay.nodes import clock_wrapper
+from lab.faults.underlay.nodes import KUBELET_PORT, clock_wrapper, drop_inbound
 from lab.kubeadm import images
 from lab.topology import ADMIN_ADDRESS, LabNode, LabTopology
 
@@ -134,6 +134,14 @@ def _no_default_route(lab: LabTopology, fault: Fault) -> Fault:
     return replace(fault, steps=(route, *fault.steps))
 
 
+def _kubelet_filtered(lab: LabTopology, fault: Fault) -> Fault:
+    """Spare the API server's connections: without exec and logs, most checks of the node would be inconclusive."""
+    node = lab.regions[0].nodes[0]
+    step = drop_inbound(node, f'iifname != "lo" tcp dport {KUBELET_PORT}')
+    summary = f"{node.name} drops traffic from other nodes to its kubelet"
+    return replace(fault, summary=summary, steps=(step,), confirm=table_is_loaded(node_location(node)))
+
+
 def _node_too_small(lab: LabTopology, fault: Fault) -> Fault:
     fill = FillCpu(lab.regions[-1].nodes[0])
     summary = f"{fill.node.name} has only {_FREE_MILLICORES}m of unrequested CPU"
@@ -224,6 +232,7 @@ _VARIANTS: dict[str, Callable[[LabTopology, Fault], Fault]] = {
     "cluster-ip-outside-service-cidr": _cluster_ip_outside_cidr,
     "node-address-outside-subnet": _node_address_outside_subnet,
     "no-default-route": _no_default_route,
+    "kubelet-port-filtered": _kubelet_filtered,
     "node-too-small-for-the-database": _node_too_small,
     "database-no-capacity": _no_capacity,
     "clock-ahead": _clock_ahead,

@@ -27,7 +27,7 @@ NODE_INTERFACE = "eth0"
 
 PEERING_RATE = "300mbit"
 """Without a rate limit, pod throughput relative to node throughput would measure only CPU speed."""
-IPIP_PEERING_RATE = "50mbit"
+IPIP_PEERING_RATE = "30mbit"
 """What the TUN relay, which stands in for a missing ipip module, can carry for all regions at once."""
 
 _WORKERS = 4

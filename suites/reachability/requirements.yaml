@@ -242,7 +242,7 @@ requirements:
     method:
       observation: >-
         For each ordered region pair, measures 20 round trips between two probe pods and 20 between their nodes, using
-        ICMP echo or else TCP handshakes.
+        ICMP echo or else TCP handshakes. If a pair exceeds the budget, 40 more of each are added later in the run.
       met: The median pod RTT exceeds the median node RTT by at most `budgets.rtt_overhead`.
       violated: The overhead of a pair exceeds the budget.
       inconclusive: The pod or node RTT of a pair could not be measured.

@@ -56,6 +56,7 @@ NODE_ABSENT = _NODE_UNOBSERVED | {
     "NET-UNDR-018",
     "NET-UNDR-019",
     "NET-UNDR-020",
+    "NET-POD-021",
 }
 """Affected by a Node object that has no machine."""
 

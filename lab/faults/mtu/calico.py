@@ -30,8 +30,10 @@ def faults(lab: LabTopology) -> tuple[Fault, ...]:
     east, ohio, west = lab.regions
     device, mode = tunnel_of(lab).device, lab.encapsulation.value
     other_mode = "vxlanMode" if mode == "ipip" else "ipipMode"
+    # IP-in-IP copies DF to the outer header (RFC 2003, section 3.1), so a black hole between nodes affects pods too.
+    inherited = {"NET-MTU-002", "NET-MTU-003"} if mode == "ipip" else set()
     return (
-        path_mtu.frag_needed_filtered(east, ohio, frozenset({"MESH-CP-006", "MESH-CP-018"})),
+        path_mtu.frag_needed_filtered(east, ohio, frozenset({"MESH-CP-006", "MESH-CP-018", *inherited})),
         path_mtu.outer_df_set(
             ohio,
             west,

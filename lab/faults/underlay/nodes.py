@@ -25,7 +25,7 @@ from lab.runtime.agents_config import host_tree
 from lab.runtime.node_files import SYSCTL_FILE
 from lab.topology import ADMIN_ADDRESS, API_SERVER_PORT, AWS, LabNode, LabRegion, LabTopology
 
-_KUBELET_PORT, _SSH_PORT = 10250, 22
+KUBELET_PORT, _SSH_PORT = 10250, 22
 _PUBLIC_HOP = IPv4Address("203.0.113.7")
 _INSUFFICIENT_CPU = "300m"
 _SECONDS_AHEAD = 30
@@ -164,7 +164,7 @@ def _mesh_port_filtered(lab: LabTopology, region: LabRegion, other: LabRegion) -
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-011",
         # Match before the NodePort's DNAT.
-        steps=(_drop_inbound(node, match),),
+        steps=(drop_inbound(node, match),),
         confirm=table_is_loaded(node_location(node)),
         follows=frozenset({"MESH-CP-004", "MESH-CP-006", "MESH-CP-009", "MESH-CP-012", "MESH-CP-018"}),
     )
@@ -176,7 +176,7 @@ def _ssh_closed(node: LabNode) -> Fault:
         summary=f"{node.name} drops SSH from the administrator's address",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-012",
-        steps=(_drop_inbound(node, f"ip saddr {ADMIN_ADDRESS} tcp dport {_SSH_PORT}"),),
+        steps=(drop_inbound(node, f"ip saddr {ADMIN_ADDRESS} tcp dport {_SSH_PORT}"),),
         confirm=table_is_loaded(node_location(node)),
         # This connection is the positive control of the exposure checks.
         follows=frozenset({"NET-UNDR-014", "NET-MTU-009", "NET-DNS-017"}),
@@ -189,7 +189,7 @@ def _kubelet_filtered(node: LabNode) -> Fault:
         summary=f"{node.name} drops all traffic to its kubelet",
         layer=Layer.UNDERLAY,
         requirement="NET-UNDR-018",
-        steps=(_drop_inbound(node, f"tcp dport {_KUBELET_PORT}"),),
+        steps=(drop_inbound(node, f"tcp dport {KUBELET_PORT}"),),
         confirm=table_is_loaded(node_location(node)),
     )
 
@@ -262,7 +262,8 @@ def _clock_is_ahead(node: LabNode, program: str) -> Confirm:
     return confirm
 
 
-def _drop_inbound(node: LabNode, match: str) -> NftFilter:
+def drop_inbound(node: LabNode, match: str) -> NftFilter:
+    """Return a step that drops the inbound packets that an nftables expression matches."""
     return NftFilter(
         node_location(node),
         f"  chain prerouting {{ type filter hook prerouting priority -300; {match} counter drop; }}",

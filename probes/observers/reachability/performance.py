@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
+from itertools import permutations
 from statistics import median
 from typing import Any
 
@@ -27,6 +28,8 @@ from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 SAMPLES = 20
+RTT_REPEATS = 2
+"""Series of `SAMPLES` that are added if the RTT overhead of the first exceeds its budget."""
 TIMEOUT_S = 1.0
 MAX_FAILURES = 2
 HANDSHAKES = 16
@@ -82,8 +85,8 @@ PodPair = tuple[ProbePod, ProbePod]
 def observe_performance(mesh: Mesh, probe_set: ProbeSet) -> PathPerformance:
     """Measure every ordered pair of regions, then node pairs that cover every node.
 
-    Latency is measured before any transfer. The sources of a region take turns with their transfers, so that they do
-    not compete for bandwidth, and send only to reachable targets.
+    Latency is never measured during a transfer. The sources of a region take turns with their transfers, so that they
+    do not compete for bandwidth, and send only to reachable targets.
     """
     prober, budgets = PairProber(mesh, probe_set), mesh.fleet.plan.budgets
     ends = select_region_probes(probe_set)
@@ -100,21 +103,37 @@ def observe_performance(mesh: Mesh, probe_set: ProbeSet) -> PathPerformance:
     transfers = Transfers(prober, {sample.pair: min(sample.microseconds, default=None) for sample in rtts})
     _compare_with_nodes(transfers, measured, budgets.throughput_ratio)
     samples = _measure_nodes(transfers, budgets)
-    pairs = [
-        combine_measurements(a, b, measured[ends[a].pod, ends[b].pod], _between(measured, ends[a].host, ends[b].host))
-        for a in ends
-        for b in ends
-        if a != b
-    ]
+    pairs = _region_pairs(ends, measured)
+    if any(
+        pair.pod_rtt - pair.node_rtt > budgets.rtt_overhead.total_seconds()
+        for pair in pairs
+        if pair.pod_rtt and pair.node_rtt
+    ):
+        # A series can take a few milliseconds, so one transient delay shifts its median. Later series outnumber it.
+        for group in groups * RTT_REPEATS:
+            for key, later in _measure_all_rtts(mesh, group).items():
+                for kind, series in measured[key].rtts.items():
+                    series += later.rtts.get(kind, ())
+        pairs = _region_pairs(ends, measured)
     sent = len(rtts) * handshake_bytes + round(transfers.sent * OVERHEAD)
     # The region pairs do not depend on the nodes that lack a probe pod.
     gaps += (replace(gap, parts=gap.parts or ("latency", "throughput")) for gap in prober.gaps)
     return PathPerformance(tuple(pairs), tuple(gaps), tuple(rtts), tuple(samples), sent)
 
 
+def _region_pairs(
+    ends: Mapping[str, RegionProbes], measured: dict[PodPair, PathMeasurement]
+) -> list[RegionPairPerformance]:
+    return [
+        combine_measurements(a, b, measured[ends[a].pod, ends[b].pod], _between(measured, ends[a].host, ends[b].host))
+        for a, b in permutations(ends, 2)
+    ]
+
+
 def _handshakes(prober: PairProber, planned: list[NodePair]) -> list[RttSample]:
     def operations(_source: ProbePod, pairs: list[NodePair]) -> list[Operation]:
-        batch = {"kind": "tcp", "timeout": 2 * TIMEOUT_S, "window": 4, "max_failures": 4}
+        # One at a time: simultaneous handshakes wait in the same queues, and the judges assume independent samples.
+        batch = {"kind": "tcp", "timeout": 2 * TIMEOUT_S, "window": 1, "max_failures": MAX_FAILURES}
         return [
             {"op": "probe", "batches": [batch | {"targets": [prober.target(p, "tcp")] * HANDSHAKES} for p in pairs]}
         ]

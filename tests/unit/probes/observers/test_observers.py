@@ -5,6 +5,7 @@ import secrets
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from ipaddress import IPv4Address, IPv4Network
+from itertools import permutations
 
 import pytest
 
@@ -487,7 +488,22 @@ def test_repeated_idle_check_gets_the_first_result(deployed):
     assert [(each.survived, each.control) for each in first.samples] == [(True, True)] * 4
 
 
+@pytest.mark.parametrize(("delays", "expected"), [((9, 1, 1), 1), ((9, 9, 9), 9)], ids=["transient", "persistent"])
+def test_rtt_overhead_is_measured_again(deployed, monkeypatch, delays, expected):
+    pod_delays = iter(delays)
+
+    def measure(_mesh, group):
+        seconds = 1 if group[0].on_host else next(pod_delays)
+        return {pair: PathMeasurement({"icmp": [seconds] * 20}, None, []) for pair in permutations(group, 2)}
+
+    monkeypatch.setattr("probes.observers.reachability.performance._measure_all_rtts", measure)
+    assert {(pair.pod_rtt, pair.samples) for pair in observe_performance(*deployed).pairs} == {(expected, 60)}
+
+
 def test_performance_measures_pods_and_nodes(deployed):
+    mesh, _ = deployed
+    budgets = replace(mesh.fleet.plan.budgets, rtt_overhead=timedelta(minutes=1))
+    mesh.fleet = replace(mesh.fleet, plan=replace(mesh.fleet.plan, budgets=budgets))
     facts = observe_performance(*deployed)
     assert [(pair.source_region, pair.target_region) for pair in facts.pairs] == [
         ("us-east-1", "us-east-2"),
