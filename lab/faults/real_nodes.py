@@ -183,6 +183,11 @@ def _no_forwarding_after_a_reboot(lab: LabTopology, fault: Fault) -> Fault:
     return replace(fault, steps=(step,), confirm=confirm)
 
 
+def _api_server_blocked(_lab: LabTopology, fault: Fault) -> Fault:
+    """The scheduler may place kube-controllers, which maintains federated Services, on the blocked node."""
+    return replace(fault, follows=fault.follows | {"MESH-CP-018"})
+
+
 def _old_typha(lab: LabTopology, fault: Fault) -> Fault:
     current, old = (f"docker.io/calico/typha:{tag}" for tag in (CALICO_VERSION, OLD_VERSION))
     region = lab.regions[1]
@@ -237,6 +242,7 @@ _VARIANTS: dict[str, Callable[[LabTopology, Fault], Fault]] = {
     "database-no-capacity": _no_capacity,
     "clock-ahead": _clock_ahead,
     "no-forwarding-after-a-reboot": _no_forwarding_after_a_reboot,
+    "api-server-blocked-from-one-node": _api_server_blocked,
     "old-typha": _old_typha,
     "wrong-subdomain": _wrong_subdomain,
     "tls-key-world-readable": _key_world_readable,
