@@ -33,6 +33,7 @@ from lab.topology import ADMIN_ADDRESS, LabNode, LabTopology
 _CTR = ("ctr", "--namespace=k8s.io", "images")
 _SERVICE_CIDRS = "/apis/networking.k8s.io/v1/servicecidrs"
 _FREE_MILLICORES = 300
+_NO_DATABASE_PODS = frozenset({"NET-DNS-007", "NET-DNS-008", "NET-POD-022", "NET-POD-023", "SEC-TLS-003"})
 _TIMEOUT = timedelta(seconds=20)
 
 
@@ -157,7 +158,7 @@ def _no_capacity(lab: LabTopology, fault: Fault) -> Fault:
         summary=f"other pods fill every node of {region.name} while its database is scaled down",
         steps=(stop, RestartPod(region, database_pod_path(lab, region)), *fills),
         confirm=all_of(*(fill.is_active for fill in fills)),
-        follows=fault.follows | DATABASE_POD_DOWN,
+        follows=fault.follows | DATABASE_POD_DOWN | _NO_DATABASE_PODS,
     )
 
 

@@ -147,10 +147,10 @@ def quick_probe(
 
 
 def await_flows(mesh: Mesh, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec], *, within: timedelta) -> None:
-    """Wait until none of the flows is dropped. A timeout is not an error: subsequent probes record the state."""
+    """Wait until every flow that can be probed passes. A timeout is not an error: later probes record the state."""
     poll(
-        lambda: quick_probe(mesh, endpoints, flows).trials,
-        until=lambda trials: all(trial.outcome is not ProbeOutcome.DROPPED for trial in trials),
+        lambda: quick_probe(mesh, endpoints, flows, timeout=TIMEOUT_S).trials,
+        until=lambda trials: all(trial.outcome in (*PASSED, ProbeOutcome.INCONCLUSIVE) for trial in trials),
         within=within,
     )
 

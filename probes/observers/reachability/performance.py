@@ -133,7 +133,7 @@ def _region_pairs(
 def _handshakes(prober: PairProber, planned: list[NodePair]) -> list[RttSample]:
     def operations(_source: ProbePod, pairs: list[NodePair]) -> list[Operation]:
         # One at a time: simultaneous handshakes wait in the same queues, and the judges assume independent samples.
-        batch = {"kind": "tcp", "timeout": 2 * TIMEOUT_S, "window": 1, "max_failures": MAX_FAILURES}
+        batch = {"kind": "tcp", "timeout": 2 * TIMEOUT_S, "window": 1, "max_failures": 4}
         return [
             {"op": "probe", "batches": [batch | {"targets": [prober.target(p, "tcp")] * HANDSHAKES} for p in pairs]}
         ]

@@ -263,9 +263,9 @@ def test_port_scan_waits_for_policy_to_admit_the_test_pods(loopback_mesh, monkey
     plan = mesh.fleet.plan
     budgets = replace(plan.budgets, pod_ready=timedelta(minutes=1))
     mesh.fleet = replace(mesh.fleet, plan=replace(plan, budgets=budgets))
-    outcomes, unused_at_scan = [ProbeOutcome.DROPPED, ProbeOutcome.DROPPED, ProbeOutcome.OPEN], []
+    outcomes, unused_at_scan = [ProbeOutcome.PROHIBITED, ProbeOutcome.DROPPED, ProbeOutcome.OPEN], []
 
-    def quick_probe(_mesh, _endpoints, declared):
+    def quick_probe(_mesh, _endpoints, declared, **_options):
         assert {flow.port for flow in declared} == {26257}
         return TrialBatch((FlowTrial(0, 1, "TCP", 26257, outcomes.pop(0)),))
 
