@@ -16,9 +16,12 @@ TOOLS='ip:iproute2 nft:nftables bird:bird2 birdc:bird2 ping:iputils-ping dnsmasq
        unshare:util-linux nsenter:util-linux setpriv:util-linux etcd:etcd-server etcdctl:etcd-client postgres:postgresql'
 REQUIREMENTS=requirements.txt
 MODE=${1-}
-case $MODE in --dev | --test) REQUIREMENTS="$REQUIREMENTS requirements-dev.txt" ;; esac
+case $MODE in --dev | --test)
+    REQUIREMENTS="$REQUIREMENTS requirements-dev.txt"
+    TOOLS="$TOOLS wg:wireguard-tools wireguard-go:wireguard-go"
+    ;;
+esac
 ENVIRONMENT=lab
-[ "${1-}" = --dev ] && TOOLS="$TOOLS wg:wireguard-tools wireguard-go:wireguard-go"
 [ "${1-}" = --env ] && ENVIRONMENT=$2
 
 # The system tools are in the sbin folders, which an ordinary user's PATH lacks on Debian.
