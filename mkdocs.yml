@@ -39,7 +39,6 @@ nav:
       - guides/policy-lint.md
       - guides/provisioning.md
       - guides/lab.md
-      - guides/lab-kubeadm.md
   - Reference:
       - reference/cli.md
       - reference/commands.md  # generated
