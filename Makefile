@@ -35,10 +35,11 @@ verify: ## Verify ENV and write reports; fails unless the gate passes (docs/refe
 	@tools/setup.sh --env '$(ENV)'
 	@$(PYTEST) suites/ -n auto --env '$(ENV)' $(ARGS)
 
-verify-all: ## Verify a lab of every profile; SHOULD requirements count too
+verify-all: ## Verify a lab of every profile in turn, with every outage; SHOULD requirements count too
 	@tools/setup.sh
-	@$(PYTHON_BIN) tools/verify.py $(ARGS)
-	@$(PYTEST) suites/ -n auto --env lab:kubeadm --gate all $(ARGS)
+	@for profile in aws-calico azure-cilium kubeadm kubeadm-operator; do \
+		$(PYTEST) suites/ -n auto --env lab:$$profile --gate all --outages all $(ARGS) || exit; \
+	done
 
 test: ## Run the project's tests, then inject a sample of faults and verify that they are detected
 	@tools/setup.sh --test

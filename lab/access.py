@@ -2,24 +2,21 @@
 
 from __future__ import annotations
 
-import json
 import os
 import sys
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import cached_property
 from ipaddress import IPv4Address
 from pathlib import Path
 
 from analysis.core.fleet import VantageKind, VantagePoint
 from analysis.core.suggestions import did_you_mean
-from lab.boot.images import python_interpreter
 from lab.kube.reader import AdminReader, UnreadableError
-from lab.runtime.agents_config import AgentsConfig
 from lab.runtime.host import search_path
 from lab.runtime.namespace_exec import command_at
 from lab.state import Lab
-from lab.topology import ADMIN_ADDRESS, INTERNET, UNAUTHORIZED_ADDRESS, LabRegion, LabTopology, topology_from_spec
+from lab.topology import ADMIN_ADDRESS, INTERNET, UNAUTHORIZED_ADDRESS, LabRegion, LabTopology
 from provision.errors import ProvisionError
 
 ROUTER = "vpc"
@@ -52,14 +49,14 @@ class LabAccess:
     def topology(self) -> LabTopology:
         """The lab's topology. Raises ProvisionError until the launcher has written it."""
         try:
-            return topology_from_spec(json.loads(self._lab.folder.spec.read_text()))
+            return self._lab.folder.topology()
         except FileNotFoundError:
             raise ProvisionError("the lab is still starting", where=self._lab.state.name) from None
 
     def command(self, location: str, argv: Sequence[str], *, network_only: bool = False) -> list[str]:
         """Return the command line that runs `argv` at a location as the lab's root; use it with `environment()`.
 
-        With `network_only`, a real node's file system and PID namespace are not entered.
+        With `network_only`, a node's file system and PID namespace are not entered.
 
         Raises:
             ProvisionError: the location is unknown, or the lab is not running.
@@ -69,7 +66,7 @@ class LabAccess:
     def pods(self, region: str) -> tuple[LabPod, ...]:
         """Return the region's scheduled pods. Raises ProvisionError if the API server does not respond."""
         try:
-            items = self._reader(region).items("/api/v1/pods")
+            items = AdminReader(self._lab.folder, region, self._lab.state.api[region]).items("/api/v1/pods")
         except UnreadableError as error:
             raise ProvisionError(
                 str(error),
@@ -113,9 +110,8 @@ class LabAccess:
 
     def management_command(self, argv: Sequence[str]) -> list[str]:
         """Return the command line that runs `argv` in the management namespace as the lab's root."""
-        user = ["--user", "--preserve-credentials"] if self._lab.state.user_namespace else []
         target = str(self._lab.container.pid)
-        return ["nsenter", "--target", target, *user, "--mount", "--pid", "--net", "--", *argv]
+        return ["nsenter", "--target", target, "--mount", "--pid", "--net", "--", *argv]
 
     def _netns(self, location: str) -> str:
         if location == INTERNET:
@@ -158,11 +154,6 @@ class LabAccess:
             expected=f"{ROUTER}, a node ({', '.join(aliases)}) or a pod ({', '.join(full_names) or 'none exist'})",
         )
 
-    def _reader(self, region: str) -> AdminReader:
-        config = AgentsConfig.from_json(json.loads(self._lab.folder.agents.read_text()))
-        # The configured URL is reachable only inside the lab.
-        return AdminReader(replace(config.cluster(region), server=self._lab.state.api[region]))
-
 
 def python_module(name: str, *arguments: str) -> list[str]:
     """Return the command line that runs a project module from any working directory."""
@@ -172,9 +163,9 @@ def python_module(name: str, *arguments: str) -> list[str]:
 def environment() -> dict[str, str]:
     """Return the environment variables for commands in the lab.
 
-    $PATH includes the sbin directories and prefers the node's or the pods' `python3` to a slow version manager shim.
+    $PATH includes the sbin directories and prefers the system's `python3` to a slow version manager shim.
     """
-    folders = ("/usr/local/bin", str(Path(python_interpreter()).parent), search_path())
+    folders = ("/usr/local/bin", "/usr/bin", search_path())
     return {**os.environ, "PATH": os.pathsep.join(folders)}
 
 

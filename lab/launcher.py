@@ -13,43 +13,27 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
-from ipaddress import IPv4Address
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from analysis.core.plan import Cni
 from analysis.facts import COCKROACHDB, POSTGRESQL
-from lab.boot import seed
-from lab.boot.container import DETACH, ContainerConfig
 from lab.cluster.profiles import profile_of
 from lab.database import certificates as database_certificates
-from lab.kube.objects import KubeObject
-from lab.kube.pki import ClusterPki, KubeContext, create_cluster_pki, write_kubeconfig
-from lab.kube.real.assets import KubeAssets
+from lab.kube.pki import create_cluster_pki, write_kubeconfig
 from lab.kubeadm.settings import InstallStage, KubeadmSettings
 from lab.runtime import cgroups
-from lab.runtime.agents_config import AgentsConfig, ClusterAccess
-from lab.runtime.host import (
-    USER_NAMESPACE_OPTION,
-    cockroach_program,
-    coredns_program,
-    coredns_version,
-    etcd_program,
-    search_path,
-    unshare_command,
-    unshare_options,
-)
-from lab.runtime.identities import ADMIN, VERIFIER, ApiIdentity
-from lab.runtime.paths import RUNTIME_DIR, LabFolder
+from lab.runtime.host import NAMESPACES, check_host, search_path
+from lab.runtime.identities import ADMIN, VERIFIER
+from lab.runtime.paths import LabFolder
 from lab.runtime.stages import Stage, milestones
+from lab.runtime.supervisor import DETACH, ContainerConfig
 from lab.state import Lab, LabState, write_state
-from lab.topology import API_SERVER_PORT, SIMULATED, LabRegion, LabTopology, with_real_cni
+from lab.topology import LabTopology, with_real_cni
 from provision.errors import ProvisionError
 from provision.files import write_secret
-from provision.lab_options import COREDNS_VARIABLE, KUBEADM_OPERATOR
+from provision.lab_options import KUBEADM_OPERATOR
 from provision.process import Process
 
 if TYPE_CHECKING:
@@ -63,24 +47,12 @@ _POLL_INTERVAL_MS = 20
 _BACKLOG = 256
 _PROJECT = Path(__file__).parents[1]
 _STAGE_MESSAGES = {
-    Stage.FABRIC: "network is up, waiting for the API servers",
-    Stage.API: "API servers are up, waiting for the mesh, pods and DNS",
+    Stage.FABRIC: "booting the nodes, then kubeadm init and join",
+    Stage.API: "Kubernetes is up, waiting for the mesh, pods and DNS",
 }
 
 _children: dict[int, tuple[subprocess.Popen[bytes], int | None]] = {}
 """Labs launched by this process, by PID, with the write end of the launcher pipe (None once detached)."""
-
-
-@dataclass(frozen=True)
-class _Listener:
-    """A region's API server socket on the host's loopback."""
-
-    region: LabRegion
-    socket: socket.socket
-
-    @property
-    def url(self) -> str:
-        return f"https://{_LOOPBACK}:{self.socket.getsockname()[1]}"
 
 
 def launch(
@@ -88,7 +60,6 @@ def launch(
     folder: LabFolder,
     *,
     progress: Progress,
-    kube_assets: KubeAssets | None = None,
     until: InstallStage = InstallStage.WORKLOADS,
 ) -> Lab:
     """Start a lab without waiting for it (see `await_stage`). It stops with this process unless detached.
@@ -97,57 +68,44 @@ def launch(
         topology: the lab to build.
         folder: an existing directory, typically from `state.claim`.
         progress: receives progress messages.
-        kube_assets: a real kube-apiserver and etcd to use instead of the simulated API server.
-        until: the last installation stage of a kubeadm lab.
+        until: the last installation stage.
 
     Raises:
         LabUnavailableError: this host cannot run labs.
         ProvisionError: the container could not be started.
     """
+    from lab.kubeadm import images, rootfs  # lazy: commands that start no lab do not need these slow imports
+
+    check_host()
+    cgroups.check_inotify_limit(len(topology.nodes))
+    directory = images.user_directory()
+    images.list_images(directory)
+    root = rootfs.ensure(progress)
     launched_at = time.monotonic()
-    settings = _node_settings(len(topology.nodes), until, progress) if topology.real_nodes else None
-    options = unshare_options(privileged=topology.real_nodes)
-    if topology.cni is Cni.CILIUM_CLUSTERMESH and not topology.real_nodes:
-        etcd_program()  # fail now instead of waiting for a pod that never becomes ready
     progress.stage("certificates and configuration")
     _check_not_under_run(folder)
     folder.logs.mkdir(mode=0o700, exist_ok=True)
     folder.stages.unlink(missing_ok=True)
     folder.spec.write_text(json.dumps(topology.to_spec()) + "\n")
-    listeners = tuple(_Listener(region, _listen()) for region in topology.regions)
-    extra_fds: list[int] = []
-    try:
-        pki = {region.name: _create_pki(folder, topology, region) for region in topology.regions}
-        if settings:
-            groups, reaper = cgroups.create(len(topology.nodes))
-            extra_fds.append(reaper)
-            settings = replace(settings, cgroups=list(map(str, groups)))
-            settings.write(folder)
-            _write_secrets(folder, topology, pki)
-        else:
-            _write_apiserver_config(folder, topology, pki, listeners, kube_assets)
-        _write_agents_config(folder, topology, pki)
-        _write_kubeconfig(folder.admin_kubeconfig, pki, listeners, ADMIN)
-        _write_kubeconfig(folder.verifier_kubeconfig, pki, listeners, VERIFIER)
+    _write_credentials(folder, topology)
+    with ExitStack() as descriptors:
+        listeners = {region.name: descriptors.enter_context(_listen()) for region in topology.regions}
+        api = {region: f"https://{_LOOPBACK}:{each.getsockname()[1]}" for region, each in listeners.items()}
+        write_kubeconfig(folder.admin_kubeconfig, folder.pki, api, ADMIN)
+        write_kubeconfig(folder.verifier_kubeconfig, folder.pki, api, VERIFIER)
+        groups, reaper = cgroups.create(len(topology.nodes))
+        descriptors.callback(os.close, reaper)
+        settings = KubeadmSettings(str(root), str(directory or ""), list(map(str, groups)), until)
+        settings.write(folder)
         progress.stage("networks")
-        module = "lab.kubeadm.container" if settings else "lab.boot.container"
-        process = _start_container(module, options, folder, listeners, launched_at, extra_fds)
-        api = {listener.region.name: listener.url for listener in listeners}
-    finally:
-        for listener in listeners:
-            listener.socket.close()
-        for descriptor in extra_fds:
-            os.close(descriptor)
+        process = _start_container(folder, tuple(each.fileno() for each in listeners.values()), launched_at, reaper)
     state = LabState(
         name=topology.name,
         profile=topology.profile,
         process=process,
-        user_namespace=USER_NAMESPACE_OPTION in options,
         created=datetime.now(UTC).isoformat(timespec="seconds"),
         api=api,
-        api_server=kube_assets.summary if kube_assets else "",
-        coredns=coredns_version() or "",
-        cgroups=settings.cgroups if settings else (),
+        cgroups=settings.cgroups,
     )
     write_state(folder, state)
     _write_environment(folder, topology)
@@ -231,113 +189,14 @@ def _listen() -> socket.socket:
     return listener
 
 
-def _node_settings(nodes: int, until: InstallStage, progress: Progress) -> KubeadmSettings:
-    from lab.kubeadm import images, rootfs  # lazy: other profiles do not need these slow imports
-
-    directory = images.user_directory()
-    images.list_images(directory)
-    root = rootfs.ensure(progress)
-    cgroups.check_inotify_limit(nodes)
-    return KubeadmSettings(str(root), str(directory or ""), [], until)
-
-
-def _write_secrets(folder: LabFolder, topology: LabTopology, pki: Mapping[str, ClusterPki]) -> None:
-    for region, secrets in _create_secrets(folder, topology, pki).items():
-        write_secret(folder.seed(region), json.dumps(secrets).encode())
-
-
-def _create_secrets(
-    folder: LabFolder, topology: LabTopology, pki: Mapping[str, ClusterPki]
-) -> dict[str, list[KubeObject]]:
-    """Return the credentials of the simulated CNI and of the database, by region. Add-ons create their own."""
+def _write_credentials(folder: LabFolder, topology: LabTopology) -> None:
+    """Create the clusters' CAs and tokens, and the Secrets of the stand-ins. Add-ons create their own."""
+    pki = {region.name: create_cluster_pki(folder.pki, region.name) for region in topology.regions}
     credentials = profile_of(topology).credentials.create(folder.pki, topology, pki) if topology.simulated_cni else {}
     certificates = database_certificates.create(folder.pki, topology) if topology.database else {}
-    return {each.name: [*credentials.get(each.name, ()), *certificates.get(each.name, ())] for each in topology.regions}
-
-
-def _create_pki(folder: LabFolder, topology: LabTopology, region: LabRegion) -> ClusterPki:
-    addresses: dict[str, IPv4Address] = {node.name: node.address for node in region.nodes}
-    return create_cluster_pki(
-        folder.pki,
-        region.name,
-        addresses,
-        [region.plan.service_cidr[1], *(node.address for node in region.nodes if node.is_control_plane)],
-        keep_ca_key=topology.real_nodes,
-    )
-
-
-def _write_apiserver_config(
-    folder: LabFolder,
-    topology: LabTopology,
-    pki: Mapping[str, ClusterPki],
-    listeners: tuple[_Listener, ...],
-    kube_assets: KubeAssets | None,
-) -> None:
-    clusters = []
-    secrets = _create_secrets(folder, topology, pki)
-    for listener in listeners:
-        region, cluster = listener.region, pki[listener.region.name]
-        objects = folder.seed(region.name)
-        write_secret(objects, json.dumps(seed.objects(topology, region, secrets[region.name])).encode())
-        clusters.append(
-            {
-                "region": region.name,
-                "fd": listener.socket.fileno(),
-                "port": API_SERVER_PORT + region.index,
-                "certificate": str(cluster.api_server.certificate),
-                "key": str(cluster.api_server.key),
-                "ca": str(cluster.ca),
-                "tokens": str(cluster.tokens_file),
-                "kubelet_client_certificate": str(cluster.kubelet_client.certificate),
-                "kubelet_client_key": str(cluster.kubelet_client.key),
-                "seed": str(objects),
-                "service_cidr": str(region.plan.service_cidr),
-                "nodes": [
-                    {"netns": node.netns, "address": str(node.address), "port": API_SERVER_PORT}
-                    for node in region.nodes
-                    if node.is_control_plane
-                ],
-            }
-        )
-    config: dict[str, Any] = {"clusters": clusters}
-    if kube_assets:
-        config |= {
-            "assets": str(kube_assets.folder),
-            "folder": str(RUNTIME_DIR / "kubernetes"),
-            "logs": str(folder.logs),
-        }
-    folder.apiserver.write_text(json.dumps(config, indent=2) + "\n")
-
-
-def _write_agents_config(folder: LabFolder, topology: LabTopology, pki: Mapping[str, ClusterPki]) -> None:
-    config = AgentsConfig(
-        topology=topology,
-        clusters=tuple(
-            ClusterAccess(
-                region=region.name,
-                server=f"https://{_LOOPBACK}:{API_SERVER_PORT + region.index}",
-                ca=pki[region.name].ca,
-                tokens=pki[region.name].tokens_file,
-                kubelet_certificate=pki[region.name].kubelets.certificate,
-                kubelet_key=pki[region.name].kubelets.key,
-            )
-            for region in topology.regions
-        ),
-    )
-    folder.agents.write_text(json.dumps(config.to_json(), indent=2) + "\n")
-
-
-def _write_kubeconfig(
-    file: Path, pki: Mapping[str, ClusterPki], listeners: tuple[_Listener, ...], identity: ApiIdentity
-) -> None:
-    write_kubeconfig(
-        file,
-        [
-            KubeContext(region, listener.url, pki[region].ca, pki[region].token(identity))
-            for listener in listeners
-            for region in (listener.region.name,)
-        ],
-    )
+    for region in pki:
+        secrets = [*credentials.get(region, ()), *certificates.get(region, ())]
+        write_secret(folder.seed(region), json.dumps(secrets).encode())
 
 
 def _write_environment(folder: LabFolder, topology: LabTopology) -> None:
@@ -350,7 +209,6 @@ def _write_environment(folder: LabFolder, topology: LabTopology) -> None:
             kind="lab",
             name=topology.name,
             pods=topology.pods_per_node,
-            timers=topology.timers,
             database=topology.database,
             policy_peers=topology.policy_peers,
         ),
@@ -359,25 +217,17 @@ def _write_environment(folder: LabFolder, topology: LabTopology) -> None:
     folder.environment.write_text(environment.to_yaml())
 
 
-def _start_container(
-    module: str,
-    options: tuple[str, ...],
-    folder: LabFolder,
-    listeners: tuple[_Listener, ...],
-    launched_at: float,
-    extra_fds: list[int],
-) -> Process:
-    """Run the module as PID 1, which keeps `extra_fds` open until it exits."""
+def _start_container(folder: LabFolder, listeners: tuple[int, ...], launched_at: float, reaper: int) -> Process:
+    """Start the lab's PID 1, which keeps the descriptor `reaper` open until it exits."""
     reader, writer = os.pipe()
-    inherited = tuple(listener.socket.fileno() for listener in listeners)
-    config = ContainerConfig(folder.path, launched_at, reader, inherited)
-    with (folder.logs / "container.log").open("ab") as log, unshare_command(options) as (isolate, userns_fds):
+    config = ContainerConfig(folder.path, launched_at, reader, listeners)
+    with (folder.logs / "container.log").open("ab") as log:
         process = subprocess.Popen(
-            [*isolate, sys.executable, "-m", module, config.to_json()],
+            ["unshare", *NAMESPACES, sys.executable, "-m", "lab.kubeadm.container", config.to_json()],
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=subprocess.STDOUT,
-            pass_fds=(reader, *inherited, *userns_fds, *extra_fds),
+            pass_fds=(reader, *listeners, reaper),
             cwd="/",
             env=_container_environment(),
             start_new_session=True,
@@ -392,10 +242,8 @@ def _container_environment() -> dict[str, str]:
     """Return this process's environment without PYTHON* settings, and with the project first on PYTHONPATH."""
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
     modules = filter(None, (str(_PROJECT), os.environ.get("PYTHONPATH")))
-    coredns = coredns_program()
     return {
         **inherited,
-        **({COREDNS_VARIABLE: str(coredns)} if coredns else {}),
         "PATH": search_path(),
         "PYTHONPATH": os.pathsep.join(modules),
         "PYTHONSAFEPATH": "1",
@@ -405,16 +253,14 @@ def _container_environment() -> dict[str, str]:
     }
 
 
-def database_engine(profile: str = "") -> str:
-    """Return COCKROACHDB if its binary or image is available, else POSTGRESQL.
+def database_engine(profile: str) -> str:
+    """Return COCKROACHDB if the user's image directory has it, else POSTGRESQL.
 
     Raises:
-        ProvisionError: the program is unusable, or the user's image directory has only some of its parts.
+        ProvisionError: the directory has only some of its parts.
     """
     if profile == KUBEADM_OPERATOR:
         return POSTGRESQL
-    if not profile or profile in SIMULATED:
-        return COCKROACHDB if cockroach_program() else POSTGRESQL
     from lab.kubeadm import addons
 
     return COCKROACHDB if addons.is_provided(addons.COCKROACHDB) else POSTGRESQL
@@ -422,7 +268,7 @@ def database_engine(profile: str = "") -> str:
 
 def select_cni(topology: LabTopology) -> LabTopology:
     """Return the topology with the real CNI if the user's image directory has it. Raises as `database_engine`."""
-    if not (topology.real_nodes and topology.simulated_cni):
+    if not topology.simulated_cni:
         return topology
     from lab.kubeadm import addons
 

@@ -132,8 +132,7 @@ class LabOutages:
 
     def _power(self, regions: Sequence[LabRegion]) -> OutageSteps:
         """Take the links down before killing the processes, so that peers receive no FIN or RST."""
-        machines = [node for region in regions for node in region.nodes if self._topology.real_nodes]
-        prefixes = [self._pod_netns_prefix(region) for region in regions]
+        machines = [node for region in regions for node in region.nodes]
 
         def inject() -> tuple[PodTermination, ...]:
             for region in regions:
@@ -142,16 +141,10 @@ class LabOutages:
                 )
             for region in regions:
                 self._run(region.router, f"{_port_loop(region)} ip link show $port | grep -q 'state DOWN'; done")
-            self._run(
-                "", power_off(machines) if machines else shlex.join(python_module(_SIGNALS_MODULE, "KILL", *prefixes))
-            )
+            self._run("", power_off(machines))
             return ()
 
-        boot = (
-            self._remedy("", power_on(each.nodes), f"{each.name}: powered on", each.name)
-            for each in regions
-            if machines
-        )
+        boot = (self._remedy("", power_on(each.nodes), f"{each.name}: powered on", each.name) for each in regions)
         links = (
             self._remedy(
                 each.router, f"{_set_links(each, 'up')}{_DELETE_TABLE}", f"{each.name}: all links up", each.name
@@ -193,37 +186,23 @@ class LabOutages:
         return OutageSteps((self._remedy("", signal_command("CONT"), f"{names}: database processes resumed"),), inject)
 
     def _control_plane(self, regions: Sequence[LabRegion]) -> OutageSteps:
-        """Reject API connections from nodes, pods and simulated components.
+        """Reject API connections from nodes, pods and the CNI's stand-in.
 
         The verifier's socket on the host stays reachable, so that it can observe the outage.
         """
-        exempt = f"ip saddr != {ADMIN_ADDRESS} " if self._topology.real_nodes else ""
-        listeners = [("", [API_SERVER_PORT + region.index for region in regions], "127.0.0.1")]
-        listeners += [
-            (node.netns, [API_SERVER_PORT], str(node.address))
-            for region in regions
-            for node in region.nodes
-            if node.is_control_plane
-        ]
+        nodes = [region.nodes[0] for region in regions]
+        reject = f"ip saddr != {ADMIN_ADDRESS} tcp dport {API_SERVER_PORT} counter reject with tcp reset"
 
         def inject() -> tuple[PodTermination, ...]:
-            for namespace, ports, _ in listeners:
-                reject = f"{exempt}tcp dport {_nft_set(ports)} counter reject with tcp reset"
-                self._run(namespace, _load_script(f"chain api {{ {_hook('input')} {reject}; }}"))
-            for namespace, ports, address in listeners:
-                for port in ports:
-                    connect = f"timeout 2 bash -c ': < /dev/tcp/{address}/{port}' 2> /dev/null"
-                    self._run(namespace, f"! {connect} && {_counter_check('api')}")
+            for node in nodes:
+                self._run(node.netns, _load_script(f"chain api {{ {_hook('input')} {reject}; }}"))
+            for node in nodes:
+                connect = f"timeout 2 bash -c ': < /dev/tcp/{node.address}/{API_SERVER_PORT}' 2> /dev/null"
+                self._run(node.netns, f"! {connect} && {_counter_check('api')}")
             return ()
 
-        names = ", ".join(region.name for region in regions)
-        return OutageSteps(
-            tuple(
-                self._remedy(namespace, _DELETE_TABLE, f"{names}: API server unblocked at {address}")
-                for namespace, _, address in listeners
-            ),
-            inject,
-        )
+        remedies = (self._remedy(node.netns, _DELETE_TABLE, f"{node.region}: API server unblocked") for node in nodes)
+        return OutageSteps(tuple(remedies), inject)
 
     def _partition_script(self, region: LabRegion, directions: Sequence[str]) -> str:
         """Return a script that drops cross-region traffic over both the peerings and the internet."""

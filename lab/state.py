@@ -36,22 +36,16 @@ class LabState:
 
     Attributes:
         process: the outer `unshare` process; the lab stops when it exits.
-        user_namespace: whether the lab runs in a user namespace, which is optional for root.
         created: RFC 3339 timestamp.
         api: API server URL by region; empty until the container starts.
-        api_server: such as "kube-apiserver v1.36.3 and etcd 3.6.8"; empty if simulated.
-        coredns: such as "CoreDNS 1.12.1"; empty if simulated.
-        cgroups: the cgroup directories of a kubeadm lab.
+        cgroups: the cgroup directories of the lab.
     """
 
     name: str
     profile: str
     process: Process
-    user_namespace: bool
     created: str
     api: Mapping[str, str]
-    api_server: str = ""
-    coredns: str = ""
     cgroups: Sequence[str] = ()
 
 
@@ -159,7 +153,6 @@ def claim(name: str) -> LabFolder:
             name=name,
             profile="",
             process=Process.of(os.getpid()),
-            user_namespace=False,
             created=datetime.now(UTC).isoformat(timespec="seconds"),
             api={},
         )

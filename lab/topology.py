@@ -36,15 +36,9 @@ from provision.lab_options import (
     AWS_CALICO,
     AZURE_CILIUM,
     KUBEADM,
-    KUBEADM_CALICO,
-    KUBEADM_CILIUM,
     KUBEADM_OPERATOR,
     PolicyPeers,
-    Timers,
 )
-
-SIMULATED = (AWS_CALICO, AZURE_CILIUM)
-"""The profiles with simulated Kubernetes. They need no privileges and support fault injection."""
 
 AWS_REGIONS = (
     "us-east-1",
@@ -67,8 +61,7 @@ AZURE_REGIONS = (
     "australiaeast",
 )
 MAX_REGIONS = 8
-MAX_NODES = 200
-MAX_REAL_NODES = 8
+MAX_NODES = 8
 MAX_PODS = 50
 FIRST_ASN = 64512
 CALICO_BLOCK_SIZE = 26
@@ -118,10 +111,16 @@ _REJOIN = timedelta(seconds=90)
 
 _EXTERNAL_NAME = "www.example.net"
 _DATABASE_CPU, _DATABASE_MEMORY, _DATABASE_STORAGE = 500, 1 << 30, 1 << 30
-"""Resource requests of a database pod, in millicores and bytes. Simulated nodes do not enforce them."""
+"""Resource requests of a database pod, in millicores and bytes."""
 
 OPERATOR, OPERATOR_NAMESPACE = "cockroach-operator", "cockroach-ns"
 """The operator's Deployment in `kubeadm-operator`, and the namespace that it shares with the database."""
+
+_ENCAPSULATIONS = {
+    Cni.NATIVE: Encapsulation.NONE,
+    Cni.CALICO_BGP: Encapsulation.IPIP,
+    Cni.CILIUM_CLUSTERMESH: Encapsulation.VXLAN,
+}
 
 DATABASE_REPLICAS = {COCKROACHDB: 3, POSTGRESQL: 1}
 """Pods per region, by engine."""
@@ -132,7 +131,7 @@ class LabNode:
     """A lab node.
 
     Attributes:
-        number: starts at 1; node 1 is always a control plane node.
+        number: starts at 1.
         alias: the short name within the region, such as "node-2".
         address: the InternalIP, on eth0.
         public_address: translated 1:1 by the region's internet gateway.
@@ -150,8 +149,12 @@ class LabNode:
     block: IPv4Network
     tunnel_address: IPv4Address
     tunnel_mac: str
-    is_control_plane: bool
     is_reflector: bool
+
+    @property
+    def is_control_plane(self) -> bool:
+        """Whether the node runs the cluster's control plane."""
+        return self.number == 1
 
     @property
     def netns(self) -> str:
@@ -235,16 +238,10 @@ class LabTopology:
     name: str
     regions: tuple[LabRegion, ...]
     pods_per_node: int
-    timers: Timers
     database: bool = False
     engine: str = POSTGRESQL
     policy_peers: PolicyPeers = PolicyPeers.FEDERATION
     real_cni: bool = False
-
-    @property
-    def real_nodes(self) -> bool:
-        """Whether nodes are machines with sshd, containerd and the kubelet."""
-        return self.profile not in SIMULATED
 
     @property
     def simulated_cni(self) -> bool:
@@ -254,14 +251,12 @@ class LabTopology:
     @property
     def real_database(self) -> bool:
         """Whether the add-on stage installs CockroachDB."""
-        return self.real_nodes and self.database and self.engine == COCKROACHDB
+        return self.database and self.engine == COCKROACHDB
 
     @property
     def encapsulation(self) -> Encapsulation:
         """The tunnel protocol between nodes."""
-        if self.cni is Cni.NATIVE:
-            return Encapsulation.NONE
-        return Encapsulation.IPIP if self.profile == KUBEADM_CALICO else Encapsulation.VXLAN
+        return _ENCAPSULATIONS[self.cni]
 
     @property
     def nodes(self) -> tuple[LabNode, ...]:
@@ -306,7 +301,6 @@ class LabTopology:
             "regions": len(self.regions),
             "nodes": len(self.regions[0].nodes),
             "pods": self.pods_per_node,
-            "timers": self.timers.value,
             "database": self.database,
             "engine": self.engine,
             "policy_peers": self.policy_peers.value,
@@ -317,9 +311,8 @@ class LabTopology:
     def plan(self) -> Plan:
         """The plan against which the lab is verified."""
         operator = OPERATOR if self.profile == KUBEADM_OPERATOR else None
-        replicas = DATABASE_REPLICAS[self.engine]
-        if self.real_nodes:  # the add-on gives each pod a node of its own
-            replicas = min(replicas, len(self.regions[0].nodes))
+        # The add-on gives each pod a node of its own.
+        replicas = min(DATABASE_REPLICAS[self.engine], len(self.regions[0].nodes))
         return Plan(
             name=self.name,
             profile=self.profile,
@@ -374,7 +367,7 @@ POLICY = PolicyPlan(
 
 
 class TopologyBuilder(Protocol):
-    """Builds a profile's topology; the defaults match the published environment."""
+    """Builds a profile's topology."""
 
     def __call__(
         self,
@@ -383,7 +376,6 @@ class TopologyBuilder(Protocol):
         regions: int = ...,
         nodes: int = ...,
         pods: int = ...,
-        timers: Timers = ...,
         database: bool = ...,
         engine: str = ...,
         policy_peers: PolicyPeers = ...,
@@ -395,9 +387,8 @@ def aws_calico(
     name: str,
     *,
     regions: int = 3,
-    nodes: int = 4,
+    nodes: int = 2,
     pods: int = 1,
-    timers: Timers = Timers.FAST,
     database: bool = False,
     engine: str = POSTGRESQL,
     policy_peers: PolicyPeers = PolicyPeers.FEDERATION,
@@ -407,9 +398,8 @@ def aws_calico(
     Args:
         name: the name of the lab and its environment.
         regions: 2 to 8.
-        nodes: per region, including the control plane; 1 to 200.
+        nodes: per region, including the control plane; 2 to 8.
         pods: sample pods per node; 0 to 50.
-        timers: the BGP timer preset.
         database: whether to run the database.
         engine: COCKROACHDB or POSTGRESQL.
         policy_peers: how policies identify remote pods.
@@ -425,7 +415,6 @@ def aws_calico(
         name=name,
         regions=tuple(_aws_region(index, nodes) for index in range(regions)),
         pods_per_node=pods,
-        timers=timers,
         database=database,
         engine=engine,
         policy_peers=policy_peers,
@@ -436,9 +425,8 @@ def azure_cilium(
     name: str,
     *,
     regions: int = 3,
-    nodes: int = 3,
+    nodes: int = 2,
     pods: int = 1,
-    timers: Timers = Timers.FAST,
     database: bool = False,
     engine: str = POSTGRESQL,
     policy_peers: PolicyPeers = PolicyPeers.FEDERATION,
@@ -451,8 +439,6 @@ def azure_cilium(
     _check_size(regions, nodes, pods)
     if policy_peers is not PolicyPeers.FEDERATION:
         raise ValueError(f"profile {AZURE_CILIUM} does not support Calico network sets")
-    if timers is not Timers.FAST:
-        raise ValueError(f"profile {AZURE_CILIUM} has no BGP timers")
     return LabTopology(
         profile=AZURE_CILIUM,
         cloud=AZURE,
@@ -460,22 +446,20 @@ def azure_cilium(
         name=name,
         regions=tuple(_azure_region(index, nodes) for index in range(regions)),
         pods_per_node=pods,
-        timers=timers,
         database=database,
         engine=engine,
     )
 
 
-def kubeadm(name: str, *, nodes: int = 2, **options: Any) -> LabTopology:
+def kubeadm(name: str, **options: Any) -> LabTopology:
     """Return a `kubeadm` topology: the VPCs and arguments of `aws_calico`, with native routing.
 
     Raises:
         ValueError: a number is out of range, or a Calico-only option is set.
     """
-    _check_real_size(nodes)
-    aws = aws_calico(name, nodes=nodes, **options)
-    if (aws.timers, aws.policy_peers) != (Timers.FAST, PolicyPeers.FEDERATION):
-        raise ValueError(f"profile {KUBEADM} does not support BGP timers or Calico network sets")
+    aws = aws_calico(name, **options)
+    if aws.policy_peers is not PolicyPeers.FEDERATION:
+        raise ValueError(f"profile {KUBEADM} does not support Calico network sets")
     return replace(aws, profile=KUBEADM, cni=Cni.NATIVE, regions=tuple(map(_native_region, aws.regions)))
 
 
@@ -491,26 +475,6 @@ def kubeadm_operator(name: str, **options: Any) -> LabTopology:
     return replace(base, profile=KUBEADM_OPERATOR, regions=tuple(map(_operator_region, base.regions)))
 
 
-def kubeadm_calico(name: str, *, nodes: int = 2, **options: Any) -> LabTopology:
-    """Return `aws_calico` on real nodes, with IP-in-IP. Raises ValueError if a number is out of range.
-
-    BGP has Calico's timers, because a real kubelet takes longer to restart calico-node than the fast ones allow.
-    """
-    _check_real_size(nodes)
-    return replace(aws_calico(name, nodes=nodes, **options), profile=KUBEADM_CALICO, timers=Timers.CALICO)
-
-
-def kubeadm_cilium(name: str, *, nodes: int = 2, **options: Any) -> LabTopology:
-    """Return `azure_cilium` on real nodes, with one control plane node per region. Raises as `azure_cilium`."""
-    _check_real_size(nodes)
-    azure = azure_cilium(name, nodes=nodes, **options)
-    regions = (
-        replace(region, nodes=tuple(replace(node, is_control_plane=node.number == 1) for node in region.nodes))
-        for region in azure.regions
-    )
-    return replace(azure, profile=KUBEADM_CILIUM, regions=tuple(regions))
-
-
 def with_real_cni(topology: LabTopology) -> LabTopology:
     """Return the topology for the CNI of the add-on stage. Open-source Calico has no federation."""
     peers = PolicyPeers.NETWORK_SETS if topology.cni is Cni.CALICO_BGP else topology.policy_peers
@@ -522,8 +486,6 @@ TOPOLOGIES: Mapping[str, TopologyBuilder] = {
     AZURE_CILIUM: azure_cilium,
     KUBEADM: kubeadm,
     KUBEADM_OPERATOR: kubeadm_operator,
-    KUBEADM_CALICO: kubeadm_calico,
-    KUBEADM_CILIUM: kubeadm_cilium,
 }
 
 
@@ -541,7 +503,6 @@ def topology_from_spec(spec: Mapping[str, Any]) -> LabTopology:
         regions=spec["regions"],
         nodes=spec["nodes"],
         pods=spec["pods"],
-        timers=Timers(spec["timers"]),
         database=spec["database"],
         engine=spec["engine"],
         policy_peers=PolicyPeers(spec["policy_peers"]),
@@ -557,15 +518,10 @@ def vtep_mac(node: IPv4Address) -> str:
 def _check_size(regions: int, nodes: int, pods: int) -> None:
     if not 2 <= regions <= MAX_REGIONS:
         raise ValueError(f"a lab has 2 to {MAX_REGIONS} regions, not {regions}")
-    if not 1 <= nodes <= MAX_NODES:
-        raise ValueError(f"a region has 1 to {MAX_NODES} nodes, not {nodes}")
+    if not 2 <= nodes <= MAX_NODES:
+        raise ValueError(f"a region has 2 to {MAX_NODES} nodes, not {nodes}")
     if not 0 <= pods <= MAX_PODS:
         raise ValueError(f"a node has 0 to {MAX_PODS} sample pods, not {pods}")
-
-
-def _check_real_size(nodes: int) -> None:
-    if not 2 <= nodes <= MAX_REAL_NODES:
-        raise ValueError(f"a {KUBEADM} region has 2 to {MAX_REAL_NODES} nodes, not {nodes}")
 
 
 def _aws_region(index: int, node_count: int) -> LabRegion:
@@ -603,7 +559,6 @@ def _aws_node(index: int, plan: RegionPlan, number: int, blocks: Sequence[IPv4Ne
         block=block,
         tunnel_address=block[0],
         tunnel_mac=f"66:00:00:{index:02x}:{number >> 8:02x}:{number & 255:02x}",
-        is_control_plane=number == 1,
         is_reflector=number == 1,
     )
 
@@ -652,7 +607,7 @@ def _azure_region(index: int, node_count: int) -> LabRegion:
 
 
 def _azure_node(index: int, plan: RegionPlan, number: int, blocks: Sequence[IPv4Network]) -> LabNode:
-    """Every node is a k3s server. Azure reserves the first four addresses of a subnet."""
+    """Azure reserves the first four addresses of a subnet."""
     address, block = plan.node_cidr[3 + number], blocks[number - 1]
     return LabNode(
         region=plan.name,
@@ -664,7 +619,6 @@ def _azure_node(index: int, plan: RegionPlan, number: int, blocks: Sequence[IPv4
         block=block,
         tunnel_address=block[1],
         tunnel_mac=vtep_mac(address),
-        is_control_plane=True,
         is_reflector=False,
     )
 

@@ -6,26 +6,11 @@ AWS_CALICO = "aws-calico"
 AZURE_CILIUM = "azure-cilium"
 KUBEADM = "kubeadm"
 KUBEADM_OPERATOR = "kubeadm-operator"
-KUBEADM_CALICO = "kubeadm-calico"
-KUBEADM_CILIUM = "kubeadm-cilium"
-LAB_PROFILES = (AWS_CALICO, AZURE_CILIUM, KUBEADM, KUBEADM_OPERATOR, KUBEADM_CALICO, KUBEADM_CILIUM)
+MESH_PROFILES = (AWS_CALICO, AZURE_CILIUM)
+LAB_PROFILES = (*MESH_PROFILES, KUBEADM, KUBEADM_OPERATOR)
 DEFAULT_LAB_PROFILE = AWS_CALICO
 
-KUBE_ASSETS_VARIABLE, KUBE_ASSETS_OPTION = "KUBEBUILDER_ASSETS", "--kube-assets"
-COREDNS_VARIABLE, COREDNS_OPTION = "MESHPROOF_COREDNS", "--coredns"
-COCKROACH_VARIABLE, COCKROACH_OPTION = "COCKROACH", "--cockroach"
 IMAGES_VARIABLE = "MESHPROOF_IMAGES"
-
-
-class Timers(str, Enum):
-    """The BGP timers of the lab's nodes.
-
-    FAST: hold time 3 s, graceful restart 5 s.
-    CALICO: Calico's defaults: hold time 240 s, graceful restart 120 s.
-    """
-
-    FAST = "fast"
-    CALICO = "calico"
 
 
 class PolicyPeers(str, Enum):

@@ -24,7 +24,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any, NoReturn
 
-from lab.topology import SIMULATED
+from provision.lab_options import MESH_PROFILES
 from provision.lab_options import AWS_CALICO
 from tools.bench_checkout import BASELINE, CURRENT, BenchError, Checkout, export_baseline
 from tools.bench_relay import delayed_environment
@@ -269,7 +269,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = _Parser(prog="bench", description=f"Measure speed and memory side by side with commit {BASELINE[:7]}.")
     parser.add_argument("--only", nargs="+", choices=BENCHMARKS, default=list(BENCHMARKS), help="default: all")
     parser.add_argument("--runs", type=_runs, default=1, metavar="N", help="samples per metric (default: 1)")
-    parser.add_argument("--profile", choices=SIMULATED, default=AWS_CALICO, help=f"default: {AWS_CALICO}")
+    parser.add_argument("--profile", choices=MESH_PROFILES, default=AWS_CALICO, help=f"default: {AWS_CALICO}")
     options = parser.parse_args(arguments)
     # Clean up on SIGTERM as on Ctrl-C.
     signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))

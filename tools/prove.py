@@ -41,7 +41,7 @@ from lab.faults.control import LabControl, wait_for  # noqa: E402
 from lab.faults.model import Fault, FaultError, PlantedFault  # noqa: E402
 from lab.faults.steps.database_client import database_health_error  # noqa: E402
 from lab.runtime.stages import Stage  # noqa: E402
-from lab.topology import SIMULATED, TOPOLOGIES  # noqa: E402
+from lab.topology import TOPOLOGIES  # noqa: E402
 from provision.progress import NoProgress  # noqa: E402
 from tools.proof import Catalogues, FaultTrial, LabKind, PreviousResults, ProofRecord, current_revision, load_results  # noqa: E402
 from tools.suite_server import SuiteServer, SuitesTimeoutError  # noqa: E402
@@ -397,7 +397,7 @@ def _parser() -> argparse.ArgumentParser:
 
 def _select_faults(options: argparse.Namespace) -> dict[str, list[Fault]]:
     """Return the selected faults by profile. Raise ValueError for an unknown name."""
-    selected = [(profile, fault) for profile in options.profile or SIMULATED for fault in CATALOGUES[profile]()]
+    selected = [(profile, fault) for profile in options.profile or CATALOGUES for fault in CATALOGUES[profile]()]
     if options.fault:
         if unknown := sorted(set(options.fault) - {fault.name for _, fault in selected}):
             raise ValueError(f"unknown fault {', '.join(unknown)}; see `--list`")

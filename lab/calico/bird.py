@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
 
+BIRD_SOCKET = "/var/run/calico/bird.ctl"
+BIRD_CONFIG = "/var/run/calico/bird.cfg"
 QUERY_TIMEOUT = timedelta(seconds=5)
 _ERROR_CODES = range(8000, 10000)
 

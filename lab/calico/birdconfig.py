@@ -14,18 +14,14 @@ from ipaddress import IPv4Address, IPv4Network
 
 from lab.calico.resources import BgpPeer, CalicoCluster, CalicoNode, IpPool
 from lab.calico.selector import parse_selector
-from provision.lab_options import Timers
 
 TUNNEL_DEVICE, IPIP_DEVICE = "vxlan.calico", "tunl0"
 _EXPORT = "calico_export_to_bgp_peers"
 _IMPORT = "calico_next_hops"
 _KERNEL = "calico_kernel_programming"
 
-_TIMER_OPTIONS = {
-    Timers.FAST: "connect delay time 1; connect retry time 1; error wait time 1,5; hold time 3; keepalive time 1; "
-    "graceful restart on; graceful restart time 5;",
-    Timers.CALICO: "connect delay time 2; connect retry time 5; error wait time 5,30; graceful restart on;",
-}
+_TIMERS = "connect delay time 2; connect retry time 5; error wait time 5,30; graceful restart on;"
+"""As in Calico's template. BIRD's defaults apply to the hold time (240 s) and graceful restart (120 s)."""
 
 
 @dataclass(frozen=True)
@@ -84,9 +80,7 @@ def node_sessions(cluster: CalicoCluster, node: CalicoNode) -> tuple[SessionConf
     return tuple(sorted(by_address.values(), key=lambda session: session.address))
 
 
-def render(
-    cluster: CalicoCluster, node: CalicoNode, tunnel_nodes: Iterable[CalicoNode], timers: Timers = Timers.FAST
-) -> str:
+def render(cluster: CalicoCluster, node: CalicoNode, tunnel_nodes: Iterable[CalicoNode]) -> str:
     """Return the contents of bird.cfg. `tunnel_nodes` are the nodes of all clusters."""
     blocks = [block.cidr for block in cluster.blocks if block.node == node.name]
     parts = [
@@ -95,7 +89,7 @@ def render(
         _blackhole_routes(blocks, cluster.bgp.service_cidrs),
         _filters(cluster, node, blocks),
         _kernel_protocol(),
-        *(_bgp_protocol(cluster, node, session, timers) for session in node_sessions(cluster, node)),
+        *(_bgp_protocol(cluster, node, session) for session in node_sessions(cluster, node)),
     ]
     return "\n".join(parts)
 
@@ -244,7 +238,7 @@ protocol kernel kernel1 {{
 """
 
 
-def _bgp_protocol(cluster: CalicoCluster, node: CalicoNode, session: SessionConfig, timers: Timers) -> str:
+def _bgp_protocol(cluster: CalicoCluster, node: CalicoNode, session: SessionConfig) -> str:
     lines = [
         f"protocol bgp {session.name} {{",
         '  description "Connection to BGP peer";',
@@ -252,7 +246,7 @@ def _bgp_protocol(cluster: CalicoCluster, node: CalicoNode, session: SessionConf
         f"  neighbor {session.address} as {session.as_number};",
         f"  source address {node.address.ip};",
         "  multihop;",
-        f"  {_TIMER_OPTIONS[timers]}",
+        f"  {_TIMERS}",
     ]
     if session.password is not None:
         lines.append(f'  password "{session.password}";')

@@ -30,17 +30,13 @@ class CalicoPodNetwork:
         ipam: the cluster's IP allocator.
         mtu: returns the MTU for a new pod.
         admit: waits until a new pod's policy is programmed.
-        fabric_ready: set once the nodes' network namespaces exist.
     """
 
-    def __init__(
-        self, nodes: Mapping[str, str], ipam: Ipam, mtu: Callable[[], int], admit: Admit, fabric_ready: asyncio.Event
-    ) -> None:
+    def __init__(self, nodes: Mapping[str, str], ipam: Ipam, mtu: Callable[[], int], admit: Admit) -> None:
         self._nodes = nodes
         self._ipam = ipam
         self._mtu = mtu
         self._admit = admit
-        self._fabric_ready = fabric_ready
 
     async def attach(self, pod: KubeObject, netns: str) -> IPv4Address:
         """Connect the pod's network namespace to its node and return the pod IP.
@@ -52,7 +48,6 @@ class CalicoPodNetwork:
             NoAddressError: all pools are exhausted.
             KernelError: a device, address or route could not be created.
         """
-        await self._fabric_ready.wait()
         owner = _owner(pod)
         requested = (pod["metadata"].get("annotations") or {}).get(ADDRESSES_ANNOTATION)
         if requested:

@@ -81,9 +81,9 @@ def objects(region: LabRegion, version: str, tunnel: Encapsulation) -> list[Kube
     return [*_rbac_objects(), _installation(region, version, tunnel)]
 
 
-def workloads(region: LabRegion, version: str) -> list[KubeObject]:
-    """Return the Deployments of Typha and kube-controllers, with their pods."""
-    return [*_typha(region, version), *_kube_controllers(region, version)]
+def workloads(version: str) -> list[KubeObject]:
+    """Return the Deployments of Typha and kube-controllers."""
+    return [_typha(version), _kube_controllers(version)]
 
 
 def _rbac_objects() -> list[KubeObject]:
@@ -132,7 +132,7 @@ def _installation(region: LabRegion, version: str, tunnel: Encapsulation) -> Kub
     }
 
 
-def _typha(region: LabRegion, version: str) -> list[KubeObject]:
+def _typha(version: str) -> KubeObject:
     pod_name = {"name": "POD_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}
     container = {
         "name": TYPHA,
@@ -142,15 +142,14 @@ def _typha(region: LabRegion, version: str) -> list[KubeObject]:
         "volumeMounts": [{"name": "logs", "mountPath": f"/{TYPHA_LOGS}"}],
     }
     spec = {"hostNetwork": True, "containers": [container], "volumes": [host_path("logs", f"/{TYPHA_LOGS}")]}
-    return _deployment(region, TYPHA, spec)
+    return _deployment(TYPHA, spec)
 
 
-def _kube_controllers(region: LabRegion, version: str) -> list[KubeObject]:
+def _kube_controllers(version: str) -> KubeObject:
     image = f"docker.io/calico/kube-controllers:{version}"
-    return _deployment(region, KUBE_CONTROLLERS, {"containers": [{"name": KUBE_CONTROLLERS, "image": image}]})
+    return _deployment(KUBE_CONTROLLERS, {"containers": [{"name": KUBE_CONTROLLERS, "image": image}]})
 
 
-def _deployment(region: LabRegion, name: str, spec: dict[str, Any]) -> list[KubeObject]:
-    """Build a single-replica Deployment on the last node, to avoid the route reflector where possible."""
+def _deployment(name: str, spec: dict[str, Any]) -> KubeObject:
     common = {"serviceAccountName": name, "terminationGracePeriodSeconds": 1, "tolerations": TOLERATE_ALL}
-    return deployment(region, WorkloadSpec(NAMESPACE, name, common | spec, {"k8s-app": name}), region.nodes[-1:])
+    return deployment(WorkloadSpec(NAMESPACE, name, common | spec, {"k8s-app": name}))

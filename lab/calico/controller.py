@@ -41,10 +41,9 @@ from lab.calico.resources import (
 )
 from lab.kube.client import NODES, SECRETS, ApiClient, Reflector, synced
 from lab.runtime import kernel
-from lab.runtime.agents_config import host_tree
+from lab.runtime.paths import host_tree
 from lab.topology import LabNode, LabTopology
 from provision.files import write_secret
-from provision.lab_options import Timers
 
 log = logging.getLogger(__name__)
 
@@ -168,9 +167,8 @@ class _NodeReconciler:
         self._dataplane, self._applied = felix.Dataplane(self.netns), None
         self._changed.set()
 
-    async def run(self, ready: asyncio.Event) -> None:
-        """Apply each new desired state, once the node's network namespace exists."""
-        await ready.wait()
+    async def run(self) -> None:
+        """Apply each new desired state."""
         delay = RETRY_MIN_S
         while True:
             await self._changed.wait()
@@ -221,7 +219,6 @@ class CalicoController:
     def __init__(
         self, topology: LabTopology, watches: Mapping[str, CalicoWatch], policy: Mapping[str, PolicyEngine]
     ) -> None:
-        self._timers: Timers = topology.timers
         self._watches = watches
         self._policy = policy
         self._agents = [_NodeReconciler(node) for node in topology.nodes]
@@ -231,15 +228,14 @@ class CalicoController:
         """Program a node from scratch."""
         next(agent for agent in self._agents if agent.name == node).reset()
 
-    async def run(self, fabric_ready: asyncio.Event) -> None:
-        """Run until cancelled. The kernel is not modified before `fabric_ready` is set."""
+    async def run(self) -> None:
+        """Run until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             for watch in self._watches.values():
                 tasks.create_task(watch.run(self._changed))
             for agent in self._agents:
-                tasks.create_task(agent.run(fabric_ready))
+                tasks.create_task(agent.run())
             tasks.create_task(self._reconcile_loop())
-            await fabric_ready.wait()
             for agent in self._agents:
                 tasks.create_task(agent.serve_health(self._policy[agent.region]))
 
@@ -269,7 +265,7 @@ class CalicoController:
             agent.last_seen = node
             agent.set_desired(
                 _DesiredState(
-                    birdconfig.render(cluster, node, endpoints, self._timers),
+                    birdconfig.render(cluster, node, endpoints),
                     felix.desired_state(cluster, node, endpoints),
                 )
             )

@@ -14,8 +14,7 @@ from lab.calico.authentication import BGP_PASSWORD_KEY, BGP_SECRET, BGP_SECRET_N
 from lab.calico.control_plane import FEDERATION_ACCOUNT, FEDERATION_NAMESPACE, NAMESPACE, remote_cluster_name
 from lab.calico.resources import GROUP
 from lab.kube.objects import KubeObject
-from lab.kube.pki import ClusterPki
-from lab.runtime.identities import TIGERA_FEDERATION
+from lab.runtime.identities import TIGERA_FEDERATION, ClusterPki
 from lab.topology import API_SERVER_PORT, LabTopology
 from provision.lab_options import PolicyPeers
 

@@ -14,6 +14,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from hashlib import sha256
 from typing import TypeAlias
 
 from lab.calico.control_plane import KUBE_CONTROLLERS, NAMESPACE
@@ -21,14 +22,13 @@ from lab.calico.resources import REMOTE_CLUSTERS
 from lab.calico.selector import CalicoSelectorError, parse_selector
 from lab.calico.typha import RemoteAccess, RemoteConfigError, read_access
 from lab.kube.client import ENDPOINT_SLICES, PODS, SECRETS, SERVICES, ApiClient, ApiError, KubeObject, Reflector, synced
-from lab.kube.controllers.endpoints import MANAGER_LABEL, SERVICE_LABEL
-from lab.kube.controllers.ownership import owner_reference, short_hash
 from lab.kube.objects import is_ready
 from lab.topology import LabNode
 
 log = logging.getLogger(__name__)
 
 SELECTOR = "federation.tigera.io/serviceSelector"
+SERVICE_LABEL, MANAGER_LABEL = "kubernetes.io/service-name", "endpointslice.kubernetes.io/managed-by"
 MANAGER = "federation-controller.tigera.io"
 DEBOUNCE_S = 0.02
 RETRY_S = 1.0
@@ -189,10 +189,18 @@ def federated_slices(
         if matches and ports and obj.get("endpoints"):
             yield {
                 "metadata": {
-                    "name": f"{meta['name']}.{cluster}.{short_hash(source['name'])}",
+                    "name": f"{meta['name']}.{cluster}.{sha256(source['name'].encode()).hexdigest()[:9]}",
                     "namespace": meta["namespace"],
                     "labels": {SERVICE_LABEL: meta["name"], MANAGER_LABEL: MANAGER},
-                    "ownerReferences": [owner_reference(SERVICES, service)],
+                    "ownerReferences": [
+                        {
+                            "apiVersion": "v1",
+                            "kind": "Service",
+                            "name": meta["name"],
+                            "uid": meta["uid"],
+                            "controller": True,
+                        }
+                    ],
                 },
                 "addressType": obj["addressType"],
                 # Drop node and pod references, which are valid only in the backing cluster.

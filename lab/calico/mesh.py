@@ -12,9 +12,7 @@ from lab.calico.federated_services import FederatedServices
 from lab.calico.operator import TigeraOperator
 from lab.calico.policy.engine import PolicyEngine
 from lab.calico.typha import Typha
-from lab.cluster.global_services import RemoteEndpointMap
-from lab.cluster.mesh import Clients
-from lab.kube.kubelet.network import PodNetwork
+from lab.cluster.mesh import Clients, PodNetwork
 from lab.runtime.identities import CALICO_KUBE_CONTROLLERS, CALICO_NODE, CALICO_TYPHA, TIGERA_OPERATOR
 from lab.topology import LabTopology
 from provision.lab_options import PolicyPeers
@@ -25,10 +23,8 @@ IDENTITIES = (CALICO_NODE, CALICO_TYPHA, CALICO_KUBE_CONTROLLERS, TIGERA_OPERATO
 class CalicoMesh:
     """Calico's implementation of the protocol in `lab.cluster.mesh`."""
 
-    def __init__(self, topology: LabTopology, clients: Clients, fabric_ready: asyncio.Event) -> None:
+    def __init__(self, topology: LabTopology, clients: Clients) -> None:
         self._topology = topology
-        self.remote_endpoints = RemoteEndpointMap()  # stays empty: federated services use EndpointSlices
-        self._fabric_ready = fabric_ready
         self._watches = {region.name: CalicoWatch(clients[region.name, CALICO_NODE]) for region in topology.regions}
         self._typhas = [Typha(clients[region.name, CALICO_TYPHA], region.nodes) for region in topology.regions]
         self._engines = {
@@ -48,7 +44,7 @@ class CalicoMesh:
         nodes = {node.name: node.netns for node in self._topology.region(region).nodes}
         watch = self._watches[region]
         mtu = partial(watch.pod_mtu, ipip=self._topology.encapsulation is Encapsulation.IPIP)
-        return CalicoPodNetwork(nodes, watch.ipam, mtu, self._engines[region].admit, self._fabric_ready)
+        return CalicoPodNetwork(nodes, watch.ipam, mtu, self._engines[region].admit)
 
     def node_booted(self, node: str) -> None:
         """Program the node's tunnel and filters again. Policy follows when its calico-node container restarts."""
@@ -57,9 +53,9 @@ class CalicoMesh:
     async def run(self) -> None:
         """Run until cancelled, starting routing before the other components."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._controller.run(self._fabric_ready))
-            await self.synced()
-            await self._fabric_ready.wait()
+            tasks.create_task(self._controller.run())
+            for watch in self._watches.values():
+                await watch.synced()
             for engine in self._engines.values():
                 tasks.create_task(engine.run())
             for typha in self._typhas:
@@ -68,11 +64,6 @@ class CalicoMesh:
                 tasks.create_task(services.run())
             for operator in self._operators:
                 tasks.create_task(operator.run())
-
-    async def synced(self) -> None:
-        """Wait for the initial list of every resource."""
-        for watch in self._watches.values():
-            await watch.synced()
 
 
 create = CalicoMesh

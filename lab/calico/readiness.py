@@ -10,7 +10,7 @@ from datetime import timedelta
 from lab.calico import bird
 from lab.calico.control_plane import TYPHA_LOGS, remote_cluster_name, remote_log_name
 from lab.cluster.readiness import NotReadyError, main_table
-from lab.runtime.agents_config import host_tree
+from lab.runtime.paths import host_tree
 from lab.topology import LabNode, LabRegion, LabTopology
 from provision.lab_options import PolicyPeers
 

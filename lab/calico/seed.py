@@ -1,7 +1,6 @@
 """Build the initial Calico objects of a lab cluster: CRDs, IP pools, BGP peerings and workloads.
 
-Names and fields follow the reference environment, tigera-solutions/calico-cockroachdb-service-federation, except that
-`aws-calico` has VXLAN instead of IP-in-IP.
+Names and fields follow the reference environment, tigera-solutions/calico-cockroachdb-service-federation.
 """
 
 from __future__ import annotations
@@ -82,18 +81,8 @@ def service_accounts() -> tuple[tuple[str, str], ...]:
     return ((NAMESPACE, "calico-node"), *control_plane.service_accounts())
 
 
-def node_labels(node: LabNode) -> dict[str, str]:
-    """Return the extra Node labels. The control plane node is also the route reflector."""
-    return {"node-role.kubernetes.io/control-plane": "", REFLECTOR_LABEL: "true"} if node.is_reflector else {}
-
-
-def node_conditions(_node: LabNode) -> list[KubeObject]:
-    """Return no conditions: a Calico lab has only the kubelet's."""
-    return []
-
-
-def node_annotations(topology: LabTopology, node: LabNode) -> dict[str, str]:
-    """Return the annotations that calico-node sets on its Node."""
+def _node(topology: LabTopology, node: LabNode) -> KubeObject:
+    """Build the labels and annotations that the operator and calico-node set on a Node."""
     region = topology.region(node.region)
     values = {ADDRESS_ANNOTATION: f"{node.address}/{region.plan.node_cidr.prefixlen}"}
     if topology.encapsulation is Encapsulation.IPIP:
@@ -102,7 +91,12 @@ def node_annotations(topology: LabTopology, node: LabNode) -> dict[str, str]:
         values |= {TUNNEL_ADDRESS_ANNOTATION: str(node.tunnel_address), TUNNEL_MAC_ANNOTATION: node.tunnel_mac}
     if node.is_reflector:
         values[REFLECTOR_ANNOTATION] = str(region.plan.cluster_id)
-    return values
+    labels = {REFLECTOR_LABEL: "true"} if node.is_reflector else {}
+    return {
+        "apiVersion": "v1",
+        "kind": "Node",
+        "metadata": {"name": node.name, "labels": labels, "annotations": values},
+    }
 
 
 def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
@@ -110,6 +104,7 @@ def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
     remotes = [remote for remote in topology.regions if remote is not region]
     tunnel, plan = topology.encapsulation, region.plan
     return [
+        *(_node(topology, node) for node in region.nodes),
         *bgp_password_rbac(),
         *control_plane.objects(region, CALICO_VERSION, tunnel),
         _cluster_information(topology, region),
@@ -125,8 +120,8 @@ def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
     ]
 
 
-def workloads(_topology: LabTopology, region: LabRegion) -> list[KubeObject]:
-    """Return calico-node, Typha and kube-controllers with their pods, so that start-up waits for no controller."""
+def workloads(_topology: LabTopology, _region: LabRegion) -> list[KubeObject]:
+    """Return calico-node, Typha and kube-controllers."""
     spec = {
         "containers": [
             {
@@ -146,7 +141,7 @@ def workloads(_topology: LabTopology, region: LabRegion) -> list[KubeObject]:
         "volumes": [host_path("var-run-calico", "/var/run/calico")],
     }
     calico_node = WorkloadSpec(NAMESPACE, "calico-node", spec, {"k8s-app": "calico-node"})
-    return [*daemon_set(region, calico_node), *control_plane.workloads(region, CALICO_VERSION)]
+    return [daemon_set(calico_node), *control_plane.workloads(CALICO_VERSION)]
 
 
 def _first_block(node: LabNode, tunnel: Encapsulation) -> KubeObject:

@@ -42,7 +42,7 @@ from lab.kube.client import (
     Resource,
     synced,
 )
-from lab.runtime.agents_config import host_tree
+from lab.runtime.paths import host_tree
 from lab.topology import LabNode
 
 RETRY_S = 1.0

@@ -24,7 +24,7 @@ from lab.cilium.mounts import FolderWatch, SettingsMounts
 from lab.cilium.watch import NAMESPACE, CiliumWatch
 from lab.cluster.global_services import RemoteEndpointMap
 from lab.kube.client import Change, ChangeKind, KubeObject
-from lab.runtime.agents_config import host_tree
+from lab.runtime.paths import host_tree
 from lab.topology import LabTopology
 
 log = logging.getLogger(__name__)
@@ -61,8 +61,8 @@ class CiliumController:
         if agent is not None and agent.instance is not None:
             await agent.instance.admit(pod, address)
 
-    async def run(self, fabric_ready: asyncio.Event) -> None:
-        """Run until cancelled. The kernel is not modified before `fabric_ready` is set."""
+    async def run(self) -> None:
+        """Run until cancelled."""
         with FolderWatch() as folders:
             async with asyncio.TaskGroup() as tasks:
                 for region in self._topology.regions:
@@ -87,7 +87,7 @@ class CiliumController:
                     tasks.create_task(KvstoreSyncer(region.name, watch).run())
                     for context in contexts:
                         agent = self._agents[context.node.name] = _AgentSupervisor(context)
-                        tasks.create_task(agent.run(fabric_ready))
+                        tasks.create_task(agent.run())
 
 
 class _AgentSupervisor:
@@ -98,11 +98,10 @@ class _AgentSupervisor:
         self._context = context
         self._pod_changed = asyncio.Event()
 
-    async def run(self, fabric_ready: asyncio.Event) -> None:
+    async def run(self) -> None:
         """Run a new agent instance each time the container starts."""
         context = self._context
         await context.watch.synced()
-        await fabric_ready.wait()
         context.watch.pods.add_handler(self._on_pod)
         context.watch.namespaces.add_handler(lambda _change: context.pods_changed.set())
         context.watch.endpoints.add_handler(self._on_endpoint)

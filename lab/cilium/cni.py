@@ -51,7 +51,6 @@ class CiliumPodNetwork:
         cilium_nodes: the CiliumNode reflector.
         mtu: returns the device MTU for a node name.
         admit: waits until a new pod's policy is programmed.
-        fabric_ready: set once the nodes' network namespaces exist.
     """
 
     def __init__(
@@ -60,13 +59,11 @@ class CiliumPodNetwork:
         cilium_nodes: Reflector,
         mtu: Callable[[str], int],
         admit: Callable[[KubeObject, IPv4Address], Awaitable[None]],
-        fabric_ready: asyncio.Event,
     ) -> None:
         self._nodes = nodes
         self._cilium_nodes = cilium_nodes
         self._mtu = mtu
         self._admit = admit
-        self._fabric_ready = fabric_ready
         self._allocated: dict[str, IPv4Address] = {}
         self._freed: list[IPv4Address] = []
 
@@ -77,7 +74,6 @@ class CiliumPodNetwork:
             PodCidrError: the node has no pod CIDR yet, or it is exhausted.
             KernelError: a device, address or route could not be created.
         """
-        await self._fabric_ready.wait()
         await self._cilium_nodes.synced.wait()
         node = pod["spec"]["nodeName"]
         cilium_node = self._cilium_nodes.get(node)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from lab.cilium.pki import create_mesh_pki, mesh_secrets
 from lab.kube.objects import KubeObject
-from lab.kube.pki import ClusterPki
+from lab.runtime.identities import ClusterPki
 from lab.topology import LabTopology
 
 

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import asyncio
 
-from lab.cilium import keys
 from lab.cilium.agent import CiliumController
 from lab.cilium.cni import CiliumPodNetwork
 from lab.cilium.datapath import KernelDatapath
+from lab.cilium.load_balancer import LoadBalancer
 from lab.cilium.operator import CiliumOperator
 from lab.cilium.watch import CiliumWatch
 from lab.cluster.global_services import RemoteEndpointMap
-from lab.cluster.mesh import Clients
-from lab.kube.kubelet.network import PodNetwork
+from lab.cluster.mesh import Clients, PodNetwork
 from lab.runtime.identities import CILIUM, CILIUM_OPERATOR
 from lab.topology import LabTopology
 
@@ -22,13 +21,15 @@ IDENTITIES = (CILIUM, CILIUM_OPERATOR)
 class CiliumMesh:
     """Cilium's implementation of the protocol in `lab.cluster.mesh`."""
 
-    def __init__(self, topology: LabTopology, clients: Clients, fabric_ready: asyncio.Event) -> None:
+    def __init__(self, topology: LabTopology, clients: Clients) -> None:
         self._topology = topology
-        self._fabric_ready = fabric_ready
         self._watches = {region.name: CiliumWatch(clients[region.name, CILIUM]) for region in topology.regions}
         self._datapaths = {node.name: KernelDatapath(node.netns, node.address) for node in topology.nodes}
-        self.remote_endpoints = RemoteEndpointMap(keys.is_global)
-        self._controller = CiliumController(topology, self._watches, self._datapaths, self.remote_endpoints)
+        remote_endpoints = RemoteEndpointMap()
+        self._controller = CiliumController(topology, self._watches, self._datapaths, remote_endpoints)
+        self._balancers = [
+            LoadBalancer(clients[each.name, CILIUM], each, remote_endpoints) for each in topology.regions
+        ]
         self._operators = [
             CiliumOperator(clients[region, CILIUM_OPERATOR], watch.nodes, watch.config_maps)
             for region, watch in self._watches.items()
@@ -42,24 +43,22 @@ class CiliumMesh:
             self._watches[region].nodes,
             lambda node: self._datapaths[node].mtu,
             self._controller.admit,
-            self._fabric_ready,
         )
 
     def node_booted(self, node: str) -> None:
         """Let the node's next agent set up the datapath from scratch."""
         self._datapaths[node].tear_down()
+        for balancer in self._balancers:
+            balancer.node_booted(node)
 
     async def run(self) -> None:
         """Run agents and operators until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._controller.run(self._fabric_ready))
+            tasks.create_task(self._controller.run())
             for operator in self._operators:
                 tasks.create_task(operator.run())
-
-    async def synced(self) -> None:
-        """Wait for the initial list of every resource."""
-        for watch in self._watches.values():
-            await watch.synced()
+            for balancer in self._balancers:
+                tasks.create_task(balancer.run())
 
 
 create = CiliumMesh

@@ -12,8 +12,8 @@ from typing import Any
 from analysis.core.plan import DATABASE
 from lab.cilium.datapath import tunnel_map
 from lab.cluster.readiness import NotReadyError, main_table
-from lab.runtime.agents_config import host_tree
 from lab.runtime.kernel import KernelError
+from lab.runtime.paths import host_tree
 from lab.topology import LabNode, LabTopology
 
 _AGENT_TIMEOUT_S = 0.5

@@ -5,7 +5,6 @@ Names and fields follow the Cilium 1.16 Helm chart with Cluster Mesh enabled. `l
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
@@ -24,7 +23,7 @@ from lab.cluster.manifests import (
     host_path,
 )
 from lab.kube.objects import KubeObject
-from lab.topology import LabNode, LabRegion, LabTopology
+from lab.topology import LabRegion, LabTopology
 
 CILIUM_VERSION = "v1.16.5"
 AGENT_IMAGE = f"quay.io/cilium/cilium:{CILIUM_VERSION}"
@@ -63,8 +62,6 @@ _POLICIES = {"CiliumClusterwideNetworkPolicy": ("ccnp",), "CiliumNetworkPolicy":
 
 _WITH_STATUS = frozenset({*_POLICIES, "CiliumNode"})
 
-_K3S_ARGUMENTS = ("server", "--flannel-backend", "none", "--disable-network-policy")
-
 
 def kinds() -> list[KubeObject]:
     """Return the CRDs of `cilium.io`."""
@@ -87,30 +84,6 @@ def kinds() -> list[KubeObject]:
 def namespaces() -> tuple[str, ...]:
     """Return no namespaces: Cilium runs in kube-system."""
     return ()
-
-
-def node_labels(_node: LabNode) -> dict[str, str]:
-    """Return the labels that k3s sets on a server node."""
-    roles = {f"node-role.kubernetes.io/{role}": "true" for role in ("control-plane", "etcd", "master")}
-    return roles | {"node.kubernetes.io/instance-type": "k3s"}
-
-
-def node_annotations(_topology: LabTopology, node: LabNode) -> dict[str, str]:
-    """Return the annotations that k3s and its embedded etcd set on a server node."""
-    return {
-        "etcd.k3s.cattle.io/local-snapshots-timestamp": "",
-        "etcd.k3s.cattle.io/node-address": str(node.address),
-        "etcd.k3s.cattle.io/node-name": node.name,
-        "k3s.io/hostname": node.name,
-        "k3s.io/internal-ip": str(node.address),
-        "k3s.io/node-args": json.dumps(_K3S_ARGUMENTS),
-    }
-
-
-def node_conditions(_node: LabNode) -> list[KubeObject]:
-    """Return the condition by which k3s reports a voting member of its embedded etcd."""
-    message = "Node is a voting member of the etcd cluster"
-    return [{"type": "EtcdIsVoter", "status": "True", "reason": "MemberNotLearner", "message": message}]
 
 
 def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
@@ -180,12 +153,12 @@ def cilium_node(
 
 
 def workloads(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
-    """Return the agent, operator and clustermesh-apiserver workloads with their pods, and the kvstore's Service."""
+    """Return the agent, operator and clustermesh-apiserver workloads, and the kvstore's Service."""
     return [
-        *daemon_set(region, _agent(topology, region)),
-        *deployment(region, _operator(), region.nodes[:1]),
+        daemon_set(_agent(topology, region)),
+        deployment(_operator()),
         _apiserver_service(region),
-        *deployment(region, _apiserver(), region.nodes[-1:]),
+        deployment(_apiserver()),
     ]
 
 

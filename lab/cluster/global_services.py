@@ -9,8 +9,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from ipaddress import IPv4Address
 
-from lab.kube.client import KubeObject
-
 
 @dataclass(frozen=True, order=True)
 class RemoteEndpoint:
@@ -30,14 +28,9 @@ class RemoteEndpoint:
 
 
 class RemoteEndpointMap:
-    """Remote endpoints, keyed by the node's network namespace.
+    """Remote endpoints, keyed by the node's network namespace."""
 
-    Args:
-        is_global: returns whether a Service is global.
-    """
-
-    def __init__(self, is_global: Callable[[KubeObject], bool] = lambda _service: False) -> None:
-        self.is_global = is_global
+    def __init__(self) -> None:
         self._by_node: dict[str, frozenset[RemoteEndpoint]] = {}
         self._listeners: list[Callable[[], None]] = []
 

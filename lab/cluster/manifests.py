@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from hashlib import sha256
 from typing import Any
-from uuid import NAMESPACE_URL, uuid5
 
-from lab.kube.objects import DEFAULT_CLASS, POD_INDEX_LABEL, POD_NAME_LABEL, PROVISIONER, SELECTED_NODE, KubeObject
-from lab.topology import LabNode, LabRegion
+from lab.kube.objects import KubeObject
+from lab.topology import LabNode
 
 TOLERATE_ALL = [{"operator": "Exists"}]
 STORAGE_CLASS = "local-path"
+DEFAULT_CLASS = "storageclass.kubernetes.io/is-default-class"
+PAUSE_IMAGE = "lab.test/pause:3.10.1"
 
 
 @dataclass(frozen=True)
@@ -62,12 +62,12 @@ def config_map(namespace: str, name: str, data: Mapping[str, str]) -> KubeObject
 
 
 def storage_class() -> KubeObject:
-    """Return the default StorageClass, which provisions node-local volumes."""
+    """Return the default StorageClass, for static local volumes."""
     return {
         "apiVersion": "storage.k8s.io/v1",
         "kind": "StorageClass",
         "metadata": {"name": STORAGE_CLASS, "annotations": {DEFAULT_CLASS: "true"}},
-        "provisioner": PROVISIONER,
+        "provisioner": "kubernetes.io/no-provisioner",
         "reclaimPolicy": "Delete",
         "volumeBindingMode": "WaitForFirstConsumer",
     }
@@ -108,138 +108,61 @@ def custom_resource_definition(
     }
 
 
-def pod(
-    namespace: str,
-    name: str,
-    labels: Mapping[str, str],
-    spec: Mapping[str, Any],
-    owner: Mapping[str, Any] | None = None,
-) -> KubeObject:
-    """Return a Pending Pod."""
-    metadata: dict[str, Any] = {"name": name, "namespace": namespace, "labels": dict(labels)}
-    if owner is not None:
-        metadata["ownerReferences"] = [owner]
-    return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec, "status": {"phase": "Pending"}}
-
-
-def daemon_set(region: LabRegion, workload: WorkloadSpec) -> list[KubeObject]:
-    """Return a DaemonSet and its pods, so that start-up does not wait for the controller."""
-    owner = _owner("DaemonSet", workload.name, _uid(region, workload.name))
-    return [
-        {
-            "apiVersion": "apps/v1",
-            "kind": "DaemonSet",
-            "metadata": _metadata(region, workload),
-            "spec": {
-                "selector": {"matchLabels": dict(workload.match)},
-                "template": {"metadata": {"labels": workload.all_labels}, "spec": workload.spec},
-                "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 1}},
-            },
+def sample_pod(node: LabNode, number: int) -> KubeObject:
+    """Return an idle pod on the node."""
+    return {
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": f"demo-{node.number}-{number}", "namespace": "default", "labels": {"app": "demo"}},
+        "spec": {
+            "automountServiceAccountToken": False,
+            "containers": [{"name": "pause", "image": PAUSE_IMAGE}],
+            "nodeName": node.name,
+            "terminationGracePeriodSeconds": 1,
+            "tolerations": TOLERATE_ALL,
         },
-        *(
-            pod(
-                workload.namespace,
-                f"{workload.name}-{suffix(node.name)}",
-                workload.all_labels,
-                _pod_spec_on(workload, node),
-                owner,
-            )
-            for node in region.nodes
-        ),
-    ]
+    }
 
 
-def deployment(region: LabRegion, workload: WorkloadSpec, nodes: Sequence[LabNode]) -> list[KubeObject]:
-    """Return a Deployment, its ReplicaSet and one pod for each entry of `nodes`."""
-    pod_hash = sha256(workload.name.encode()).hexdigest()[:10]
-    set_name = f"{workload.name}-{pod_hash}"
-    hashed = {**workload.all_labels, "pod-template-hash": pod_hash}
-    revision = {"deployment.kubernetes.io/revision": "1"}
-    owner = _owner("ReplicaSet", set_name, _uid(region, set_name))
-    return [
-        {
-            "apiVersion": "apps/v1",
-            "kind": "Deployment",
-            "metadata": _metadata(region, workload) | {"annotations": revision},
-            "spec": {
-                "replicas": len(nodes),
-                "selector": {"matchLabels": dict(workload.match)},
-                "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "25%", "maxUnavailable": 1}},
-                "template": {"metadata": {"labels": workload.all_labels}, "spec": workload.spec},
-            },
+def daemon_set(workload: WorkloadSpec) -> KubeObject:
+    """Return a DaemonSet."""
+    return _workload("DaemonSet", workload)
+
+
+def deployment(workload: WorkloadSpec) -> KubeObject:
+    """Return a Deployment with one replica."""
+    strategy = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "25%", "maxUnavailable": 1}}
+    return _workload("Deployment", workload, replicas=1, strategy=strategy)
+
+
+def stateful_set(workload: WorkloadSpec, nodes: Sequence[LabNode], claims: Sequence[KubeObject]) -> list[KubeObject]:
+    """Return a StatefulSet with one replica per node, and a volume on `nodes[N]` for each claim of pod N."""
+    volumes = (
+        local_volume(name, node, claim, claimRef={"namespace": workload.namespace, "name": name})
+        for claim in claims
+        for number, node in enumerate(nodes)
+        for name in (f"{claim['metadata']['name']}-{workload.name}-{number}",)
+    )
+    fields = {"podManagementPolicy": "Parallel", "replicas": len(nodes), "serviceName": workload.name}
+    return [_workload("StatefulSet", workload, **fields, volumeClaimTemplates=list(claims)), *volumes]
+
+
+def local_volume(name: str, node: LabNode, claim: KubeObject, **fields: KubeObject) -> KubeObject:
+    """Return a PersistentVolume on the node that fits the claim; `fields` are added to its spec."""
+    on_node = {"key": "kubernetes.io/hostname", "operator": "In", "values": [node.name]}
+    return {
+        "apiVersion": "v1",
+        "kind": "PersistentVolume",
+        "metadata": {"name": name, "labels": {"kubernetes.io/hostname": node.name}},
+        "spec": {
+            "accessModes": claim["spec"]["accessModes"],
+            "capacity": claim["spec"]["resources"]["requests"],
+            **fields,
+            "storageClassName": STORAGE_CLASS,
+            "local": {"path": f"/var/lib/volumes/{name}"},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_node]}]}},
         },
-        {
-            "apiVersion": "apps/v1",
-            "kind": "ReplicaSet",
-            "metadata": {
-                "name": set_name,
-                "namespace": workload.namespace,
-                "labels": hashed,
-                "annotations": revision,
-                "ownerReferences": [_owner("Deployment", workload.name, _uid(region, workload.name))],
-                "uid": _uid(region, set_name),
-            },
-            "spec": {
-                "replicas": len(nodes),
-                "selector": {"matchLabels": {**workload.match, "pod-template-hash": pod_hash}},
-                "template": {"metadata": {"labels": hashed}, "spec": workload.spec},
-            },
-        },
-        *(
-            pod(
-                workload.namespace,
-                f"{set_name}-{suffix(f'{node.name}/{number}')}",
-                hashed,
-                _pod_spec_on(workload, node),
-                owner,
-            )
-            for number, node in enumerate(nodes)
-        ),
-    ]
-
-
-def stateful_set(
-    region: LabRegion, workload: WorkloadSpec, service: str, nodes: Sequence[LabNode], claims: Sequence[KubeObject] = ()
-) -> list[KubeObject]:
-    """Return a StatefulSet and its pods or, if it has claim templates, its PVCs.
-
-    Pod N runs on `nodes[N]`, and `service` names the headless Service. Pods with claims have to wait for their volumes,
-    so they are left to the controller.
-    """
-    owner = _owner("StatefulSet", workload.name, _uid(region, workload.name))
-    names = [f"{workload.name}-{number}" for number in range(len(nodes))]
-    return [
-        {
-            "apiVersion": "apps/v1",
-            "kind": "StatefulSet",
-            "metadata": _metadata(region, workload),
-            "spec": {
-                "podManagementPolicy": "Parallel",
-                "replicas": len(nodes),
-                "selector": {"matchLabels": dict(workload.match)},
-                "serviceName": service,
-                "template": {"metadata": {"labels": workload.all_labels}, "spec": workload.spec},
-                "updateStrategy": {"type": "RollingUpdate"},
-                **({"volumeClaimTemplates": list(claims)} if claims else {}),
-            },
-        },
-        *(
-            _claim(workload, f"{template['metadata']['name']}-{name}", template, node)
-            for template in claims
-            for name, node in zip(names, nodes, strict=True)
-        ),
-        *(
-            pod(
-                workload.namespace,
-                name,
-                {**workload.all_labels, POD_NAME_LABEL: name, POD_INDEX_LABEL: str(number)},
-                {**_pod_spec_on(workload, node), "hostname": name, "subdomain": service},
-                owner,
-            )
-            for number, (name, node) in enumerate(zip(names, nodes, strict=True))
-            if not claims
-        ),
-    ]
+    }
 
 
 def volume_claim(name: str, size: int) -> KubeObject:
@@ -252,53 +175,19 @@ def volume_claim(name: str, size: int) -> KubeObject:
     }
 
 
-def suffix(text: str) -> str:
-    """Return a deterministic five-character suffix for a pod name."""
-    return sha256(text.encode()).hexdigest()[:5]
-
-
 def host_path(name: str, path: str) -> dict[str, Any]:
     """Return a hostPath volume."""
     return {"name": name, "hostPath": {"path": path, "type": "DirectoryOrCreate"}}
 
 
-def _metadata(region: LabRegion, workload: WorkloadSpec) -> dict[str, Any]:
-    return {
-        "name": workload.name,
-        "namespace": workload.namespace,
-        "labels": workload.all_labels,
-        "uid": _uid(region, workload.name),
-    }
-
-
-def _claim(workload: WorkloadSpec, name: str, template: KubeObject, node: LabNode) -> KubeObject:
-    """Return a PVC pinned to the node. The class is explicit: a new API server may not know the default yet."""
-    return {
-        **template,
-        "metadata": {
-            "name": name,
-            "namespace": workload.namespace,
-            "labels": dict(workload.match),
-            "annotations": {SELECTED_NODE: node.name},
-        },
-        "spec": {**template["spec"], "storageClassName": STORAGE_CLASS},
-    }
-
-
-def _pod_spec_on(workload: WorkloadSpec, node: LabNode) -> dict[str, Any]:
-    return {**workload.spec, "nodeName": node.name, "restartPolicy": "Always"}
-
-
-def _owner(kind: str, name: str, uid: str) -> dict[str, Any]:
+def _workload(kind: str, workload: WorkloadSpec, **fields: Any) -> KubeObject:
     return {
         "apiVersion": "apps/v1",
-        "blockOwnerDeletion": True,
-        "controller": True,
         "kind": kind,
-        "name": name,
-        "uid": uid,
+        "metadata": {"name": workload.name, "namespace": workload.namespace, "labels": workload.all_labels},
+        "spec": {
+            "selector": {"matchLabels": dict(workload.match)},
+            "template": {"metadata": {"labels": workload.all_labels}, "spec": workload.spec},
+            **fields,
+        },
     }
-
-
-def _uid(region: LabRegion, name: str) -> str:
-    return str(uuid5(NAMESPACE_URL, f"{region.name}/{name}"))

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping
+from ipaddress import IPv4Address
 from typing import Protocol
 
-from lab.cluster.global_services import RemoteEndpointMap
-from lab.kube.client import ApiClient
-from lab.kube.kubelet.network import PodNetwork
+from lab.kube.client import ApiClient, KubeObject
 from lab.runtime.identities import ApiIdentity
 from lab.topology import LabTopology
 
@@ -16,25 +14,31 @@ Clients = Mapping[tuple[str, ApiIdentity], ApiClient]
 """API clients by region and identity."""
 
 
+class PodNetwork(Protocol):
+    """Connects pods to their nodes. The container runtime creates and deletes the network namespaces."""
+
+    async def attach(self, pod: KubeObject, netns: str) -> IPv4Address:
+        """Connect the pod's network namespace and return its address. After an exception, the kubelet retries."""
+        ...
+
+    async def detach(self, pod: KubeObject, netns: str) -> None:
+        """Release the pod's address and devices. Called once for each call of `attach`."""
+        ...
+
+
 class CniMesh(Protocol):
     """The simulated CNI of all clusters in a lab."""
-
-    remote_endpoints: RemoteEndpointMap
 
     def network(self, region: str) -> PodNetwork:
         """Return the region's pod network plugin."""
         ...
 
     def node_booted(self, node: str) -> None:
-        """Forget what was programmed on a node: a real node loses its devices and rules when it is powered off."""
+        """Forget what was programmed on a node: it loses its devices and rules when it is powered off."""
         ...
 
     async def run(self) -> None:
-        """Run until cancelled. Must not program the kernel before the fabric is ready."""
-        ...
-
-    async def synced(self) -> None:
-        """Wait for the initial sync of all watches."""
+        """Run until cancelled."""
         ...
 
 
@@ -46,6 +50,6 @@ class MeshModule(Protocol):
         """The identities for which the CNI needs an API client in every cluster."""
         ...
 
-    def create(self, topology: LabTopology, clients: Clients, fabric_ready: asyncio.Event) -> CniMesh:
-        """Create the CNI. `fabric_ready` is set once the nodes' network namespaces exist."""
+    def create(self, topology: LabTopology, clients: Clients) -> CniMesh:
+        """Create the CNI. The nodes' network namespaces must exist."""
         ...

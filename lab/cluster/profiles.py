@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Protocol, cast
 
 from analysis.core.fleet import Capability
 from lab.topology import LabNode, LabRegion, LabTopology
-from provision.lab_options import AWS_CALICO, AZURE_CILIUM, KUBEADM, KUBEADM_CALICO, KUBEADM_CILIUM, KUBEADM_OPERATOR
+from provision.lab_options import AWS_CALICO, AZURE_CILIUM, KUBEADM, KUBEADM_OPERATOR
 
 if TYPE_CHECKING:
     from lab.cluster.mesh import MeshModule
     from lab.kube.objects import KubeObject
-    from lab.kube.pki import ClusterPki
+    from lab.runtime.identities import ClusterPki
 
 _COMMON = frozenset(
     {
@@ -51,18 +51,6 @@ class MeshSeed(Protocol):
 
     def service_accounts(self) -> tuple[tuple[str, str], ...]:
         """Return (namespace, name) of the CNI's ServiceAccounts."""
-        ...
-
-    def node_labels(self, node: LabNode, /) -> dict[str, str]:
-        """Return additional Node labels."""
-        ...
-
-    def node_annotations(self, topology: LabTopology, node: LabNode, /) -> dict[str, str]:
-        """Return the Node annotations."""
-        ...
-
-    def node_conditions(self, node: LabNode, /) -> list[KubeObject]:
-        """Return the Node conditions that the CNI sets."""
         ...
 
     def objects(self, topology: LabTopology, region: LabRegion, /) -> list[KubeObject]:
@@ -100,7 +88,7 @@ class Profile:
         name: as in `lab:NAME`, and the key in `topology.TOPOLOGIES`.
         package: contains `readiness` and, for a simulated CNI, `seed`, `credentials` and `mesh`.
         mesh_capabilities: the CNI-specific capabilities.
-        stand_ins: (component, substitute) pairs; `{bird}` expands to that program's name and version.
+        stand_ins: (component, substitute) pairs.
     """
 
     name: str
@@ -141,17 +129,13 @@ PROFILES: Mapping[str, Profile] = {
             name=AWS_CALICO,
             package="lab.calico",
             mesh_capabilities=frozenset({Capability.BGP, Capability.FEDERATION}),
-            stand_ins=(
-                ("encapsulation", "VXLAN in place of IPIP"),
-                ("calico", "the lab's own dataplane, with {bird}"),
-                _TYPHA,
-            ),
+            stand_ins=(("calico", "the lab's own dataplane, with BIRD 2"), _TYPHA),
         ),
         Profile(
             name=AZURE_CILIUM,
             package="lab.cilium",
             mesh_capabilities=frozenset({Capability.TUNNEL_MAP, Capability.FEDERATION}),
-            stand_ins=(("cilium", "the lab's own agents, with routing tables in place of BPF maps, and {etcd}"),),
+            stand_ins=(("cilium", "the lab's own agents, with routing tables in place of BPF maps, and etcd"),),
         ),
         Profile(
             name=KUBEADM,
@@ -164,18 +148,6 @@ PROFILES: Mapping[str, Profile] = {
             package="lab.kubeadm",
             mesh_capabilities=frozenset({Capability.NATIVE_ROUTING}),
             stand_ins=(_ENFORCER, ("operator", "the lab's own pod controller in place of the CockroachDB operator")),
-        ),
-        Profile(
-            name=KUBEADM_CALICO,
-            package="lab.calico",
-            mesh_capabilities=frozenset({Capability.BGP, Capability.FEDERATION}),
-            stand_ins=(("calico", "the lab's own dataplane, with BIRD 2"), _TYPHA),
-        ),
-        Profile(
-            name=KUBEADM_CILIUM,
-            package="lab.cilium",
-            mesh_capabilities=frozenset({Capability.TUNNEL_MAP, Capability.FEDERATION}),
-            stand_ins=(("cilium", "the lab's own agents, with routing tables in place of BPF maps, and etcd"),),
         ),
     )
 }

@@ -6,7 +6,6 @@ they compete with start-up for CPU.
 
 from __future__ import annotations
 
-import json
 import math
 import socket
 import struct
@@ -25,18 +24,12 @@ from lab.cluster.profiles import profile_of
 from lab.kube.objects import is_ready
 from lab.kube.reader import AdminReader, UnreadableError
 from lab.runtime import netns
-from lab.runtime.agents_config import AgentsConfig
 from lab.runtime.paths import LabFolder
-from lab.topology import EGRESS, LabNode, LabRegion, LabTopology, topology_from_spec
+from lab.topology import API_SERVER_PORT, EGRESS, LabNode, LabRegion, LabTopology
 
-START_TIMEOUT = timedelta(seconds=120)
-"""Ten times the start-up time of a large lab on a busy host."""
+START_TIMEOUT = timedelta(minutes=4)
 
-API_TIMEOUT = timedelta(seconds=150)
-"""Ten times the start-up time of three real kube-apiservers."""
-
-_POLL_INTERVAL = timedelta(milliseconds=25)
-_REAL_API_INTERVAL = timedelta(milliseconds=500)
+_POLL_INTERVAL = timedelta(milliseconds=500)
 _RESPONSE_TIMEOUT_S = 0.5
 _RTF_REJECT = 0x0200
 _PROBE_LABEL = "meshproof/run"
@@ -49,8 +42,7 @@ class NotReadyError(Exception):
 class Deadline:
     """A deadline shared by consecutive waits."""
 
-    def __init__(self, timeout: timedelta, interval: timedelta = _POLL_INTERVAL) -> None:
-        self._interval = interval
+    def __init__(self, timeout: timedelta) -> None:
         self._end = time.monotonic() + timeout.total_seconds()
 
     def wait_for(self, check: Callable[..., Any], *arguments: Any) -> None:
@@ -58,18 +50,10 @@ class Deadline:
         retrying = Retrying(
             retry=retry_if_exception_type((NotReadyError, UnreadableError)),
             stop=stop_after_delay(max(0.0, self._end - time.monotonic())),
-            wait=wait_fixed(self._interval),
+            wait=wait_fixed(_POLL_INTERVAL),
             reraise=True,
         )
         retrying(check, *arguments)
-
-
-def await_api(folder: LabFolder, topology: LabTopology) -> None:
-    """Wait for /readyz in every region. Raises UnreadableError on timeout."""
-    deadline = Deadline(API_TIMEOUT)
-    clusters = _clusters(folder)
-    for region in topology.regions:
-        deadline.wait_for(clusters[region.name].get, "/readyz")
 
 
 def await_mesh(folder: LabFolder, topology: LabTopology, timeout: timedelta = START_TIMEOUT) -> None:
@@ -79,20 +63,19 @@ def await_mesh(folder: LabFolder, topology: LabTopology, timeout: timedelta = ST
         NotReadyError: a condition does not hold at the deadline.
         UnreadableError: an API server does not respond.
     """
-    deadline = Deadline(timeout, _REAL_API_INTERVAL if topology.real_nodes else _POLL_INTERVAL)
-    clusters = _clusters(folder)
+    deadline = Deadline(timeout)
     mesh = profile_of(topology).readiness
     plan = database_of(topology.plan)
     for node in topology.nodes:
         deadline.wait_for(mesh.check_node, topology, node)
     for region in topology.regions:
-        # Most checks can start before the database is ready. On real nodes, however, probe pods would compete for CPU
-        # with Patroni's bootstrap, which does not recover from a lost lease.
-        skip_namespace = plan.namespace(region.name) if topology.database and not topology.real_nodes else ""
+        # Wait for the database too: probe pods would compete for CPU with Patroni's bootstrap, which does not recover
+        # from a lost lease.
+        cluster = AdminReader(folder, region.name, f"https://127.0.0.1:{API_SERVER_PORT + region.index}")
         if plan.operator:
-            deadline.wait_for(check_operator, clusters[region.name], plan.namespace(region.name))
-        deadline.wait_for(check_pods, clusters[region.name], skip_namespace)
-        deadline.wait_for(check_workloads, clusters[region.name], skip_namespace)
+            deadline.wait_for(check_operator, cluster, plan.namespace(region.name))
+        deadline.wait_for(check_pods, cluster)
+        deadline.wait_for(check_workloads, cluster)
         deadline.wait_for(check_dns, region)
         deadline.wait_for(check_egress, region)
 
@@ -117,11 +100,9 @@ def check_operator(cluster: AdminReader, namespace: str) -> None:
         raise NotReadyError(f"{cluster.region}: the operator has created no pod in namespace {namespace}")
 
 
-def check_pods(cluster: AdminReader, skip_namespace: str) -> None:
-    """Raise NotReadyError unless all pods are Ready, except probe pods and those in `skip_namespace`."""
+def check_pods(cluster: AdminReader) -> None:
+    """Raise NotReadyError unless all pods are Ready, except probe pods."""
     for pod in cluster.items(f"/api/v1/pods?labelSelector=!{_PROBE_LABEL}"):
-        if pod["metadata"]["namespace"] == skip_namespace:
-            continue
         if not is_ready(pod) or "deletionTimestamp" in pod["metadata"]:
             name = f"{pod['metadata']['namespace']}/{pod['metadata']['name']}"
             phase = pod.get("status", {}).get("phase", "unknown")
@@ -129,15 +110,14 @@ def check_pods(cluster: AdminReader, skip_namespace: str) -> None:
             raise NotReadyError(f"{cluster.region}: pod {name} is {phase}, not ready{reason and f': {reason}'}")
 
 
-def check_workloads(cluster: AdminReader, skip_namespace: str) -> None:
-    """Raise NotReadyError unless all workloads outside `skip_namespace` report every replica ready."""
+def check_workloads(cluster: AdminReader) -> None:
+    """Raise NotReadyError unless all workloads report every replica ready."""
     for item in cluster.items("/apis/apps/v1/daemonsets"):
         status = item.get("status", {})
         _check_replicas(cluster, item, status.get("desiredNumberScheduled", 0), status.get("numberReady", 0))
     for kind in ("deployments", "statefulsets"):
         for item in cluster.items(f"/apis/apps/v1/{kind}"):
-            if item["metadata"]["namespace"] != skip_namespace:
-                _check_replicas(cluster, item, item["spec"]["replicas"], item.get("status", {}).get("readyReplicas", 0))
+            _check_replicas(cluster, item, item["spec"]["replicas"], item.get("status", {}).get("readyReplicas", 0))
 
 
 def _check_replicas(cluster: AdminReader, workload: dict[str, Any], desired: int, ready: int) -> None:
@@ -181,11 +161,6 @@ def check_egress(region: LabRegion) -> None:
         raise NotReadyError(f"{node.name} reached {EGRESS.address} from {source}, expected {node.public_address}")
 
 
-def _clusters(folder: LabFolder) -> dict[str, AdminReader]:
-    config = AgentsConfig.from_json(json.loads(folder.agents.read_text()))
-    return {access.region: AdminReader(access) for access in config.clusters}
-
-
 def _host_order(digits: str) -> IPv4Address:
     return IPv4Address(struct.pack("=I", int(digits, 16)))
 
@@ -199,7 +174,7 @@ def _dns_query(name: str) -> bytes:
 def main(folder: LabFolder, timeout: timedelta = START_TIMEOUT) -> int:
     """Wait for the lab and return the exit code; on timeout, print the unmet condition to stderr."""
     try:
-        await_mesh(folder, topology_from_spec(json.loads(folder.spec.read_text())), timeout)
+        await_mesh(folder, folder.topology(), timeout)
     except (NotReadyError, UnreadableError) as error:
         print(error, file=sys.stderr)  # noqa: T201
         return 1

@@ -1,3 +1,3 @@
-"""The lab's database: CockroachDB if it is available, else PostgreSQL with Patroni as a stand-in."""
+"""The stand-in for CockroachDB: PostgreSQL with Patroni."""
 
 from lab.database.manifests import objects as objects

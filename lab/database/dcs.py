@@ -5,7 +5,7 @@ from __future__ import annotations
 from analysis.core.plan import DatabasePlan
 from lab.cluster.manifests import TOLERATE_ALL, WorkloadSpec, stateful_set, volume_claim
 from lab.database.certificates import DCS_NAME, DCS_NODE_SECRET
-from lab.database.standin import UID
+from lab.database.standin import ETCD_IMAGE, UID
 from lab.kube.objects import KubeObject
 from lab.topology import LabNode, LabRegion, LabTopology
 
@@ -24,10 +24,8 @@ def member_host(plan: DatabasePlan, region: str) -> str:
     return f"{DCS_NAME}-0.{DCS_NAME}.{plan.zone(region)}"
 
 
-def objects(
-    topology: LabTopology, region: LabRegion, plan: DatabasePlan, node: LabNode, image: str
-) -> list[KubeObject]:
-    """Return the headless Service, the StatefulSet and its PVC, pinned to `node`."""
+def objects(topology: LabTopology, region: LabRegion, plan: DatabasePlan, node: LabNode) -> list[KubeObject]:
+    """Return the headless Service, the StatefulSet and its volume on `node`."""
     namespace = plan.namespace(region.name)
     service = {
         "apiVersion": "v1",
@@ -44,7 +42,7 @@ def objects(
     }
     container = {
         "name": "etcd",
-        "image": image,
+        "image": ETCD_IMAGE,
         "args": _arguments(topology, region, plan),
         "ports": [{"name": name, "containerPort": port, "protocol": "TCP"} for name, port in _PORTS],
         "readinessProbe": {"tcpSocket": {"port": CLIENT_PORT}, "periodSeconds": 1},
@@ -52,9 +50,9 @@ def objects(
             {"name": "certificates", "mountPath": _CERTIFICATES, "readOnly": True},
             {"name": "datadir", "mountPath": _DATA},
         ],
+        # A BestEffort pod gets no CPU while others start, and Patroni loses its lease.
+        "resources": {"limits": {"cpu": "500m", "memory": "512Mi"}},
     }
-    if topology.real_nodes:  # a BestEffort pod gets no CPU while others start, and Patroni loses its lease
-        container["resources"] = {"limits": {"cpu": "500m", "memory": "512Mi"}}
     spec = {
         "automountServiceAccountToken": False,
         "containers": [container],
@@ -66,7 +64,7 @@ def objects(
         ],
     }
     workload = WorkloadSpec(namespace, DCS_NAME, spec, _LABELS)
-    return [service, *stateful_set(region, workload, DCS_NAME, [node], [volume_claim("datadir", _DATA_BYTES)])]
+    return [service, *stateful_set(workload, [node], [volume_claim("datadir", _DATA_BYTES)])]
 
 
 def _arguments(topology: LabTopology, region: LabRegion, plan: DatabasePlan) -> list[str]:

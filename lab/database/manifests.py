@@ -11,12 +11,10 @@ from typing import Any
 import yaml
 
 from analysis.core.plan import DatabasePlan
-from analysis.facts import COCKROACHDB
-from lab.cluster.manifests import TOLERATE_ALL, WorkloadSpec, config_map, stateful_set, volume_claim
-from lab.database import cockroach, dcs, rbac, standin
+from lab.cluster.manifests import PAUSE_IMAGE, TOLERATE_ALL, WorkloadSpec, config_map, stateful_set, volume_claim
+from lab.database import dcs, rbac, standin
 from lab.database.certificates import DCS_CLIENT_SECRET
 from lab.database.patroni import configuration
-from lab.database.standin import UID
 from lab.kube.objects import KubeObject
 from lab.topology import LabNode, LabRegion, LabTopology
 
@@ -30,42 +28,32 @@ _DNS_CONFIG = {"options": [{"name": "timeout", "value": "1"}, {"name": "attempts
 """A short resolver timeout: before a failover, Patroni looks up the lost member, whose region's DNS is down too."""
 
 
-def objects(
-    topology: LabTopology,
-    region: LabRegion,
-    plan: DatabasePlan,
-    pause: str,
-    images: standin.StandInImages | None = None,
-) -> list[KubeObject]:
-    """Return the region's Services, StatefulSet and engine-specific objects, with pods spread over the workers.
-
-    `pause` is the idle image. `images` defaults to `standin.host_images()`.
-    """
+def objects(topology: LabTopology, region: LabRegion, plan: DatabasePlan) -> list[KubeObject]:
+    """Return the region's Services, StatefulSet and Patroni's objects, with the volumes on the workers."""
     namespace = plan.namespace(region.name)
-    workers = [node for node in region.nodes if not node.is_control_plane] or list(region.nodes)
+    workers = [node for node in region.nodes if not node.is_control_plane]
     nodes = [workers[number % len(workers)] for number in range(plan.replicas)]
-    spec, engine_objects = (
-        _pod_spec(topology, region, plan, pause, images),
-        _engine_objects(topology, region, plan, workers, images),
-    )
     claims = [volume_claim("datadir", plan.storage or _DATA_BYTES)] if topology.database else []
     cluster_ip = str(region.plan.service_cidr[plan.sql_port])
     policy = topology.plan.policy
     # Only network policies select on this label.
     region_labels = {policy.region_label: region.name} if policy and policy.region_label else {}
-    workload = WorkloadSpec(namespace, plan.service, spec, _LABELS, region_labels)
+    workload = WorkloadSpec(namespace, plan.service, _pod_spec(topology, region, plan), _LABELS, region_labels)
     return [
         _service(plan, namespace, plan.service, {"clusterIP": "None", "publishNotReadyAddresses": True}),
         _service(plan, namespace, plan.public_service, {"clusterIP": cluster_ip, "clusterIPs": [cluster_ip]}),
-        *engine_objects,
-        *stateful_set(region, workload, plan.service, nodes, claims),
+        *(_patroni_objects(topology, region, plan, workers[-1]) if topology.database else ()),
+        *stateful_set(workload, nodes, claims),
     ]
 
 
-def _pod_spec(
-    topology: LabTopology, region: LabRegion, plan: DatabasePlan, pause: str, images: standin.StandInImages | None
-) -> dict[str, Any]:
-    container = {"name": "cockroachdb", "image": pause, "ports": _container_ports(plan), "resources": _resources(plan)}
+def _pod_spec(topology: LabTopology, region: LabRegion, plan: DatabasePlan) -> dict[str, Any]:
+    container = {
+        "name": "cockroachdb",
+        "image": PAUSE_IMAGE,
+        "ports": _container_ports(plan),
+        "resources": _resources(plan),
+    }
     spec: dict[str, Any] = {
         "automountServiceAccountToken": False,
         "containers": [container],
@@ -81,33 +69,18 @@ def _pod_spec(
     spec |= {
         "serviceAccountName": plan.service_account,
         "dnsConfig": _DNS_CONFIG,
-        "securityContext": {"runAsUser": UID, "runAsGroup": UID, "fsGroup": UID},
         "terminationGracePeriodSeconds": _GRACE_S,
         "volumes": [
             {"name": _CERTIFICATES, "secret": {"secretName": plan.node_secret, "defaultMode": 0o400}},
         ],
     }
-    if topology.real_nodes:
-        # With an fsGroup a real kubelet makes the keys group-readable (SEC-TLS-010), and on every mount the data
-        # directory group-writable, which PostgreSQL refuses. The container starts as root, like CockroachDB's.
-        spec["securityContext"] = {}
-    if topology.engine == COCKROACHDB:
-        names = [other.name for other in topology.regions]
-        container |= {
-            "image": cockroach.IMAGE,
-            "command": cockroach.command(plan, region.name, f"{region.name}a", names, DATA_FOLDER),
-            "readinessProbe": _readiness_probe("/health?ready=1"),
-        }
-    else:
-        _configure_patroni(spec, container, plan, region.name, images or standin.host_images())
+    _configure_patroni(spec, container, plan, region.name)
     return spec
 
 
-def _configure_patroni(
-    spec: dict[str, Any], container: dict[str, Any], plan: DatabasePlan, region: str, images: standin.StandInImages
-) -> None:
+def _configure_patroni(spec: dict[str, Any], container: dict[str, Any], plan: DatabasePlan, region: str) -> None:
     container |= {
-        "image": images.member,
+        "image": standin.MEMBER_IMAGE,
         "env": [
             {"name": standin.CERTIFICATES_VARIABLE, "value": plan.certificate_folder},
             {"name": standin.ETCD_VARIABLE, "value": f"https://{dcs.member_host(plan, region)}:{dcs.CLIENT_PORT}"},
@@ -120,7 +93,9 @@ def _configure_patroni(
         {"name": "store-certs", "mountPath": str(standin.DCS_CERTIFICATES), "readOnly": True},
         {"name": "run", "mountPath": str(standin.RUN)},
     ]
-    spec["securityContext"]["sysctls"] = [{"name": name, "value": value} for name, value in standin.SYSCTLS.items()]
+    # With an fsGroup the kubelet makes the keys group-readable (SEC-TLS-010), and on every mount the data directory
+    # group-writable, which PostgreSQL refuses. The container starts as root, like CockroachDB's.
+    spec["securityContext"] = {"sysctls": [{"name": name, "value": value} for name, value in standin.SYSCTLS.items()]}
     spec["volumes"] += [
         {"name": "patroni", "configMap": {"name": plan.service}},
         {"name": "store-certs", "secret": {"secretName": DCS_CLIENT_SECRET, "defaultMode": 0o400}},
@@ -128,32 +103,21 @@ def _configure_patroni(
     ]
 
 
-def _engine_objects(
-    topology: LabTopology,
-    region: LabRegion,
-    plan: DatabasePlan,
-    workers: list[LabNode],
-    images: standin.StandInImages | None,
+def _patroni_objects(
+    topology: LabTopology, region: LabRegion, plan: DatabasePlan, dcs_node: LabNode
 ) -> list[KubeObject]:
-    if not topology.database:
-        return []
-    common = rbac.objects(plan, region.name)
-    if topology.engine == COCKROACHDB:
-        first = region is topology.regions[0]
-        return [*common, *([cockroach.init_pod(plan, region.name)] if first else [])]
     namespace = plan.namespace(region.name)
-    images = images or standin.host_images()
     member = configuration(
         plan,
         region.name,
         host=f"{plan.service}-0.{plan.service}.{plan.zone(region.name)}",
         dcs_endpoint=f"{dcs.member_host(plan, region.name)}:{dcs.CLIENT_PORT}",
-        folders=standin.member_paths(DATA_FOLDER, images.bin_dir),
+        folders=standin.member_paths(DATA_FOLDER),
     )
     return [
-        *common,
+        *rbac.objects(plan, region.name),
         config_map(namespace, plan.service, {standin.CONFIGURATION.name: yaml.safe_dump(member, sort_keys=False)}),
-        *dcs.objects(topology, region, plan, workers[-1], images.etcd),
+        *dcs.objects(topology, region, plan, dcs_node),
     ]
 
 

@@ -16,7 +16,7 @@ from analysis.core.plan import Cni
 from lab.faults.expectations import SAME_PATHS
 from lab.faults.model import Fault
 from lab.topology import TOPOLOGIES, LabTopology
-from provision.lab_options import AWS_CALICO, AZURE_CILIUM, KUBEADM_CALICO, KUBEADM_CILIUM
+from provision.lab_options import AWS_CALICO, AZURE_CILIUM
 
 AREAS = (
     "addressing",
@@ -81,7 +81,5 @@ def _discover(name: str, lab: LabTopology) -> Iterator[Fault]:
 CATALOGUES: dict[str, Callable[[], tuple[Fault, ...]]] = {
     AWS_CALICO: partial(_catalogue, AWS_CALICO),
     AZURE_CILIUM: partial(_catalogue, AZURE_CILIUM),
-    KUBEADM_CALICO: partial(_real_node_catalogue, KUBEADM_CALICO),
-    KUBEADM_CILIUM: partial(_real_node_catalogue, KUBEADM_CILIUM, covered_by=KUBEADM_CALICO),
 }
 """By profile, a function that returns its faults. On real nodes, each requirement has one fault in one profile."""

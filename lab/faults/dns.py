@@ -9,14 +9,12 @@ from typing import Any
 
 from analysis.core.layer import Layer
 from analysis.facts import POSTGRESQL, SecurityRule
-from lab.dns import server
 from lab.faults.model import Confirm, Control, Create, Fault, FaultError, NftFilter, Patch
 from lab.faults.steps.cloud import edit_security_group, security_group_has, with_rule
 from lab.faults.steps.node import command_succeeds, drop_in_region, in_node, node_location, table_is_loaded
 from lab.faults.steps.objects import EditObject, SyncVolumes, field_equals, item_paths
 from lab.kube.objects import is_ready
 from lab.network.cloud import ANY_SOURCE, UDP
-from lab.runtime.agents_config import host_tree
 from lab.topology import DATABASE_REPLICAS, LabNode, LabRegion, LabTopology
 
 COREFILE = "/api/v1/namespaces/kube-system/configmaps/coredns"
@@ -142,13 +140,8 @@ def _resolves(source: LabRegion, name: str) -> Confirm:
 
 
 def _reload_failed(lab: LabTopology, node: LabNode) -> Confirm:
-    if lab.real_nodes:
-        grep = "grep -Eq 'reload failed|parse failed' /var/log/pods/kube-system_coredns-*/coredns/*.log"
-        return command_succeeds(node_location(node), in_node(node, "sh", "-c", grep))
-    log = host_tree(node.name) / server.FOLDER / server.LOG
-    return lambda control: (
-        "reload failed" in control.run(node_location(node), ["tail", "-n", "1", str(log)], check=False).out
-    )
+    grep = "grep -Eq 'reload failed|parse failed' /var/log/pods/kube-system_coredns-*/coredns/*.log"
+    return command_succeeds(node_location(node), in_node(node, "sh", "-c", grep))
 
 
 def faults(lab: LabTopology) -> tuple[Fault, ...]:

@@ -1,7 +1,4 @@
-"""What is said about API objects before anybody talks to an API: their shape, their paths, their way of writing.
-
-Apart from the client, whose HTTP library takes 0.2 s to import: who only makes objects need not wait for it.
-"""
+"""The shape, paths and timestamps of API objects. Separate from the client, which takes 0.2 s to import."""
 
 from __future__ import annotations
 
@@ -11,26 +8,6 @@ from datetime import UTC, datetime
 from typing import Any, TypeAlias
 
 KubeObject: TypeAlias = dict[str, Any]
-
-NAME_ALPHABET = "bcdfghjklmnpqrstvwxz2456789"
-"""Kubernetes' own for generated names: no vowels, so no words."""
-
-VERSION = "v1.36.0+meshproof.lab"
-"""The Kubernetes whose behaviour is played, and, after the plus, by whom."""
-
-POD_NAME_LABEL = "statefulset.kubernetes.io/pod-name"
-POD_INDEX_LABEL = "apps.kubernetes.io/pod-index"
-"""What a StatefulSet adds to the labels of its pods."""
-
-HOSTNAME_LABEL = "kubernetes.io/hostname"
-DEFAULT_CLASS = "storageclass.kubernetes.io/is-default-class"
-"""On a StorageClass, "true": claims that name no class get this one."""
-
-SELECTED_NODE = "volume.kubernetes.io/selected-node"
-"""On a claim: the node that its volume is to be on, chosen by the scheduler."""
-
-PROVISIONER = "meshproof.lab/local"
-"""Who makes the volumes of a lab's StorageClass."""
 
 
 def timestamp(moment: datetime) -> str:

@@ -8,8 +8,8 @@ import ssl
 from typing import Any
 from urllib.parse import urlsplit
 
-from lab.runtime.agents_config import ClusterAccess
-from lab.runtime.identities import ADMIN
+from lab.runtime.identities import ADMIN, ClusterPki
+from lab.runtime.paths import LabFolder
 
 _TIMEOUT_S = 5.0
 
@@ -21,13 +21,13 @@ class UnreadableError(Exception):
 class AdminReader:
     """One connection to one cluster's API."""
 
-    def __init__(self, access: ClusterAccess) -> None:
-        self.region = access.region
-        self._server = access.server
-        self._headers = {"Authorization": f"Bearer {access.token(ADMIN)}", "Accept": "application/json"}
-        url = urlsplit(access.server)
+    def __init__(self, folder: LabFolder, region: str, server: str) -> None:
+        pki, url = ClusterPki(folder.pki / region), urlsplit(server)
+        self.region = region
+        self._server = server
+        self._headers = {"Authorization": f"Bearer {pki.token(ADMIN)}", "Accept": "application/json"}
         self._connection = http.client.HTTPSConnection(
-            url.hostname or "", url.port, timeout=_TIMEOUT_S, context=ssl.create_default_context(cafile=access.ca)
+            url.hostname or "", url.port, timeout=_TIMEOUT_S, context=ssl.create_default_context(cafile=pki.ca)
         )
 
     def get(self, path: str) -> bytes:

@@ -1,4 +1,1 @@
-"""`lab:kubeadm`: real Kubernetes on nodes made of namespaces, installed by the SSH bootstrap stage.
-
-See docs/guides/lab-kubeadm.md.
-"""
+"""Real Kubernetes on nodes made of namespaces, installed by the SSH bootstrap stage. See docs/guides/lab.md."""

@@ -115,7 +115,7 @@ def pull(topology: LabTopology, progress: Progress) -> Path:
         raise ProvisionError(
             "this lab has no stand-in that an image can replace",
             where="--pull",
-            expected="lab:kubeadm-calico, lab:kubeadm-cilium, or lab:kubeadm with --database",
+            expected="lab:aws-calico, lab:azure-cilium, or lab:kubeadm with --database",
         )
     if not shutil.which("skopeo"):
         raise ProvisionError("skopeo is not installed", where="--pull", remedy="apt-get install skopeo")

@@ -1,20 +1,21 @@
-"""PID 1 of a kubeadm lab: build the fabric, boot the nodes, install Kubernetes and apply the workloads."""
+"""PID 1 of a lab: build the fabric, boot the nodes, install Kubernetes and apply the workloads."""
 
 from __future__ import annotations
 
 import os
 import sys
-from datetime import timedelta
 from functools import partial
 
 from analysis.core.plan import Cni, Encapsulation
-from lab.boot.container import ContainerConfig, Daemon, LabContainer, StartError
 from lab.cluster import readiness
 from lab.kube.reader import UnreadableError
 from lab.kubeadm import addons, nodes, rootfs, routes, workloads
 from lab.kubeadm.settings import InstallStage, KubeadmSettings
+from lab.network import fabric
 from lab.runtime import netns
+from lab.runtime.paths import LabFolder
 from lab.runtime.stages import Stage
+from lab.runtime.supervisor import ContainerConfig, Daemon, StartError, Supervisor
 from lab.topology import INTERNET, LabNode, LabRegion
 from provision.bootstrap.cluster import bootstrap
 from provision.bootstrap.ssh import RemoteHost
@@ -23,36 +24,40 @@ from provision.errors import ProvisionError
 from provision.progress import NoProgress
 from provision.steps import Step, StepRunner
 
-_READY_TIMEOUT = timedelta(minutes=4)
 
-
-class KubeadmContainer(LabContainer):
-    """An init process that boots real nodes instead of the simulated API server and agents."""
-
-    private_sysfs = False  # nodes need the host's /sys/fs/cgroup
+class LabContainer:
+    """The init process of a lab."""
 
     def __init__(self, config: ContainerConfig) -> None:
-        super().__init__(config)
+        self._supervisor = Supervisor(config)
+        self._listeners = config.listeners
+        self._folder = LabFolder(config.folder)
+        self._topology = self._folder.topology()
         self._settings = KubeadmSettings.read(self._folder)
 
-    def _start_daemons(self) -> None:
-        self._fork("fabric", self._build_fabric, on_success=self._start_nodes)
+    def run(self) -> None:
+        """Start the lab and block until it stops."""
+        self._supervisor.run(partial(self._supervisor.fork, "fabric", self._build_fabric, self._start_nodes))
 
     def _build_fabric(self) -> None:
-        super()._build_fabric()
+        fabric.build(self._topology)
+        self._supervisor.record(Stage.FABRIC)
         if self._topology.cni is Cni.NATIVE and self._settings.until != InstallStage.KUBERNETES:
             routes.add_routes(self._topology)
         nodes.write_disks(self._folder, self._topology)
 
     def _start_nodes(self) -> None:
-        self._start_internet()
+        self._supervisor.start(Daemon("internet", "lab.network.internet"))
+        self._supervisor.start(Daemon("resolver", "lab.network.resolver", (str(self._topology.plan.external_name),)))
         if self._topology.encapsulation is Encapsulation.IPIP:
-            self._start(Daemon("ipip", "lab.kubeadm.ipip", tuple(node.netns for node in self._topology.nodes)))
-        arguments = (str(self._folder.agents), *map(str, self._config.listeners))
-        self._start(Daemon("agents", "lab.kubeadm.agents", arguments, listeners=True))
+            self._supervisor.start(
+                Daemon("ipip", "lab.kubeadm.ipip", tuple(node.netns for node in self._topology.nodes))
+            )
+        arguments = (str(self._folder.path), *map(str, self._listeners))
+        self._supervisor.start(Daemon("agents", "lab.kubeadm.agents", arguments, listeners=True))
         for node in self._topology.nodes:
-            self._fork(node.name, partial(self._run_node, node))
-        self._fork("bootstrap", self._install)
+            self._supervisor.fork(node.name, partial(self._run_node, node))
+        self._supervisor.fork("bootstrap", self._install)
 
     def _run_node(self, node: LabNode) -> None:
         os.closerange(3, os.sysconf("SC_OPEN_MAX"))
@@ -63,16 +68,16 @@ class KubeadmContainer(LabContainer):
         try:
             with netns.inside(INTERNET):  # the steps' threads inherit it and end before it is left
                 self._bootstrap()
+                self._supervisor.record(Stage.API)
                 if self._settings.until == InstallStage.WORKLOADS:
                     addons.install(self._folder, self._topology, "cni")
                     workloads.install(self._folder)
                     addons.install(self._folder, self._topology, "cockroachdb", "policy")
             if self._settings.until == InstallStage.WORKLOADS:
-                readiness.await_mesh(self._folder, self._topology, _READY_TIMEOUT)
+                readiness.await_mesh(self._folder, self._topology)
         except (ProvisionError, readiness.NotReadyError, UnreadableError) as error:
             raise StartError(str(error)) from None
-        self._record(Stage.API)
-        self._record(Stage.READY)
+        self._supervisor.record(Stage.READY)
 
     def _bootstrap(self) -> None:
         clusters = [self._cluster(region) for region in self._topology.regions]
@@ -101,4 +106,4 @@ class KubeadmContainer(LabContainer):
 
 
 if __name__ == "__main__":
-    KubeadmContainer(ContainerConfig.from_json(sys.argv[1])).run()
+    LabContainer(ContainerConfig.from_json(sys.argv[1])).run()

@@ -15,21 +15,16 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from lab.boot.images import container_argv, container_programs
-from lab.boot.seed import PAUSE_IMAGE
 from lab.calico import seed as calico
+from lab.calico.bird import BIRD_CONFIG, BIRD_SOCKET
 from lab.cilium import seed as cilium
+from lab.cluster.manifests import PAUSE_IMAGE
 from lab.database import standin
-from lab.kubeadm.rootfs import COREDNS, KUBERNETES, POSTGRESQL
+from lab.kubeadm.rootfs import COREDNS, KUBERNETES
 from provision.errors import ProvisionError
 from provision.lab_options import IMAGES_VARIABLE
 
 PYTHON = "docker.io/library/python:3.12-slim"  # the default probe image, by name only
-STAND_IN = standin.StandInImages(
-    member=f"lab.test/postgresql-patroni:{POSTGRESQL}",
-    etcd="lab.test/etcd:3.5.16-0",
-    bin_dir=f"/usr/lib/postgresql/{POSTGRESQL}/bin",
-)
 
 _NAME = "io.containerd.image.name"
 _ENVIRONMENT = ("PATH=/usr/local/bin:/usr/sbin:/usr/bin", "GOMAXPROCS=1", "GOGC=300")
@@ -38,24 +33,41 @@ _CONFIGS: Mapping[str, Mapping[str, Any]] = {
     **{f"lab.test/kube-{name}:v{KUBERNETES}": {} for name in ("apiserver", "controller-manager", "scheduler", "proxy")},
     f"lab.test/coredns:v{COREDNS}": {"Entrypoint": ["coredns"]},
     PAUSE_IMAGE: {"Entrypoint": ["catatonit", "-P"], "User": "65535:65535"},
-    STAND_IN.etcd: {"Entrypoint": ["etcd"]},
-    STAND_IN.member: {"Entrypoint": standin.entry_point(real_image=True)},
+    standin.ETCD_IMAGE: {"Entrypoint": ["etcd"]},
+    standin.MEMBER_IMAGE: {"Entrypoint": standin.entry_point()},
     PYTHON: {"Cmd": ["python3"]},
 }
-_STAND_INS = (
-    *(f"docker.io/calico/{name}:{calico.CALICO_VERSION}" for name in ("node", "typha", "kube-controllers")),
-    *(cilium.AGENT_IMAGE, cilium.OPERATOR_IMAGE, cilium.CLUSTERMESH_IMAGE, cilium.ETCD_IMAGE),
-)
+# Like calico-node, wait for confd's output and stop BIRD with SIGKILL: without a NOTIFICATION, peers retain its routes
+# under graceful restart. Unlike calico-node, skip graceful restart recovery after a reboot, where it would wait 240 s
+# for a dead peer.
+_CALICO_NODE = f"""\
+until test -s {BIRD_CONFIG}; do sleep 0.1; done
+trap 'kill -KILL $bird' TERM
+bird $(ip route show proto bird | grep -q . && echo -R) -f -s {BIRD_SOCKET} -c {BIRD_CONFIG} &
+bird=$!
+wait $bird
+"""
+_TYPHA = "log=/var/log/calico/typha/$POD_NAME.log; until test -e $log; do sleep 0.1; done; exec tail -n +1 -F $log"
+_IDLE = "exec sleep infinity"
+_STAND_INS = {
+    calico.CALICO_NODE_IMAGE: _CALICO_NODE,
+    f"docker.io/calico/typha:{calico.CALICO_VERSION}": _TYPHA,
+    f"docker.io/calico/kube-controllers:{calico.CALICO_VERSION}": _IDLE,
+    **dict.fromkeys((cilium.AGENT_IMAGE, cilium.OPERATOR_IMAGE, cilium.CLUSTERMESH_IMAGE, cilium.ETCD_IMAGE), _IDLE),
+}
+"""Image -> shell script. The agents process implements a component for as long as its container runs."""
+_CILIUM_TOOL = Path(__file__).parents[1] / "cilium/dbg/program.py"
 CNI_PLUGIN = "/opt/lab/cni-plugin"
 """The stand-in CNI plugin in the images of the simulated CNIs."""
 
 
 def stand_in_archive() -> bytes:
     """Return the images of the simulated Calico and Cilium, with the CNI plugin and Cilium's command-line tools."""
-    tools = container_programs({"image": cilium.AGENT_IMAGE})
-    programs = {f"usr/local/bin/{name}": file.read_bytes() for name, file in tools.items()}
+    programs = {
+        f"usr/local/bin/{name}": _CILIUM_TOOL.read_bytes() for name in ("cilium", "cilium-dbg", "cilium-health")
+    }
     programs[CNI_PLUGIN.lstrip("/")] = Path(__file__).with_name("cni_plugin.py").read_bytes()
-    configs = {image: {"Entrypoint": ["catatonit", "--", *container_argv({"image": image})]} for image in _STAND_INS}
+    configs = {image: {"Entrypoint": ["catatonit", "--", "sh", "-c", script]} for image, script in _STAND_INS.items()}
     return archive(configs, [program_layer(programs)])
 
 

@@ -1,7 +1,7 @@
-"""Run the simulated Calico or Cilium on real nodes.
+"""Run the simulated Calico or Cilium on the nodes.
 
 Their DaemonSet installs a CNI plugin, which containerd calls as it would any other. BIRD, etcd and Cilium's
-command-line tools run in the pods. The agents run in one process outside the nodes, as in the simulated profiles.
+command-line tools run in the pods. The agents run in one process outside the nodes.
 """
 
 from __future__ import annotations
@@ -20,16 +20,15 @@ from typing import Any
 from analysis.core.plan import Cni
 from lab.cluster import rbac
 from lab.cluster.manifests import host_path, namespace, service_account
+from lab.cluster.mesh import PodNetwork
 from lab.cluster.profiles import profile_of
-from lab.cluster.proxy import GLOBAL_TABLE, ServiceProxy
-from lab.kube.client import ENDPOINT_SLICES, PODS, SERVICES, ApiClient, KubeObject, Reflector
-from lab.kube.kubelet.network import PodNetwork
+from lab.kube.client import PODS, ApiClient, KubeObject
 from lab.kubeadm import cni_plugin
 from lab.kubeadm.images import CNI_PLUGIN
 from lab.kubeadm.power import node_roots
 from lab.runtime import netns
-from lab.runtime.agents_config import host_tree
 from lab.runtime.identities import ADMIN, ApiIdentity
+from lab.runtime.paths import host_tree
 from lab.topology import LabNode, LabRegion, LabTopology
 
 log = logging.getLogger(__name__)
@@ -48,27 +47,19 @@ _BOOT_POLL_S = 0.25
 
 
 def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
-    """Return the CNI's objects in creation order, including the pods and ReplicaSets of its workloads."""
+    """Return the CNI's objects in creation order."""
     seed = profile_of(topology).seed
-    # Cilium's seed describes k3s nodes.
-    annotated = region.nodes if topology.cni is Cni.CALICO_BGP else ()
     return [
         *map(namespace, seed.namespaces()),
         *seed.kinds(),
         *(service_account(*account) for account in seed.service_accounts()),
         *rbac.mesh_roles(topology.cni),
-        *(_node(node, seed.node_labels(node), seed.node_annotations(topology, node)) for node in annotated),
         *seed.objects(topology, region),
-        *(_for_real_kubelet(each, topology.cni) for each in seed.workloads(topology, region)),
+        *(_with_plugin(each, topology.cni) for each in seed.workloads(topology, region)),
     ]
 
 
-def _node(node: LabNode, labels: dict[str, str], annotated: dict[str, str]) -> KubeObject:
-    metadata = {"name": node.name, "labels": labels, "annotations": annotated}
-    return {"apiVersion": "v1", "kind": "Node", "metadata": metadata}
-
-
-def _for_real_kubelet(workload: KubeObject, cni: Cni) -> KubeObject:
+def _with_plugin(workload: KubeObject, cni: Cni) -> KubeObject:
     """Add CPU requests to a workload, and to a DaemonSet the init container that installs the CNI plugin."""
     if workload["kind"] not in ("DaemonSet", "Deployment"):
         return workload
@@ -94,32 +85,20 @@ def _for_real_kubelet(workload: KubeObject, cni: Cni) -> KubeObject:
 
 async def run(topology: LabTopology, connect: Callable[[LabRegion, ApiIdentity], ApiClient]) -> None:
     """Run the CNI of all regions until cancelled. The nodes' network namespaces must exist."""
-    module, fabric_ready = profile_of(topology).mesh, asyncio.Event()
-    fabric_ready.set()
+    module = profile_of(topology).mesh
     async with AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
         clients = {
             (region.name, identity): await stack.enter_async_context(connect(region, identity))
             for region in topology.regions
             for identity in (ADMIN, *module.IDENTITIES)
         }
-        mesh = module.create(topology, clients, fabric_ready)
+        mesh = module.create(topology, clients)
         tasks.create_task(mesh.run())
         for region in topology.regions:
             client, network = clients[region.name, ADMIN], mesh.network(region.name)
             tasks.create_task(_on_reboot(region, mesh.node_booted))
             for node in region.nodes:
                 tasks.create_task(CniServer(node, client, network).run())
-            if topology.cni is Cni.CILIUM_CLUSTERMESH:
-                services, slices = Reflector(client, SERVICES), Reflector(client, ENDPOINT_SLICES)
-                nodes = [node.netns for node in region.nodes]
-                proxy = ServiceProxy(services, slices, nodes, region.plan.pod_cidr, mesh.remote_endpoints, GLOBAL_TABLE)
-                for task in (
-                    services.run(),
-                    slices.run(),
-                    proxy.run(fabric_ready),
-                    _on_reboot(region, proxy.node_booted),
-                ):
-                    tasks.create_task(task)
 
 
 async def _on_reboot(region: LabRegion, notify: Callable[[str], None]) -> None:

@@ -1,7 +1,7 @@
 """Enforce Kubernetes NetworkPolicy with nftables, which the reference CNI plugins do not.
 
 Neither Debian nor conda-forge packages an enforcer, so this reuses the translation of the Calico lab. It also names the
-pods' network namespaces as the other labs do, for `exec` and for outages. Pods of another CNI are not policed.
+pods' network namespaces as the CNIs' stand-ins do, for `exec` and for outages. Pods of another CNI are not policed.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from lab.kubeadm.power import node_roots
 from lab.policy.rules import PodRules
 from lab.policy.table import policy_table
 from lab.runtime import kernel, netns
-from lab.topology import LabRegion
+from lab.topology import LabRegion, LabTopology
 
 log = logging.getLogger(__name__)
 
@@ -56,6 +56,40 @@ class CniSandbox:
         )
 
 
+class Sandboxes:
+    """Tracks the pod sandboxes of a cluster, and names their network namespaces "REGION.NAMESPACE.POD"."""
+
+    def __init__(self, region: str) -> None:
+        self._region = region
+        self.by_file: dict[Path, CniSandbox] = {}
+
+    def refresh(self, roots: dict[str, Path]) -> bool:
+        """Refresh the sandboxes and their netns links, and return whether they changed."""
+        current = {}
+        for root in roots.values():
+            with suppress(OSError):
+                for file in (root / "var/lib/cni/results").glob("*-eth0"):
+                    with suppress(OSError, ValueError, LookupError):  # partially written, or another CNI's
+                        sandbox = self.by_file.get(file) or CniSandbox.parse(file.read_text(), root)
+                        if file in self.by_file or sandbox.netns.exists():  # else from before a reboot
+                            current[file] = sandbox
+        previous, self.by_file = self.by_file, current
+        for file in previous.keys() - current.keys():
+            netns.unlink(f"{self._region}.{previous[file].pod}", previous[file].netns)
+        for file in current.keys() - previous.keys():
+            netns.link(f"{self._region}.{current[file].pod}", current[file].netns)
+        return previous.keys() != current.keys()
+
+
+async def name_pod_namespaces(topology: LabTopology) -> None:
+    """Name the network namespaces of a real CNI's pods until cancelled. That CNI enforces the policies itself."""
+    clusters = [(Sandboxes(region.name), region.nodes) for region in topology.regions]
+    while True:
+        for sandboxes, nodes in clusters:
+            sandboxes.refresh(node_roots(nodes))
+        await asyncio.sleep(POLL_S)
+
+
 class Enforcer:
     """Syncs the nftables rules of one cluster's nodes with its pods and NetworkPolicies.
 
@@ -71,7 +105,7 @@ class Enforcer:
         self.pods: list[WorkloadEndpoint] = []
         self.policies = self._watched[-1]
         self.generation = 0
-        self._sandboxes: dict[Path, CniSandbox] = {}
+        self._sandboxes = Sandboxes(region.name)
         self._loaded: dict[str, tuple[Path, dict[str, str]]] = {}
 
     async def run(self) -> None:
@@ -85,31 +119,14 @@ class Enforcer:
             loaded_roots: dict[str, Path] = {}
             while True:
                 roots = node_roots(self._region.nodes)
-                if self._read_sandboxes(roots) or changed.is_set() or roots != loaded_roots:
+                if self._sandboxes.refresh(roots) or changed.is_set() or roots != loaded_roots:
                     changed.clear()
                     await self._load(loaded_roots := roots)
                 await asyncio.sleep(POLL_S)
 
-    def _read_sandboxes(self, roots: dict[str, Path]) -> bool:
-        """Refresh the sandboxes and their netns links, and return whether they changed."""
-        current = {}
-        for root in roots.values():
-            with suppress(OSError):
-                for file in (root / "var/lib/cni/results").glob("*-eth0"):
-                    with suppress(OSError, ValueError, LookupError):  # partially written, or another CNI's
-                        sandbox = self._sandboxes.get(file) or CniSandbox.parse(file.read_text(), root)
-                        if file in self._sandboxes or sandbox.netns.exists():  # else from before a reboot
-                            current[file] = sandbox
-        previous, self._sandboxes = self._sandboxes, current
-        for file in previous.keys() - current.keys():
-            netns.unlink(f"{self._region.name}.{previous[file].pod}", previous[file].netns)
-        for file in current.keys() - previous.keys():
-            netns.link(f"{self._region.name}.{current[file].pod}", current[file].netns)
-        return previous.keys() != current.keys()
-
     async def _load(self, roots: dict[str, Path]) -> None:
         pods, namespaces, policies = self._watched
-        sandboxes = {each.uid: each for each in self._sandboxes.values() if each.device.startswith("veth")}
+        sandboxes = {each.uid: each for each in self._sandboxes.by_file.values() if each.device.startswith("veth")}
         connected = [
             pod | {"status": {"podIP": str(sandbox.address)}}
             for pod in pods

@@ -10,13 +10,13 @@ from pathlib import Path
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
-from lab.kubeadm import images, mesh, workloads
+from lab.cluster.dns import corefile
+from lab.cluster.manifests import config_map
+from lab.kubeadm import images, mesh
 from lab.kubeadm.settings import KubeadmSettings
 from lab.network.resolver import RESOLV_CONF
 from lab.runtime import netns
-from lab.runtime.agents_config import host_tree
-from lab.runtime.identities import IDENTITIES, KUBERNETES_COMPONENTS
-from lab.runtime.paths import LabFolder
+from lab.runtime.paths import LabFolder, host_tree
 from lab.topology import LabNode, LabTopology
 from provision.cluster_spec import Host
 from provision.files import write_secret
@@ -60,13 +60,14 @@ def write_disks(folder: LabFolder, topology: LabTopology) -> None:
         host_key = _generate_key(disk / "etc/ssh/ssh_host_ed25519_key")
         (folder.ssh / f"{node.name}.pub").write_text(host_key)
         known_hosts.append(f"{node.public_address},{node.address},{node.name} {host_key}\n")
+        dns = {"Corefile": corefile(topology, topology.region(node.region))}
         files = {
             "hosts": f"127.0.0.1 localhost\n{node.address} {node.name}\n",
             "machine-id": uuid.uuid4().hex,
             "resolv.conf": RESOLV_CONF,
             "ssh/authorized_keys": f"{client_key}\n",
             "sudoers": f"{USER} ALL=(ALL) NOPASSWD: ALL\n",
-            "meshproof/coredns.json": json.dumps(workloads.coredns(topology, topology.region(node.region))),
+            "meshproof/coredns.json": json.dumps(config_map("kube-system", "coredns", dns)),
         }
         for name, content in files.items():
             (disk / "etc" / name).write_text(content)
@@ -99,7 +100,4 @@ def _write_pki(source: Path, target: Path) -> None:
     target.mkdir(mode=0o700)
     shutil.copy(source / "ca.pem", target / "ca.crt")
     shutil.copy(source / "ca-key.pem", target / "ca.key")
-    tokens = {entry["user"]: entry["token"] for entry in json.loads((source / "tokens.json").read_text())}
-    identities = (identity for identity in IDENTITIES if identity not in KUBERNETES_COMPONENTS)
-    rows = (f'{tokens[identity.user]},{identity.user},,"{",".join(identity.groups)}"\n' for identity in identities)
-    write_secret(target / "tokens.csv", "".join(rows).encode())
+    shutil.copy(source / "tokens.csv", target)

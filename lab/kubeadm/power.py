@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from pathlib import Path
 
-from lab.runtime.agents_config import host_tree
+from lab.runtime.paths import host_tree
 from lab.topology import LabNode
 
 

@@ -19,13 +19,14 @@ from pathlib import Path
 
 from filelock import FileLock
 
+from lab.database.standin import POSTGRESQL
 from lab.runtime.host import LabUnavailableError, search_path
 from provision.errors import ProvisionError
 from provision.progress import NoProgress, Progress
 from provision.steps import Step, StepContext, StepRunner
 from storage.cache import cache_directory
 
-KUBERNETES, COREDNS, CNI_PLUGINS, POSTGRESQL = "1.34.3", "1.8.4", "1.3.0", "17"
+KUBERNETES, COREDNS, CNI_PLUGINS = "1.34.3", "1.8.4", "1.3.0"
 
 _SUITE = "trixie"
 _DEBIAN = (

@@ -20,7 +20,6 @@ from analysis.core.plan import Encapsulation
 from lab.network import cloud
 from lab.network.cloud import SUBNET_BRIDGE
 from lab.runtime import kernel, netns
-from lab.runtime.node_files import write_node_files
 from lab.topology import ADMIN_ADDRESS, EGRESS, INTERNET, UNAUTHORIZED_ADDRESS, UNDERLAY_MTU, LabRegion, LabTopology
 
 NODE_INTERFACE = "eth0"
@@ -45,8 +44,9 @@ _SYSCTLS = {
     # Avoid router solicitations and duplicate address detection on hundreds of links.
     "net/ipv6/conf/all/disable_ipv6": "1",
     "net/ipv6/conf/default/disable_ipv6": "1",
+    # Unprivileged ICMP echo sockets, as container runtimes allow them.
+    "net/ipv4/ping_group_range": "0 2147483647",
 }
-_PING_GROUPS = "net/ipv4/ping_group_range"
 
 
 @dataclass(frozen=True)
@@ -86,13 +86,11 @@ def build(topology: LabTopology) -> None:
         KernelError: a netlink request or command failed.
         OSError: a namespace could not be created.
     """
-    write_node_files(topology)
     for name in namespaces(topology):
         netns.create(name)
         with netns.inside(name):
             for key, value in _SYSCTLS.items():
                 _write_sysctl(key, value)
-            _allow_unprivileged_ping()
     for region in topology.regions:
         _create_links(topology, region)
     _configure_internet(topology)
@@ -162,13 +160,13 @@ def _configure_router(topology: LabTopology, region: LabRegion) -> None:
 
 def _configure_internet(topology: LabTopology) -> None:
     """Configure the external hosts, with routes to the instances' public addresses only."""
-    source = {"prefsrc": str(ADMIN_ADDRESS)} if topology.real_nodes else {}  # ssh and kubectl do not bind a source
     with netlink(INTERNET) as ip:
         for address in (EGRESS.address, ADMIN_ADDRESS, UNAUTHORIZED_ADDRESS):
             _configure_interface(ip, "lo", IPv4Interface(address))
         for link, region in zip(gateway_links(topology), topology.regions, strict=True):
             _configure_interface(ip, link.region, link.internet_address)
-            _add_route(ip, dst=str(region.public_cidr), gateway=str(link.router_address.ip), **source)
+            # ssh and kubectl do not bind a source address.
+            _add_route(ip, dst=str(region.public_cidr), gateway=str(link.router_address.ip), prefsrc=str(ADMIN_ADDRESS))
 
 
 def _configure_interface(ip: Any, device: str, address: IPv4Interface, **attributes: str) -> None:
@@ -188,14 +186,6 @@ def _write_sysctl(key: str, value: str) -> None:
     except FileNotFoundError:
         if not key.startswith("net/ipv6/"):  # the kernel may lack IPv6
             raise
-
-
-def _allow_unprivileged_ping() -> None:
-    """Allow unprivileged ICMP echo sockets, as container runtimes do."""
-    try:
-        _write_sysctl(_PING_GROUPS, "0 2147483647")
-    except OSError:  # EINVAL: the lab's user namespace has a single group, 0
-        _write_sysctl(_PING_GROUPS, "0 0")
 
 
 def _limit_peerings(topology: LabTopology, region: LabRegion) -> None:

@@ -6,6 +6,7 @@ Separate from the PKI module, which takes 0.1 s to import.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from pathlib import Path
 
 
 @dataclass(frozen=True, slots=True)
@@ -14,6 +15,28 @@ class ApiIdentity:
 
     user: str
     groups: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterPki:
+    """The directory with a cluster's CA and tokens."""
+
+    folder: Path
+
+    @property
+    def ca(self) -> Path:
+        """The CA certificate, in PEM format."""
+        return self.folder / "ca.pem"
+
+    @property
+    def tokens(self) -> Path:
+        """The API server's static token file, with rows of token, user, UID and groups."""
+        return self.folder / "tokens.csv"
+
+    def token(self, identity: ApiIdentity) -> str:
+        """Return the identity's bearer token. Raises KeyError if it has none."""
+        rows = (line.split(",") for line in self.tokens.read_text().splitlines())
+        return {user: token for token, user, *_ in rows}[identity.user]
 
 
 def service_account(namespace: str, name: str) -> ApiIdentity:
@@ -26,24 +49,18 @@ def service_account(namespace: str, name: str) -> ApiIdentity:
 
 ADMIN = ApiIdentity("admin", ("system:masters",))
 VERIFIER = service_account("meshproof", "verifier")
-NODE_AGENT = ApiIdentity("system:node-agent")
-CONTROLLER_MANAGER = ApiIdentity("system:kube-controller-manager")
 CALICO_NODE = service_account("calico-system", "calico-node")
 CILIUM = service_account("kube-system", "cilium")
 CILIUM_OPERATOR = service_account("kube-system", "cilium-operator")
-KUBE_PROXY = ApiIdentity("system:kube-proxy")
 CALICO_TYPHA = service_account("calico-system", "calico-typha")
 CALICO_KUBE_CONTROLLERS = service_account("calico-system", "calico-kube-controllers")
 TIGERA_OPERATOR = service_account("tigera-operator", "tigera-operator")
 TIGERA_FEDERATION = service_account("kube-system", "tigera-federation-remote-cluster")
 """Used by remote clusters for Calico federation."""
-KUBERNETES_COMPONENTS = (NODE_AGENT, CONTROLLER_MANAGER, KUBE_PROXY)
-"""Those of the simulated Kubernetes; kubeadm issues its own credentials."""
 
 IDENTITIES = (
     ADMIN,
     VERIFIER,
-    *KUBERNETES_COMPONENTS,
     CALICO_NODE,
     CILIUM,
     CILIUM_OPERATOR,

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from lab.runtime import netns
-from lab.runtime.agents_config import host_tree
-from lab.runtime.node_files import FOLDERS
+from lab.runtime.paths import host_tree
 
 _ENTER_NODE = """\
 if [ -e "$1/pid" ]; then
@@ -16,24 +15,21 @@ if [ -e "$1/pid" ]; then
         PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin KUBECONFIG=/etc/kubernetes/admin.conf "$@"
 fi
 """
-# Mount the namespace's /sys, the node's CNI control sockets and those of its /etc directories that the host has too.
+# Mount the namespace's /sys and the node's CNI control sockets.
 _MOUNT_NODE_FILES = """\
 mount -t sysfs sysfs /sys 2>/dev/null
 for cni in calico cilium; do
     if [ -d "$1/var/run/$cni" ]; then mkdir -p "/run/$cni" && mount --bind "$1/var/run/$cni" "/run/$cni"; fi
 done
-for folder in FOLDERS; do
-    if [ -d "$1/$folder" ] && [ -d "/$folder" ]; then mount --bind "$1/$folder" "/$folder"; fi
-done
 shift
 exec "$@"
-""".replace("FOLDERS", " ".join(FOLDERS))
+"""
 
 
 def command_at(name: str, argv: Sequence[str], *, network_only: bool = False) -> list[str]:
     """Return the command line that runs `argv` in the named namespace, from inside the lab.
 
-    On a real node, it also enters the file system and PID namespace, unless `network_only` is set.
+    On a node, it also enters the file system and PID namespace, unless `network_only` is set.
     As in a shell, the exit code is 127 if the program is not found and 126 if it cannot be run.
     """
     script = _MOUNT_NODE_FILES if network_only else _ENTER_NODE + _MOUNT_NODE_FILES

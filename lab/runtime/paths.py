@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import dataclass
 from pathlib import Path
+
+from lab.topology import LabTopology, topology_from_spec
 
 RUNTIME_DIR = Path("/run/lab")
 """On the container's private tmpfs."""
@@ -50,19 +53,9 @@ class LabFolder:
         """One file per component."""
         return self.path / "logs"
 
-    @property
-    def apiserver(self) -> Path:
-        """The configuration of the API server process."""
-        return self.path / "apiserver.json"
-
     def seed(self, region: str) -> Path:
-        """Return the file with a region's initial objects, including Secrets."""
+        """Return the file with a region's Secrets."""
         return self.path / f"seed-{region}.json"
-
-    @property
-    def agents(self) -> Path:
-        """The configuration of the agents process."""
-        return self.path / "agents.json"
 
     @property
     def ssh(self) -> Path:
@@ -73,3 +66,12 @@ class LabFolder:
     def pki(self) -> Path:
         """Certificates and keys, 0600."""
         return self.path / "pki"
+
+    def topology(self) -> LabTopology:
+        """Return the lab's topology. Raises FileNotFoundError until the launcher has written `spec`."""
+        return topology_from_spec(json.loads(self.spec.read_text()))
+
+
+def host_tree(node: str) -> Path:
+    """Return the directory with a node's disk, and with the directories that it shares with the CNI's stand-in."""
+    return RUNTIME_DIR / "nodes" / node

@@ -1,6 +1,6 @@
-"""Stop, resume or kill all processes of lab pods, and wait for the signal to take effect.
+"""Stop or resume all processes of lab pods, and wait for the signal to take effect.
 
-Usage, inside the lab: `python -m lab.runtime.signals STOP|CONT|KILL PREFIX...`. Prefixes match netns names, which have
+Usage, inside the lab: `python -m lab.runtime.signals STOP|CONT PREFIX...`. Prefixes match netns names, which have
 the form "REGION.NAMESPACE.POD". Pause processes are not signalled.
 """
 
@@ -60,15 +60,7 @@ def resume(prefixes: Sequence[str]) -> None:
     _poll_until_empty(resume_stopped)
 
 
-def kill(prefixes: Sequence[str]) -> None:
-    """Stop, then kill all processes, so that none sees another exit. Raises SignalTimeoutError."""
-    stop(prefixes)
-    targets = processes(prefixes)
-    _send(targets, signal.SIGKILL)
-    _poll_until_empty(lambda: {pid: state for pid, state in processes(prefixes).items() if pid in targets})
-
-
-ACTIONS: dict[str, Callable[[Sequence[str]], None]] = {"STOP": stop, "CONT": resume, "KILL": kill}
+ACTIONS: dict[str, Callable[[Sequence[str]], None]] = {"STOP": stop, "CONT": resume}
 
 
 def _processes_in(namespaces: set[tuple[int, int]]) -> Iterator[tuple[int, str]]:
@@ -83,9 +75,8 @@ def _processes_in(namespaces: set[tuple[int, int]]) -> Iterator[tuple[int, str]]
 
 
 def _is_pause(status: dict[str, str]) -> bool:
-    """Identify a pause process. On a real node every container has a PID 1, so the name is checked too."""
-    pids = status["NSpid"].split()
-    return pids[-1] == "1" and (len(pids) <= 2 or status["Name"].strip() == "catatonit")
+    """Identify a pause process. Every container has a PID 1, so the name is checked too."""
+    return status["NSpid"].split()[-1] == "1" and status["Name"].strip() == "catatonit"
 
 
 def _send(targets: dict[int, str], number: signal.Signals) -> None:

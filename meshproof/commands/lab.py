@@ -16,25 +16,20 @@ import click
 from analysis.core.suggestions import did_you_mean
 from lab import state
 from lab.access import LabAccess, LabPod, environment
-from lab.kube.real.assets import KubeAssets, find_assets
 from lab.runtime.stages import Stage
-from lab.topology import SIMULATED, TOPOLOGIES, LabTopology
+from lab.topology import TOPOLOGIES, LabTopology
 from meshproof.output import StatusLine, json_option
 from provision.errors import ProvisionError
 from provision.extras import require_extra
 from provision.lab_options import (
-    COCKROACH_VARIABLE,
-    COREDNS_VARIABLE,
     DEFAULT_LAB_PROFILE,
     IMAGES_VARIABLE,
     PolicyPeers,
-    Timers,
 )
 from provision.provider import LAB
 
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 _PROFILES = [f"{LAB}:{name}" for name in TOPOLOGIES]
-_VARIABLES = {"cockroach": COCKROACH_VARIABLE, "coredns": COREDNS_VARIABLE, "images": IMAGES_VARIABLE}
 _TARGET_HELP = (
     "TARGET is a node (us-east-1/node-2), a pod (us-east-1/POD or us-east-1/NAMESPACE/POD), "
     "a VPC router (us-east-1/vpc), or internet."
@@ -51,14 +46,8 @@ def lab() -> None:
 @click.argument("profile", metavar="lab:PROFILE")
 @click.option("--name", required=True, help="The name by which other commands refer to the lab.")
 @click.option("--regions", default=3, help="Number of regions, 2 to 8.")
-@click.option("--nodes", type=int, help="Nodes per region.  [default: aws-calico 4, azure-cilium 3, kubeadm* 2]")
+@click.option("--nodes", default=2, help="Nodes per region, 2 to 8.")
 @click.option("--pods", default=1, help="Sample pods per node.")
-@click.option(
-    "--timers",
-    type=click.Choice(["fast", "calico"]),
-    default="fast",
-    help="BGP hold time: 3 s, or Calico's 240 s (aws-calico only).",
-)
 @click.option("--database", is_flag=True, help="Run the database instead of placeholder pods.")
 @click.option(
     "--policy-peers",
@@ -70,23 +59,21 @@ def lab() -> None:
     "--images",
     metavar="DIR",
     help="Load DIR/*.tar on every node, and install the Calico, Cilium or CockroachDB in DIR instead of its stand-in "
-    f"(kubeadm* only; ${IMAGES_VARIABLE}).",
+    f"(${IMAGES_VARIABLE}).",
 )
 @click.option("--pull", is_flag=True, help="First download the real CNI, and CockroachDB with --database, into DIR.")
 @click.option(
     "--until",
     type=click.Choice(["nodes", "kubernetes"]),
-    help="Stop at nodes with sshd, or at Kubernetes without a CNI (kubeadm* only).",
+    help="Stop at nodes with sshd, or at Kubernetes without a CNI.",
 )
-@click.option("--kube-assets", metavar="DIR", help="Use the kube-apiserver and etcd in DIR ($KUBEBUILDER_ASSETS).")
-@click.option("--coredns", metavar="PROGRAM", help=f"Use this CoreDNS instead of PowerDNS (${COREDNS_VARIABLE}).")
-@click.option("--cockroach", metavar="PROGRAM", help=f"Use CockroachDB instead of PostgreSQL (${COCKROACH_VARIABLE}).")
 def up(profile: str, name: str, **options: Any) -> None:
     """Start a lab and leave it running in the background."""
     start_time = time.monotonic()
-    os.environ.update({variable: options[key] for key, variable in _VARIABLES.items() if options[key] is not None})
+    if options["images"]:
+        os.environ[IMAGES_VARIABLE] = options["images"]
     topology = _topology(profile, name, options)
-    folder = _start(topology, find_assets(options["kube_assets"]), options["until"]).folder
+    folder = _start(topology, options["until"]).folder
     region = topology.regions[0]
     # The printed commands must work even if the virtual environment is not active.
     program = "meshproof" if shutil.which("meshproof") else f"{sys.executable} -m meshproof"
@@ -180,16 +167,12 @@ def _topology(spec: str, name: str, options: dict[str, Any]) -> LabTopology:
         raise ProvisionError(
             "invalid lab name", where=f"--name {name}", expected="at most 63 lowercase letters, digits and hyphens"
         )
-    unsupported = ("images", "pull", "until") if profile in SIMULATED else ("kube_assets", "coredns", "cockroach")
-    if option := next(filter(options.get, unsupported), None):
-        raise ProvisionError(f"--{option.replace('_', '-')} does not apply to {LAB}:{profile}")
     try:
         build = partial(
             TOPOLOGIES[profile],
             name,
-            timers=Timers(options["timers"]),
             policy_peers=PolicyPeers(options["policy_peers"]),
-            **{key: options[key] for key in ("regions", "nodes", "pods", "database") if options[key] is not None},
+            **{key: options[key] for key in ("regions", "nodes", "pods", "database")},
         )
         if options["pull"]:
             _pull(build())
@@ -205,7 +188,7 @@ def _pull(topology: LabTopology) -> None:
         os.environ[IMAGES_VARIABLE] = str(addons.pull(topology, line))
 
 
-def _start(topology: LabTopology, assets: KubeAssets | None, until: str | None) -> state.Lab:
+def _start(topology: LabTopology, until: str | None) -> state.Lab:
     """Launch the lab and wait until it is ready. One that does not become ready is stopped and keeps its logs."""
     from lab.kubeadm.settings import InstallStage
     from lab.launcher import await_stage, detach, launch
@@ -213,9 +196,7 @@ def _start(topology: LabTopology, assets: KubeAssets | None, until: str | None) 
     folder = state.claim(topology.name)
     with StatusLine(topology.name) as line:
         try:
-            started = launch(
-                topology, folder, progress=line, kube_assets=assets, until=InstallStage(until or InstallStage.WORKLOADS)
-            )
+            started = launch(topology, folder, progress=line, until=InstallStage(until or InstallStage.WORKLOADS))
         except BaseException:
             state.delete_directory(folder)
             raise

@@ -1,4 +1,4 @@
-"""The lab provider: start a simulated environment on this machine for one run, or use a running named lab."""
+"""The lab provider: start a lab on this machine for one run, or use a running named lab."""
 
 from __future__ import annotations
 
@@ -21,10 +21,8 @@ from lab.calico.authentication import supports_tcp_md5
 from lab.cluster.profiles import Profile, profile_of
 from lab.database import standin
 from lab.database.certificates import database_access
-from lab.kube.real.assets import find_assets
 from lab.launcher import await_stage, database_engine, detach, ends_with_this_process, launch, select_cni
 from lab.network import cloud_facts
-from lab.runtime.host import etcd_program, program_version
 from lab.runtime.paths import LabFolder
 from lab.runtime.stages import Stage
 from lab.topology import TOPOLOGIES, LabTopology
@@ -32,7 +30,7 @@ from provision.environment.file import load_environment
 from provision.environment.model import Environment
 from provision.environment.sections.provider import LabSettings
 from provision.errors import EnvironmentSpecError, ProvisionError
-from provision.lab_options import IMAGES_VARIABLE, PolicyPeers, Timers
+from provision.lab_options import IMAGES_VARIABLE, PolicyPeers
 from provision.progress import NoProgress
 
 if TYPE_CHECKING:
@@ -54,7 +52,7 @@ class LabProvider:
         progress: Progress,
         needs: frozenset[Capability] = frozenset(),
     ) -> Fleet:
-        """Start a lab in `folder`, or find the named one, and wait for its API servers.
+        """Start a lab in `folder`, or find the named one, and wait until it is ready.
 
         Raises:
             LabUnavailableError: this machine cannot run labs.
@@ -81,12 +79,7 @@ class LabProvider:
                 for region in environment.regions
             ),
             capabilities=_capabilities(profile, topology, database=access is not None),
-            stand_ins=_kubeadm_stand_ins(lab, profile, topology)
-            if topology.real_nodes
-            else (
-                *stand_ins(profile, lab.state.api_server, lab.state.coredns),
-                *database_stand_in(topology),
-            ),
+            stand_ins=_stand_ins(lab, profile, topology),
             state_dir=str(lab.folder.path),
             probe_image=environment.probes.image,
             probe_namespace=environment.probes.namespace,
@@ -119,14 +112,7 @@ class LabProvider:
         return load_environment(lab.folder.environment)
 
     def wait_ready(self, fleet: Fleet, timeout: timedelta) -> None:
-        """Wait until BGP sessions, routes, pods and DNS have converged once.
-
-        The lab's own start-up deadline applies instead of `timeout`, so that it can report what was missing.
-
-        Raises:
-            ProvisionError: the lab timed out or exited.
-        """
-        await_stage(_lab(fleet), Stage.READY, progress=NoProgress())
+        """Return at once: `up` has waited for BGP sessions, routes, pods and DNS."""
 
     def down(self, fleet: Fleet) -> None:
         """Stop a temporary lab of this process and keep its logs. Raises `ProvisionError` if it does not exit."""
@@ -176,7 +162,7 @@ class LabProvider:
                 observed=", ".join(region.name for region in actual),
                 remedy=f"use {lab.folder.environment}, which was written for this lab",
             )
-        await_stage(lab, Stage.API, progress=NoProgress())
+        await_stage(lab, Stage.READY, progress=NoProgress())
         return lab
 
     @staticmethod
@@ -188,9 +174,9 @@ class LabProvider:
         needs: frozenset[Capability],
     ) -> state.Lab:
         topology = _topology(environment, settings, database=Capability.DATABASE in needs)
-        lab = launch(topology, LabFolder(folder), progress=progress, kube_assets=find_assets())
+        lab = launch(topology, LabFolder(folder), progress=progress)
         try:
-            await_stage(lab, Stage.API, progress=progress)
+            await_stage(lab, Stage.READY, progress=progress)
         except BaseException:
             state.stop(lab)
             raise
@@ -200,29 +186,13 @@ class LabProvider:
 _NO_TCP_MD5 = (("BGP passwords", "configured but not enforced: this kernel lacks TCP MD5 signatures"),)
 
 
-def stand_ins(profile: Profile, api_server: str, coredns: str = "") -> tuple[tuple[str, str], ...]:
-    """Return (component, implementation) for each simulated component, for the report header.
-
-    `api_server` and `coredns` are the name and version of the real program, or empty if it is simulated.
-    """
-    own = "the lab's own"
-    server = f"{api_server}, with {own}" if api_server else f"{own} API server,"
-    return (
-        ("cloud", "VPC routers in network namespaces"),
-        ("kubernetes", f"{server} node agents and controllers"),
-        *((part, implementation.format_map(_Versions())) for part, implementation in profile.stand_ins),
-        *(_NO_TCP_MD5 if Capability.BGP in profile.capabilities and not supports_tcp_md5() else ()),
-        ("dns", coredns or f"{program_version('pdns_recursor')} in place of CoreDNS"),
-    )
-
-
-def _kubeadm_stand_ins(lab: state.Lab, profile: Profile, topology: LabTopology) -> tuple[tuple[str, str], ...]:
+def _stand_ins(lab: state.Lab, profile: Profile, topology: LabTopology) -> tuple[tuple[str, str], ...]:
     from lab.kubeadm import rootfs
     from lab.kubeadm.settings import KubeadmSettings
 
     root = Path(KubeadmSettings.read(lab.folder).rootfs)
     containerd = rootfs.debian_version(root, "containerd")
-    postgresql = rootfs.debian_version(root, f"postgresql-{rootfs.POSTGRESQL}")
+    postgresql = rootfs.debian_version(root, f"postgresql-{standin.POSTGRESQL}")
     database = ("database", f"PostgreSQL {postgresql} with Patroni and etcd in place of CockroachDB")
     relayed = topology.encapsulation is Encapsulation.IPIP and not Path("/sys/module/ipip").exists()
     return (
@@ -233,14 +203,6 @@ def _kubeadm_stand_ins(lab: state.Lab, profile: Profile, topology: LabTopology) 
         *(_NO_TCP_MD5 if Capability.BGP in profile.capabilities and not supports_tcp_md5() else ()),
         *([database] if topology.database and topology.engine == POSTGRESQL else []),
     )
-
-
-def database_stand_in(topology: LabTopology) -> tuple[tuple[str, str], ...]:
-    """Describe the stand-in for CockroachDB, if the lab runs one."""
-    if not topology.database or topology.engine != POSTGRESQL:
-        return ()
-    parts = f"{standin.member_version()} and {program_version(etcd_program())}"
-    return (("database", f"{parts} in place of CockroachDB"),)
 
 
 def _capabilities(profile: Profile, topology: LabTopology, *, database: bool) -> frozenset[Capability]:
@@ -268,7 +230,6 @@ def _topology(environment: Environment, settings: LabSettings, *, database: bool
             regions=len(environment.regions),
             nodes=environment.regions[0].node_count,
             pods=settings.pods,
-            timers=settings.timers,
             database=settings.database or database,
             engine=environment.database.engine if environment.database else POSTGRESQL,
             policy_peers=settings.policy_peers,
@@ -286,7 +247,7 @@ def _topology(environment: Environment, settings: LabSettings, *, database: bool
         raise ProvisionError(
             "this lab has no CockroachDB images",
             where=f"{environment.name}: database.engine",
-            remedy=f"set ${IMAGES_VARIABLE} (docs/guides/lab-kubeadm.md), or use the engine {POSTGRESQL}",
+            remedy=f"set ${IMAGES_VARIABLE} (docs/guides/lab.md), or use the engine {POSTGRESQL}",
         )
     return select_cni(topology)
 
@@ -306,13 +267,6 @@ def _router_state(entry: LabAccess, region: str) -> cloud_facts.RouterState:
     return cloud_facts.read_state(region, result.stdout)
 
 
-class _Versions(dict[str, str]):
-    """Looks up tool versions on demand for `str.format_map`."""
-
-    def __missing__(self, tool: str) -> str:
-        return program_version(etcd_program() if tool == "etcd" else tool)
-
-
 def lab_environment(
     profile: str,
     *,
@@ -320,7 +274,6 @@ def lab_environment(
     regions: int = 3,
     nodes: int | None = None,
     pods: int = 1,
-    timers: Timers = Timers.FAST,
 ) -> Environment:
     """Return the environment of a lab that has not been started.
 
@@ -332,9 +285,7 @@ def lab_environment(
     """
     try:
         size: dict[str, Any] = {"nodes": nodes} if nodes is not None else {}
-        topology = TOPOLOGIES[profile](
-            name, regions=regions, pods=pods, timers=timers, engine=database_engine(profile), **size
-        )
+        topology = TOPOLOGIES[profile](name, regions=regions, pods=pods, engine=database_engine(profile), **size)
     except ValueError as error:
         raise EnvironmentSpecError(str(error), where=f"lab:{profile}") from None
-    return Environment.from_plan(select_cni(topology).plan, provider=LabSettings(kind="lab", pods=pods, timers=timers))
+    return Environment.from_plan(select_cni(topology).plan, provider=LabSettings(kind="lab", pods=pods))

@@ -26,7 +26,7 @@ from analysis.core.verdict import Outcome
 from lab.faults import CATALOGUES
 from lab.faults.control import wait_for
 from lab.faults.model import Fault, FaultError, PlantedFault
-from lab.topology import SIMULATED
+from provision.lab_options import MESH_PROFILES
 from tools.prove import CONFIRM_TIMEOUT, REPORTS, TrialLab
 from tools.sweep.recording import FILE, SweepRecording
 from tools.sweep.replay import sweep
@@ -84,7 +84,7 @@ def _sweep(job: tuple[Path, str], sample: int | None) -> dict[str, Any]:
 def _jobs(root: Path, options: argparse.Namespace) -> list[tuple[Path, str]]:
     """Create the missing recordings and return the (recording directory, family) pairs to sweep."""
     jobs = []
-    for profile in options.profile or SIMULATED:
+    for profile in options.profile or MESH_PROFILES:
         folders = {state: root / f"{profile}-{state}" for state in STATES if options.state in (None, state)}
         if missing := {state: folder for state, folder in folders.items() if not (folder / FILE).exists()}:
             record(profile, missing, options)
@@ -97,7 +97,7 @@ def _jobs(root: Path, options: argparse.Namespace) -> list[tuple[Path, str]]:
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="sweep", description=__doc__)
     add = parser.add_argument
-    add("--profile", action="append", choices=SIMULATED, help="only this profile; repeatable")
+    add("--profile", action="append", choices=MESH_PROFILES, help="only this profile; repeatable")
     add("--state", choices=STATES, help="only the healthy or only the broken lab")
     add("--fault", action="append", metavar="NAME", help="break the lab with this instead of faults.yaml; repeatable")
     add("--requirement", action="append", default=[], metavar="ID", help="record only this id or area; repeatable")

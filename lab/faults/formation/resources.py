@@ -11,13 +11,13 @@ from typing import Any
 from analysis.core.layer import Layer
 from analysis.core.plan import DatabasePlan
 from analysis.formation.members import database_of
-from lab.boot.seed import PAUSE_IMAGE
+from lab.cluster.manifests import PAUSE_IMAGE
 from lab.cluster.manifests import STORAGE_CLASS
 from lab.faults.expectations import TLS_PROBES
 from lab.faults.model import Control, Create, Delete, Fault, FaultError, Patch
 from lab.faults.steps.database import database_fault, pdb_path
 from lab.faults.steps.objects import EditObject, field_equals, object_exists, object_is_absent
-from lab.kube.objects import DEFAULT_CLASS
+from lab.cluster.manifests import DEFAULT_CLASS
 from lab.topology import LabRegion, LabTopology
 
 PODS = "/api/v1/namespaces/default/pods"

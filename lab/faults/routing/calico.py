@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from analysis.core.layer import Layer
 from analysis.core.plan import REFLECTOR_LABEL
-from lab.boot.images import BIRD_CONFIG
+from lab.calico.bird import BIRD_CONFIG
 from lab.calico.birdconfig import TUNNEL_DEVICE
 from lab.calico.resources import REFLECTOR_ANNOTATION
 from lab.faults.expectations import BGP_DOWN, MESH_PATHS, REMOTE_DNS

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from lab.boot.seed import PAUSE_IMAGE
+from lab.cluster.manifests import PAUSE_IMAGE
 from lab.faults.model import Confirm, Control, FaultError, Step
 from lab.topology import LabNode
 

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from ipaddress import IPv4Address
 
 from analysis.core.layer import Layer
-from lab.boot.images import python_interpreter
 from lab.faults.expectations import MESH_PATHS, UNDERLAY_DOWN
 from lab.faults.model import Confirm, Control, Fault, NftFilter, Patch, RunCommand
 from lab.faults.steps.cloud import (
@@ -21,8 +20,7 @@ from lab.faults.steps.node import command_succeeds, node_location, table_is_load
 from lab.faults.steps.objects import field_equals
 from lab.faults.steps.tunnel import Tunnel, tunnel_of
 from lab.network.cloud import NOT_TRANSITIVE
-from lab.runtime.agents_config import host_tree
-from lab.runtime.node_files import SYSCTL_FILE
+from lab.runtime.paths import host_tree
 from lab.topology import ADMIN_ADDRESS, API_SERVER_PORT, AWS, LabNode, LabRegion, LabTopology
 
 KUBELET_PORT, _SSH_PORT = 10250, 22
@@ -195,7 +193,7 @@ def _kubelet_filtered(node: LabNode) -> Fault:
 
 
 def _no_forwarding_after_a_reboot(node: LabNode) -> Fault:
-    file = f"/{SYSCTL_FILE}"
+    file = "/etc/sysctl.d/99-kubernetes.conf"
     return Fault(
         name="no-forwarding-after-a-reboot",
         summary=f"net.ipv4.ip_forward is not persistent on {node.name}",
@@ -235,7 +233,7 @@ def _clock_ahead(node: LabNode) -> Fault:
     """Offset `time.time` with a wrapper for the node's Python: the lab shares the host's clock and cannot set it."""
     folder = host_tree(node.name) / "usr/local/bin"
     program = folder / "python3"
-    script = clock_wrapper(python_interpreter())
+    script = clock_wrapper("/usr/bin/python3")
     return Fault(
         name="clock-ahead",
         summary=f"the clock of {node.name} is {_SECONDS_AHEAD} s ahead",

@@ -22,7 +22,7 @@ from provision.environment.values import (
     Memory,
     Word,
 )
-from provision.lab_options import PolicyPeers, Timers
+from provision.lab_options import PolicyPeers
 
 
 class AttachSettings(Section):
@@ -32,7 +32,7 @@ class AttachSettings(Section):
 
 
 class LabSettings(Section):
-    """Simulate VPCs, nodes and pods in Linux namespaces on this machine."""
+    """Run VPC routers and kubeadm clusters in Linux namespaces on this machine."""
 
     kind: Literal["lab"] = Field(description="lab: the lab on this machine")
     name: DnsLabel | None = Field(
@@ -41,7 +41,6 @@ class LabSettings(Section):
     pods: Annotated[int, IntRange(0, 50)] = Field(
         default=1, description="sample workload pods on each node of a new lab"
     )
-    timers: Timers = Field(default=Timers.FAST, description="BGP timers of a new lab")
     database: StrictBool = Field(
         default=False,
         description="whether a new lab always starts its database; otherwise only if a check needs it",

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from lab.topology import aws_calico
 from provision.cloud.aws_facts import parse_networks
 from tests.cases.harness import read_case
+from tests.topologies import aws_calico
 
 HERE = Path(__file__).parent
 NOISE = read_case(HERE / "aws_noise.yaml")

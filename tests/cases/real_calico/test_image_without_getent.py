@@ -7,8 +7,8 @@ import pytest
 
 from analysis.dns.resolution import judge_short_names
 from analysis.facts import DatabasePodDns, Dns
-from lab.topology import aws_calico
 from probes.observers.dns.resolution import MEMBER_SCRIPT, read_member
+from tests.topologies import aws_calico
 
 
 @pytest.mark.parametrize(

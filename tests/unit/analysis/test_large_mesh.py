@@ -17,8 +17,8 @@ from analysis.facts.shared_rows import RowCollector, SharedRows, changed_rows
 from analysis.mtu.encapsulation import judge_tunnel_passes
 from analysis.reachability.matrix import judge_between_clusters, judge_node_pairs
 from analysis.underlay.nodes import judge_mesh_ports, judge_node_pings
-from lab.topology import SIMULATED
 from probes.observers.calico.forwarding import share_members
+from provision.lab_options import MESH_PROFILES
 from storage.serialization import from_json, to_json
 from tests.unit.analysis import test_cilium_faults, test_faults
 from tests.unit.analysis.cilium_world import perfect_cilium
@@ -39,7 +39,7 @@ def sampled(profile: str, nodes: int) -> tuple[LargeMesh, dict[str, Any]]:
     return mesh, mesh.families()
 
 
-@pytest.mark.parametrize("profile", SIMULATED)
+@pytest.mark.parametrize("profile", MESH_PROFILES)
 def test_probes_grow_linearly(profile: str) -> None:
     small, large = (count_probes(sampled(profile, nodes)[1]) for nodes in (10, 20))
     assert all(small.values())

@@ -48,7 +48,8 @@ from analysis.facts import (
     Service,
     ServiceProbe,
 )
-from lab.topology import LabNode, LabTopology, aws_calico
+from lab.topology import LabNode, LabTopology
+from tests.topologies import aws_calico
 
 TUNNEL = "vxlan.calico"
 TCP_PORT = 30123

@@ -9,9 +9,9 @@ from analysis.core.fleet import Capability, Fleet
 from analysis.diagnosis.partition import Partitions
 from gathering import database_readiness
 from gathering.database_readiness import settle, wait_for_replication
-from lab.topology import aws_calico
 from probes.database import factory
 from storage.run_folder import Run
+from tests.topologies import aws_calico
 
 PLAN = aws_calico("unit").plan
 EAST, CENTRE, WEST = (region.name for region in PLAN.regions)

@@ -14,7 +14,6 @@ from analysis.diagnosis.partition import Partitions
 from gathering import database_readiness
 from gathering.live import LiveSource
 from kube.errors import ProbeError
-from lab.topology import aws_calico
 from probes.runtime import deploy, preflight
 from probes.runtime.errors import MissingPermissions
 from probes.runtime.mesh import Mesh
@@ -25,6 +24,7 @@ from provision.provider import resolve_environment
 from storage.run_folder import Run, count_retries
 from storage.selection import SelectedCheck, Selection
 from storage.serialization import to_json
+from tests.topologies import aws_calico
 
 PLAN = aws_calico("double").plan
 FLEET = Fleet(PLAN, "double", tuple(ClusterHandle(r.name, "/nowhere", r.name) for r in PLAN.regions), frozenset())

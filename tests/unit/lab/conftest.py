@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from lab.boot import seed
 from lab.calico.resources import (
     CalicoCluster,
     read_all,
@@ -15,18 +14,19 @@ from lab.calico.resources import (
     read_node,
     read_pool,
 )
+from lab.kubeadm import workloads
 from lab.topology import LabTopology, aws_calico
 
 
 @pytest.fixture(scope="session")
 def lab() -> LabTopology:
-    return aws_calico("unit")
+    return aws_calico("unit", nodes=4)
 
 
 @pytest.fixture(scope="session")
 def seeded(lab):
     """The initial objects by region."""
-    return {region.name: seed.objects(lab, region) for region in lab.regions}
+    return {region.name: workloads.objects(lab, region, []) for region in lab.regions}
 
 
 @pytest.fixture(scope="session")

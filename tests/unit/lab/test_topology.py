@@ -6,12 +6,12 @@ from itertools import combinations
 import pytest
 
 from analysis.core.plan import Cni
-from lab.topology import SIMULATED, TOPOLOGIES, azure_cilium, topology_from_spec, vtep_mac
-from provision.lab_options import Timers
+from lab.topology import MAX_NODES, TOPOLOGIES, azure_cilium, topology_from_spec, vtep_mac
+from provision.lab_options import MESH_PROFILES
 
 
 def test_azure_cilium_matches_published_addresses():
-    topology = azure_cilium("x")
+    topology = azure_cilium("x", nodes=3)
     assert [(r.name, str(r.plan.network), str(r.plan.pod_cidr), r.plan.cluster_name) for r in topology.regions] == [
         ("eastus", "10.1.0.0/16", "10.10.0.0/16", "crdb-cilium-eastus"),
         ("westus", "10.2.0.0/16", "10.11.0.0/16", "crdb-cilium-westus"),
@@ -23,7 +23,8 @@ def test_azure_cilium_matches_published_addresses():
         ("crdb-westus-node3", "node-3", "10.2.1.6", "10.11.2.0/24"),
     ]
     assert {str(r.plan.dns_address) for r in topology.regions} == {"10.43.0.10"}
-    assert all(node.is_control_plane and not node.is_reflector for node in topology.nodes)
+    assert [node.is_control_plane for node in topology.regions[1].nodes] == [True, False, False]
+    assert not any(node.is_reflector for node in topology.nodes)
 
 
 def test_profile_cni_and_service_routing():
@@ -33,20 +34,18 @@ def test_profile_cni_and_service_routing():
         "azure-cilium": (Cni.CILIUM_CLUSTERMESH, False),
         "kubeadm": (Cni.NATIVE, True),
         "kubeadm-operator": (Cni.NATIVE, True),
-        "kubeadm-calico": (Cni.CALICO_BGP, True),
-        "kubeadm-cilium": (Cni.CILIUM_CLUSTERMESH, False),
     }
 
 
-@pytest.mark.parametrize("profile", SIMULATED)
+@pytest.mark.parametrize("profile", MESH_PROFILES)
 def test_largest_lab_has_no_cidr_overlap(profile):
-    topology = TOPOLOGIES[profile]("x", regions=8, nodes=200)
+    topology = TOPOLOGIES[profile]("x", regions=8, nodes=MAX_NODES)
     plans = [region.plan for region in topology.regions]
     cidrs = [network for plan in plans for network in (plan.network, plan.pod_cidr)]
     cidrs += sorted({plan.service_cidr for plan in plans})
     assert not [pair for pair in combinations(cidrs, 2) if pair[0].overlaps(pair[1])]
-    assert len({node.address for node in topology.nodes}) == len({node.block for node in topology.nodes}) == 1600
-    assert len({node.tunnel_mac for node in topology.nodes}) == 1600
+    assert len({node.address for node in topology.nodes}) == len({node.block for node in topology.nodes}) == 64
+    assert len({node.tunnel_mac for node in topology.nodes}) == 64
     for region in topology.regions:
         assert all(node.address in region.plan.node_cidr for node in region.nodes)
         assert all(node.block.subnet_of(region.plan.pod_cidr) for node in region.nodes)
@@ -62,9 +61,8 @@ def test_spec_round_trip(profile):
     ("size", "message"),
     [
         ({"regions": 1}, "2 to 8 regions"),
-        ({"nodes": 201}, "1 to 200 nodes"),
+        ({"nodes": 9}, "2 to 8 nodes"),
         ({"pods": 51}, "0 to 50 sample pods"),
-        ({"timers": Timers.CALICO}, "no BGP"),
     ],
 )
 def test_rejects_invalid_options(size, message):

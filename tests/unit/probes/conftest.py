@@ -15,9 +15,9 @@ from analysis.core.fleet import Capability, ClusterHandle, Fleet
 from kube.cluster import Cluster
 from kube.errors import ApiError
 from kube.exec import ExecResult
-from lab.topology import aws_calico
 from probes.runtime.agent_client import run_agent
 from probes.runtime.mesh import Mesh
+from tests.topologies import aws_calico
 
 WITHIN = timedelta(seconds=10)
 

@@ -7,7 +7,7 @@ import pytest
 
 from analysis.core.fleet import ClusterHandle, Fleet
 from kube.cluster import Cluster
-from lab.topology import aws_calico
+from tests.topologies import aws_calico
 
 
 @pytest.fixture

@@ -13,12 +13,12 @@ from tenacity import wait_none
 from analysis.core.verdict import Outcome
 from analysis.routing.convergence import judge_convergence
 from kube.errors import ProbeError
-from lab.topology import aws_calico
 from probes.runtime import polling
 from probes.runtime.polling import poll
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 from scenarios import pod_churn as module
 from scenarios.pod_churn import PodChurn
+from tests.topologies import aws_calico
 
 SHORT_BUDGET = timedelta(seconds=0.05)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from lab.boot.images import BIRD_CONFIG, BIRD_SOCKET
+from lab.calico.bird import BIRD_CONFIG, BIRD_SOCKET
 from lab.faults.model import Confirm, Control, FaultError
 from lab.faults.steps.node import node_location, route_exists
 from lab.topology import LabNode

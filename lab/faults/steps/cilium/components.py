@@ -17,7 +17,6 @@ from lab.faults.control import wait_for
 from lab.faults.model import Confirm, Control, NftFilter, Step
 from lab.faults.steps.cilium.topology import IDENTITIES, SYSTEM
 from lab.faults.steps.node import node_location, start_script
-from lab.runtime.host import etcd_program
 from lab.topology import CILIUM_VNI, LabNode, LabRegion
 
 AGENT = "cilium"
@@ -334,7 +333,7 @@ class MirrorKvstore:
         """Start the mirror, delete the key once it has synced, and return the supervisor's PID."""
         server = control.pki / "mesh" / str(self.region.plan.cluster_name) / "clustermesh-apiserver.cilium.io"
         serve = [
-            str(etcd_program()),
+            "etcd",
             f"--cert-file={server}.pem",
             f"--key-file={server}-key.pem",
             f"--listen-client-urls=https://127.0.0.1:{MIRROR_PORT},{_MIRROR_URL}",

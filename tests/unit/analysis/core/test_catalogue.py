@@ -11,8 +11,8 @@ import pytest
 from analysis.core.catalogue import CatalogueError, Level, load_catalogue
 from analysis.core.fleet import ABSENT_BY_DESIGN, ENABLED_BY, Capability, Fleet
 from analysis.core.verdict import Outcome, Verdict
-from lab.topology import aws_calico
 from tests.catalogue_files import write_catalogue
+from tests.topologies import aws_calico
 
 SUITES = Path(__file__).parents[4] / "suites"
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from analysis.addressing.allocation import find_free_block
 from analysis.core.cidr import PrefixTable, find_overlaps
 from analysis.facts import Addressing, IpamBlock
-from lab.topology import aws_calico
+from tests.topologies import aws_calico
 
 # A small space, so that prefixes really nest and collide.
 networks = st.builds(

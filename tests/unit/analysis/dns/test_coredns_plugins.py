@@ -6,7 +6,7 @@ from analysis.core.verdict import Outcome
 from analysis.dns.config import judge_servers
 from analysis.dns.coredns import load_corefile
 from analysis.dns.coredns_plugins import parse_version
-from lab.topology import aws_calico
+from tests.topologies import aws_calico
 from tests.unit.analysis.dns.dns_world import change, perfect_dns, rewrite
 
 

@@ -9,7 +9,7 @@ from analysis.core.plan import Budgets
 from analysis.core.verdict import Outcome
 from analysis.dns import config, resolution
 from analysis.facts import Dns, DnsFrontend, Gap, ProbeOutcome, ProbeProtocol, QueryPurpose, Underlay
-from lab.topology import aws_calico, azure_cilium
+from tests.topologies import aws_calico, azure_cilium
 from tests.unit.analysis.dns.dns_world import admin_ssh_control, change, corefile, perfect_dns, rewrite, targets_of
 
 MET, VIOLATED, INCONCLUSIVE = Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE

@@ -10,7 +10,7 @@ from analysis.formation.join_list import judge_join_lists
 from analysis.formation.scheduling import store_volumes
 from analysis.parsers.cockroach import join_variables, parse_start_command
 from analysis.parsers.shell import split_commands
-from lab.topology import aws_calico
+from tests.topologies import aws_calico
 from tests.unit.analysis.formation.database_world import at, change, cockroachdb, command, join_list, workloads
 
 

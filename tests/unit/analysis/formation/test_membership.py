@@ -9,7 +9,7 @@ from analysis.core.verdict import Outcome
 from analysis.facts import COCKROACHDB, Database, DatabaseNode, Gap, NodeRole, Workloads
 from analysis.formation import client_access, join_list, membership, namespaces, placement, scheduling, versions
 from analysis.formation.members import planned_members
-from lab.topology import aws_calico, azure_cilium
+from tests.topologies import aws_calico, azure_cilium
 from tests.unit.analysis.formation.database_world import at, change, cockroachdb, postgresql, workloads
 
 MET, VIOLATED, INCONCLUSIVE = Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE

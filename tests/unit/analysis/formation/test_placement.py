@@ -15,7 +15,7 @@ from analysis.formation.placement import (
     judge_zone_goals,
     replica_layout,
 )
-from lab.topology import aws_calico
+from tests.topologies import aws_calico
 from tests.unit.analysis.formation.database_world import change, cockroachdb, postgresql
 
 MET, VIOLATED, INCONCLUSIVE = Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE

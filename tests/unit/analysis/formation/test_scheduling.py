@@ -15,7 +15,7 @@ from analysis.formation.scheduling import (
     judge_pods_ready,
     judge_volumes,
 )
-from lab.topology import aws_calico
+from tests.topologies import aws_calico
 from tests.unit.analysis.formation.database_world import GIB, at, change, workloads
 
 MET, VIOLATED, INCONCLUSIVE = Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE

@@ -33,7 +33,7 @@ from analysis.mtu.encapsulation import (
     judge_tunnels_closed,
     pcap_files,
 )
-from lab.topology import aws_calico
+from tests.topologies import aws_calico
 from tests.unit.analysis.dns.dns_world import admin_ssh_control
 
 LAB = aws_calico("wire", regions=2, nodes=2)

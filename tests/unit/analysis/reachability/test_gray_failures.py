@@ -34,7 +34,7 @@ from analysis.reachability.localization import localize
 from analysis.reachability.loss import judge_flows, judge_loss
 from analysis.reachability.node_pairs import affordable_pairs, plan_pairs
 from analysis.reachability.performance import judge_jitter, judge_latency, judge_node_throughput, judge_throughput
-from lab.topology import aws_calico
+from tests.topologies import aws_calico
 
 PLAN = aws_calico("lab").plan
 A, B, C = (region.name for region in PLAN.regions)

@@ -10,7 +10,7 @@ from analysis.facts.database import Database, DatabaseNode, Placement, Replica
 from analysis.facts.outage import Milestone, Outage, OutageEvent, PathSample, PodTermination, ReadinessSample
 from analysis.facts.workloads import DatabasePod
 from analysis.history.operation import Operation, OperationResult, OperationType
-from lab.topology import aws_calico
+from tests.topologies import aws_calico
 
 # The timelines below assume the default RTO of 30 s, not the lab's.
 PLAN = replace(aws_calico("demo", regions=3, nodes=2).plan, budgets=Budgets())

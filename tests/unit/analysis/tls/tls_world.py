@@ -16,7 +16,7 @@ from analysis.facts import (
     Tls,
 )
 from analysis.tls.certificates import planned_sans
-from lab.topology import aws_calico
+from tests.topologies import aws_calico
 
 AT = datetime(2026, 11, 22, 9, tzinfo=UTC)
 PLAN = aws_calico("demo").plan

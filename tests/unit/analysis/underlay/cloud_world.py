@@ -29,7 +29,8 @@ from analysis.facts import (
 from analysis.underlay import vpc
 from analysis.underlay.security_groups import rules as rulesets
 from lab.network.cloud import gateway_name, peering_name, security_group
-from lab.topology import AZURE, LabTopology, aws_calico, azure_cilium
+from lab.topology import AZURE, LabTopology
+from tests.topologies import aws_calico, azure_cilium
 
 ANY_SOURCE = IPv4Network("0.0.0.0/0")
 

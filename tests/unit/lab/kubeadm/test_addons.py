@@ -12,7 +12,7 @@ from lab.kubeadm import addons, workloads
 from lab.kubeadm.settings import KubeadmSettings
 from lab.launcher import database_engine, select_cni
 from lab.runtime.paths import LabFolder
-from lab.topology import aws_calico, kubeadm, kubeadm_calico, kubeadm_cilium, topology_from_spec
+from lab.topology import aws_calico, azure_cilium, kubeadm, topology_from_spec
 from provision.addons.stage import check_addons, check_node_counts, selected_addons
 from provision.errors import ProvisionError
 from provision.lab_options import IMAGES_VARIABLE
@@ -40,11 +40,11 @@ def provide(directory, component, images=None, *, chart=True):
 
 def test_images_replace_only_their_own_stand_in(directory):
     provide(directory, CALICO)
-    real = select_cni(kubeadm_calico("x"))
+    real = select_cni(aws_calico("x"))
     assert (real.real_cni, real.plan.federation, real.plan.waivers) == (True, False, ())
     assert topology_from_spec(real.to_spec()) == real
-    assert not [build for build in (aws_calico, kubeadm, kubeadm_cilium) if select_cni(build("x")).real_cni]
-    assert database_engine("kubeadm-calico") == POSTGRESQL
+    assert not [build for build in (kubeadm, azure_cilium) if select_cni(build("x")).real_cni]
+    assert database_engine("aws-calico") == POSTGRESQL
 
 
 @pytest.mark.parametrize(
@@ -54,10 +54,10 @@ def test_images_replace_only_their_own_stand_in(directory):
 def test_incomplete_component_is_an_error(directory, images, chart, missing):
     provide(directory, CALICO, images, chart=chart)
     with pytest.raises(ProvisionError, match=f"(?s)calico add-on is incomplete.*{missing}"):
-        select_cni(kubeadm_calico("x"))
+        select_cni(aws_calico("x"))
 
 
-@pytest.mark.parametrize("build", [kubeadm_calico, kubeadm_cilium])
+@pytest.mark.parametrize("build", [aws_calico, azure_cilium])
 def test_add_on_stage_accepts_the_lab(directory, build):
     provide(directory, addons.COCKROACHDB)
     provide(directory, addons.CNIS[build("x").cni])
@@ -77,7 +77,7 @@ def test_add_on_stage_accepts_the_lab(directory, build):
 
 
 def test_stand_ins_need_no_add_on(tmp_path):
-    assert addons.settings(LabFolder(tmp_path), kubeadm_calico("x", database=True), ("cni", "cockroachdb")) is None
+    assert addons.settings(LabFolder(tmp_path), aws_calico("x", database=True), ("cni", "cockroachdb")) is None
 
 
 def test_pull_resumes_and_keeps_no_partial_archive(directory, tmp_path_factory, monkeypatch):
@@ -96,11 +96,11 @@ def test_pull_resumes_and_keeps_no_partial_archive(directory, tmp_path_factory, 
     monkeypatch.setenv("UNAVAILABLE", f"docker://{CALICO.images[0]}")
 
     with pytest.raises(ProvisionError, match="calico-node"):
-        addons.pull(kubeadm_calico("x"), NoProgress())
+        addons.pull(aws_calico("x"), NoProgress())
     assert len(list(directory.glob("*.tar"))) == len(CALICO.images) - 1
 
     monkeypatch.delenv("UNAVAILABLE")
     (root / "pulled").unlink()
-    assert addons.pull(kubeadm_calico("x"), NoProgress()) == directory
+    assert addons.pull(aws_calico("x"), NoProgress()) == directory
     assert (root / "pulled").read_text().split() == [f"docker://{CALICO.images[0]}"]
     assert CALICO.find_chart(directory)

@@ -12,10 +12,10 @@ import pytest
 
 from lab.kubeadm import cni_plugin, mesh
 from lab.runtime import netns
-from lab.topology import kubeadm_calico
+from lab.topology import aws_calico
 from tests.cases.real_calico import captured_mesh
 
-LAB = kubeadm_calico("x")
+LAB = aws_calico("x")
 NODE = LAB.nodes[1]
 LINK = "us-east-1.db.db-0"
 

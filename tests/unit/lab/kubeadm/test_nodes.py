@@ -7,7 +7,7 @@ import pytest
 
 from lab.kubeadm import images, ipip, workloads
 from lab.runtime import cgroups
-from lab.topology import kubeadm, kubeadm_calico, kubeadm_cilium
+from lab.topology import aws_calico, azure_cilium, kubeadm
 from provision.errors import ProvisionError
 
 
@@ -30,7 +30,7 @@ def test_cgroup_v2_requires_controllers(tmp_path):
         cgroups.parents("0::/user.slice", tmp_path)
 
 
-@pytest.mark.parametrize(("build", "count"), [(kubeadm, 4), (kubeadm_calico, 7), (kubeadm_cilium, 7)])
+@pytest.mark.parametrize(("build", "count"), [(kubeadm, 4), (aws_calico, 7), (azure_cilium, 7)])
 def test_workloads_use_bundled_images(tmp_path, build, count):
     (tmp_path / "lab.tar").write_bytes(images.archive())
     (tmp_path / "cni.tar").write_bytes(images.stand_in_archive())

@@ -18,7 +18,6 @@ from cryptography.x509.oid import NameOID
 from tenacity import retry, stop_after_delay, wait_fixed
 
 from analysis.core.fleet import DatabaseAccess
-from lab.runtime.host import LabUnavailableError, postgresql_bin_dir
 from probes.database.session import login_parameters, open_connection
 
 HOST = "cockroachdb-0.cockroachdb.us-east-1.svc.cluster.local"
@@ -35,10 +34,11 @@ fsync = off
 
 def programs() -> Path:
     """Return PostgreSQL's bin directory, or skip the test."""
-    try:
-        return postgresql_bin_dir()
-    except LabUnavailableError as error:
-        pytest.skip(str(error))
+    # Debian has one directory per major version, none of them on PATH.
+    folders = (*map(str, sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)), os.environ["PATH"])
+    if not (server := shutil.which("postgres", path=os.pathsep.join(folders))):
+        pytest.skip("needs PostgreSQL: make setup")
+    return Path(server).resolve().parent
 
 
 def sign(folder, name, ca=None, *sans):

@@ -7,11 +7,11 @@ import pytest
 
 from analysis.core.fleet import Capability, ClusterHandle, DatabaseAccess, Fleet
 from analysis.facts import NodeRole
-from lab.topology import aws_calico
 from probes.database.https import HttpsResponse
 from probes.database.interface import DatabaseError
 from probes.database.members import MemberCache
 from probes.database.postgresql import connect, observation, patroni
+from tests.topologies import aws_calico
 
 NOW = datetime(2026, 11, 22, 12, 0, tzinfo=UTC)
 REGIONS = ("us-east-1", "us-east-2", "us-west-1")

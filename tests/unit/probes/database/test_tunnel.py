@@ -13,10 +13,10 @@ from aiohttp import WSMsgType
 
 from analysis.core.fleet import Capability, DatabaseAccess, Fleet
 from analysis.core.plan import DatabasePlan
-from lab.topology import aws_calico
 from probes.database.tunnel import Tunnels
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet
+from tests.topologies import aws_calico
 
 EAST = "us-east-1"
 V4_ONLY = ("v4.channel.k8s.io",)

@@ -11,7 +11,6 @@ from moto.server import ThreadedMotoServer
 
 from analysis.core.fleet import ClusterHandle, Fleet
 from analysis.core.verdict import Outcome
-from lab.topology import aws_calico
 from meshproof.cli import main
 from provision.cloud.aws import query_aws
 from provision.cloud.aws_facts import parse_networks
@@ -20,6 +19,7 @@ from provision.environment.model import Environment
 from provision.environment.sections.provider import AttachSettings
 from provision.errors import ProvisionError
 from provision.providers.attach import AttachProvider
+from tests.topologies import aws_calico
 from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_of
 
 LAB = aws_calico("demo", regions=2, nodes=2)

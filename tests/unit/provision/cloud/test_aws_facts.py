@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from analysis.core.verdict import Outcome
-from lab.topology import aws_calico
 from meshproof.cli import main
 from provision.environment.cloud_facts import read_cloud_file
 from provision.environment.model import Environment
 from provision.environment.sections.provider import AttachSettings
+from tests.topologies import aws_calico
 from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_of
 
 LAB = aws_calico("demo", regions=2, nodes=2)

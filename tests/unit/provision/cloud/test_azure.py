@@ -11,7 +11,6 @@ import pytest
 
 from analysis.core.fleet import ClusterHandle, Fleet
 from analysis.core.verdict import Outcome
-from lab.topology import azure_cilium
 from meshproof.cli import main
 from provision.cloud import azure
 from provision.environment.cloud_facts import read_cloud_file
@@ -20,6 +19,7 @@ from provision.environment.sections.provider import AttachSettings
 from provision.environment.sections.regions import Underlay
 from provision.errors import ProvisionError
 from provision.providers.attach import AttachProvider
+from tests.topologies import azure_cilium
 from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_of
 
 LAB = azure_cilium("demo")

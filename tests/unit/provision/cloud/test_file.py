@@ -9,10 +9,10 @@ import pytest
 
 from analysis.core.verdict import Outcome
 from analysis.facts import CloudNetworks
-from lab.topology import aws_calico
 from provision.environment.cloud_facts import read_cloud_file
 from provision.environment.errors import EnvironmentFileError
 from storage.serialization import from_json
+from tests.topologies import aws_calico
 from tests.unit.analysis.underlay.cloud_world import verdicts, violated, world_of
 
 ROOT = Path(__file__).parents[4]

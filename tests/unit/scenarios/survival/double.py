@@ -14,11 +14,11 @@ from analysis.core.plan import Budgets
 from analysis.facts import DatabasePod, DnsSample, PathSample, PodTermination, ReadinessSample, RouteSample
 from analysis.history.operation import BANK_ACCOUNTS, BANK_BALANCE, READS, OperationResult, OperationType
 from kube.errors import ProbeError
-from lab.topology import aws_calico
 from probes.database.interface import EngineTimings, OperationResponse, SessionError
 from scenarios.survival.monitor import MonitorSamples
 from scenarios.survival.runner import ExperimentContext, ExperimentTiming, OutageRunner
 from scenarios.survival.workload import WorkloadRate
+from tests.topologies import aws_calico
 
 BUDGETS = Budgets(rto=timedelta(seconds=1), rejoin=timedelta(seconds=1))
 PLAN = replace(aws_calico("double").plan, budgets=BUDGETS)

@@ -9,10 +9,10 @@ import pytest
 from analysis.core.errors import RequirementInconclusive
 from analysis.core.fleet import OutageMode
 from analysis.facts import Outage
-from lab.topology import aws_calico
 from scenarios.survival.cache import OutageCache
 from scenarios.survival.experiments import Experiment, TargetRegions, experiments_for, plan_experiments
 from scenarios.survival.runner import PreconditionError
+from tests.topologies import aws_calico
 from tests.unit.scenarios.survival.double import CENTRE, EAST, PLAN, REGIONS, WEST
 
 DEFAULT = plan_experiments(PLAN, OutageMode, all_outages=False)

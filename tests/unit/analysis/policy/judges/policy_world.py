@@ -20,7 +20,8 @@ from analysis.facts import (
     ProbeOutcome,
     RemoteEndpoints,
 )
-from lab.topology import DCS_ROLE, aws_calico
+from lab.topology import DCS_ROLE
+from tests.topologies import aws_calico
 
 LAB = aws_calico("demo").plan
 PLAN = replace(LAB, database=replace(LAB.database, replicas=3))

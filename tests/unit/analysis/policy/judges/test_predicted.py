@@ -19,7 +19,7 @@ from analysis.policy.judges.self_test import judge_sample
 from analysis.policy.read import world_of
 from analysis.policy.sample import analyse_sample
 from lab.cilium.isolation import isolation_policy
-from lab.topology import azure_cilium
+from tests.topologies import azure_cilium
 from tests.unit.analysis.policy.judges.policy_world import (
     EAST,
     PLAN,

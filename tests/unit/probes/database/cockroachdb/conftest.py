@@ -10,10 +10,10 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from analysis.core.fleet import Capability, DatabaseAccess, Fleet
 from analysis.facts import COCKROACHDB
-from lab.topology import aws_calico
 from probes.database.cockroachdb import CockroachDB
 from probes.database.members import MemberCache
 from provision.pki import CertificateAuthority, node_certificate_sans
+from tests.topologies import aws_calico
 from tests.unit.probes.database.cockroachdb.cluster_double import REGIONS, RELEASES, ClusterDouble
 from tests.unit.probes.database.cockroachdb.wire_double import WireDouble, free_port
 

@@ -24,7 +24,6 @@ from analysis.facts import (
 )
 from analysis.parsers.cilium import ListedService, parse_ipcache, parse_status
 from kube.errors import ExecFailed, PodGone
-from lab.topology import aws_calico
 from probes.observers import observe
 from probes.observers.cilium.addressing import read_blocks, read_pools
 from probes.observers.cilium.api import AgentPod, CliOutput, find_agent, list_agents, query_agent, split_outputs
@@ -46,6 +45,7 @@ from probes.runtime import deploy
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 from scenarios.control_plane_outage import in_ipcache
 from scenarios.global_service import GlobalServiceScenario
+from tests.topologies import aws_calico
 
 NO_PROBES = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())
 CONFIG = "/api/v1/namespaces/kube-system/configmaps/cilium-config"

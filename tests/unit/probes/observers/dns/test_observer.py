@@ -6,12 +6,11 @@ from ipaddress import IPv4Address
 from types import SimpleNamespace
 
 import pytest
+from lab.boot import seed
 
 from analysis.facts import COCKROACHDB, CloudNetworks, DatabasePodDns, Gap, ProbeProtocol, QueryPurpose
 from kube.errors import ApiError
 from lab import database
-from lab.boot import seed
-from lab.topology import aws_calico, azure_cilium
 from probes.observers.dns.resolution import (
     build_queries,
     join_list,
@@ -22,6 +21,7 @@ from probes.observers.dns.resolution import (
     read_member,
     read_service,
 )
+from tests.topologies import aws_calico, azure_cilium
 
 RELOADED = ["[INFO] Reloading", "[INFO] plugin/reload: Running configuration SHA512 = 1", "[INFO] Reloading complete"]
 REFUSED = ["[INFO] Reloading", "[ERROR] Restart failed: Corefile:12 - Error during parsing: Unknown directive"]

@@ -5,9 +5,9 @@ from unittest.mock import Mock
 
 from analysis.core.verdict import Outcome
 from analysis.reachability.database_paths import judge_database_routes
-from lab.topology import aws_calico
 from probes.observers.database_pods import MemberPod
 from probes.observers.reachability import database
+from tests.topologies import aws_calico
 
 NODES = {("east", "a"): IPv4Address("10.0.0.2"), ("west", "b"): IPv4Address("10.1.0.2")}
 

@@ -1,8 +1,4 @@
-"""Passes TCP connections on: from listening sockets that others know to the API server's own.
-
-The launcher makes the sockets on the host's loopback, and kube-apiserver cannot be handed one; and nobody gets through
-before the cluster holds what it starts with.
-"""
+"""Relay TCP connections from the sockets on the host's loopback to the API servers."""
 
 from __future__ import annotations
 
@@ -21,7 +17,7 @@ _KEEPALIVE = (
 
 
 async def listen(listener: socket.socket, host: str, port: int) -> asyncio.Server:
-    """Serve the socket: every connection to it becomes one to that port. The bytes stay as they are, TLS included."""
+    """Forward each connection on `listener` to `host` and `port`, without terminating TLS."""
 
     async def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
@@ -41,7 +37,7 @@ async def listen(listener: socket.socket, host: str, port: int) -> asyncio.Serve
 
 
 async def _pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Until one side has no more; a side that has broken ends both."""
+    """Copy until EOF. An error aborts the connection."""
     with contextlib.suppress(OSError):
         while data := await reader.read(_CHUNK_BYTES):
             writer.write(data)

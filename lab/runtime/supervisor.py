@@ -1,6 +1,4 @@
-"""PID 1 of a lab: mount private file systems, then start and supervise the lab's processes.
-
-    unshare -Urnmpf --kill-child --propagation private PYTHON -m lab.boot.container CONFIG
+"""Supervise the processes of a lab as its PID 1.
 
 It exits when the launcher's pipe closes, on SIGTERM or SIGINT, or when a daemon dies, because a partial lab would
 produce wrong verdicts. The kernel then kills all other processes in the PID namespace.
@@ -22,18 +20,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from types import FrameType
 
-from lab.network import fabric
 from lab.runtime import kernel
-from lab.runtime.agents_config import FABRIC_READY
 from lab.runtime.netns import NETNS_DIR
 from lab.runtime.paths import RUNTIME_DIR, LabFolder
 from lab.runtime.stages import Stage, StageRecord, record
-from lab.topology import topology_from_spec
 
 DETACH = b"stay"
 """Sent on the launcher's pipe to keep the lab running after the launcher exits."""
 
-_BACKGROUND_NICENESS = 19
 _LOG_TAIL = 20
 
 
@@ -86,70 +80,32 @@ class Daemon:
     module: str
     arguments: tuple[str, ...] = ()
     listeners: bool = False
-    niceness: int = 0
 
 
-class LabContainer:
-    """The init process of a lab."""
-
-    private_sysfs = True
+class Supervisor:
+    """Starts daemons and one-shot tasks, each with a log file, and records the lab's stages."""
 
     def __init__(self, config: ContainerConfig) -> None:
         self._config = config
         self._folder = LabFolder(config.folder)
-        self._topology = topology_from_spec(json.loads(self._folder.spec.read_text()))
         self._names: dict[int, str] = {}
         self._daemons: list[subprocess.Popen[bytes]] = []
         self._on_success: dict[int, Callable[[], None]] = {}
 
-    def run(self) -> None:
-        """Start the lab and block until it stops."""
+    def run(self, start: Callable[[], None]) -> None:
+        """Mount the private file systems, call `start`, and block until the lab stops."""
         wakeup = _wake_on_signals()
-        mount_private_trees(sysfs=self.private_sysfs)
+        mount_private_trees()
         _raise_open_file_limit()
-        self._start_daemons()
+        start()
         self._supervise(wakeup)
 
-    def _start_daemons(self) -> None:
-        self._start(Daemon("apiserver", self._api_server_module(), (str(self._folder.apiserver),), listeners=True))
-        self._start(Daemon("agents", "lab.boot.agents", (str(self._folder.agents),)))
-        self._fork("fabric", self._build_fabric, on_success=self._start_network_daemons)
-        self._fork("readiness", self._await_readiness)
-
-    def _api_server_module(self) -> str:
-        real = "assets" in json.loads(self._folder.apiserver.read_text())
-        return "lab.kube.real" if real else "lab.kube.apiserver"
-
-    def _build_fabric(self) -> None:
-        fabric.build(self._topology)
-        FABRIC_READY.touch()
-        self._record(Stage.FABRIC)
-
-    def _start_internet(self) -> None:
-        self._start(Daemon("internet", "lab.network.internet"))
-        self._start(Daemon("resolver", "lab.network.resolver", (str(self._topology.plan.external_name),)))
-
-    def _start_network_daemons(self) -> None:
-        self._start_internet()
-        self._start(Daemon("ssh", "lab.network.ssh", (str(self._folder.path),), niceness=_BACKGROUND_NICENESS))
-
-    def _await_readiness(self) -> None:
-        # Import in the forked child: these imports take longer than building the fabric.
-        from lab.cluster import readiness
-        from lab.kube.reader import UnreadableError
-
-        try:
-            readiness.await_api(self._folder, self._topology)
-            self._record(Stage.API)
-            readiness.await_mesh(self._folder, self._topology)
-            self._record(Stage.READY)
-        except (readiness.NotReadyError, UnreadableError) as error:
-            raise StartError(str(error)) from None
-
-    def _record(self, stage: Stage, error: str = "") -> None:
+    def record(self, stage: Stage, error: str = "") -> None:
+        """Record that the lab has reached a stage."""
         record(self._folder.stages, StageRecord(stage, round(time.monotonic() - self._config.launched_at, 3), error))
 
-    def _start(self, daemon: Daemon) -> None:
+    def start(self, daemon: Daemon) -> None:
+        """Start a daemon."""
         with self._log(daemon.name).open("ab") as log:
             process = subprocess.Popen(
                 [sys.executable, "-m", daemon.module, *daemon.arguments],
@@ -163,12 +119,10 @@ class LabContainer:
         if daemon.listeners:
             for descriptor in self._config.listeners:
                 os.close(descriptor)
-        if daemon.niceness:
-            os.setpriority(os.PRIO_PROCESS, process.pid, daemon.niceness)
         self._daemons.append(process)  # keep a reference, or Popen's cleanup would race with `_reap`
         self._names[process.pid] = daemon.name
 
-    def _fork(self, name: str, task: Callable[[], None], on_success: Callable[[], None] = lambda: None) -> None:
+    def fork(self, name: str, task: Callable[[], None], on_success: Callable[[], None] = lambda: None) -> None:
         """Run a one-shot task in a forked child, which is cheaper than a new interpreter."""
         pid = os.fork()
         if pid:
@@ -223,7 +177,7 @@ class LabContainer:
                 continue
             on_success = self._on_success.pop(pid, None)
             if on_success is None or status != 0:
-                self._record(Stage.FAILED, self._describe_exit(name, status))
+                self.record(Stage.FAILED, self._describe_exit(name, status))
                 return False
             on_success()
 
@@ -237,20 +191,18 @@ class LabContainer:
         return self._folder.logs / f"{name}.log"
 
 
-def mount_private_trees(*, sysfs: bool = True) -> None:
-    """Mount a private /run, /proc and, optionally, /sys.
+def mount_private_trees() -> None:
+    """Mount a private /run and /proc. /sys stays the host's, because nodes need its cgroups.
 
     Raises:
-        subprocess.CalledProcessError: /run or the loopback interface cannot be set up.
+        subprocess.CalledProcessError: a mount or the loopback interface cannot be set up.
     """
     subprocess.run(["mount", "-t", "tmpfs", "-o", "mode=0755", "tmpfs", "/run"], check=True)
     # Propagate network namespaces that are created later to slave mount namespaces.
     subprocess.run(["mount", "--make-shared", "/run"], check=True)
     NETNS_DIR.mkdir()
     RUNTIME_DIR.mkdir(mode=0o755)
-    for kind, mount_point in (("proc", "/proc"), *([("sysfs", "/sys")] if sysfs else [])):
-        # This fails in a user namespace if the host masks paths in them, as Docker does. The host's mounts suffice.
-        subprocess.run(["mount", "-t", kind, kind, mount_point], stderr=subprocess.DEVNULL)
+    subprocess.run(["mount", "-t", "proc", "proc", "/proc"], check=True)
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
 
 
@@ -270,7 +222,3 @@ def _wake_on_signals() -> int:
 
 def _noop_handler(_number: int, _frame: FrameType | None) -> None:
     """Do nothing: PID 1 receives only the signals that it has a handler for."""
-
-
-if __name__ == "__main__":
-    LabContainer(ContainerConfig.from_json(sys.argv[1])).run()

@@ -1,4 +1,4 @@
-"""Simulate kube-proxy: translate Services and EndpointSlices into nftables rules on every node.
+"""Balance Cilium's global services with nftables rules, ahead of those of kube-proxy.
 
 Traffic to a ClusterIP is DNATed to a random endpoint. Traffic from outside the pod CIDR is also SNATed, so that replies
 return through the same node. Nodes differ only in the remote endpoints of global services.
@@ -13,15 +13,15 @@ from dataclasses import dataclass
 from functools import cache
 from ipaddress import IPv4Address, IPv4Network
 
+from lab.cilium import keys
 from lab.cluster.global_services import RemoteEndpoint, RemoteEndpointMap
-from lab.kube.client import KubeObject, Reflector, synced
+from lab.kube.client import ENDPOINT_SLICES, SERVICES, ApiClient, KubeObject, Reflector, synced
 from lab.runtime import kernel
+from lab.topology import LabRegion
 
 log = logging.getLogger(__name__)
 
-TABLE = "ip kube-proxy"
-GLOBAL_TABLE = "ip global-services"
-"""On a real node, this table balances only the global services, ahead of kube-proxy's rules."""
+TABLE = "ip global-services"
 DEBOUNCE_S = 0.05
 RETRY_S = 1.0
 _MASQUERADE_MARK = "0x4000"
@@ -87,7 +87,7 @@ def _endpoints(slices: Iterable[KubeObject], port_name: str | None, protocol: st
                         yield IPv4Address(address), int(port["port"])
 
 
-def proxy_table(ports: Iterable[ServicePort], pod_cidr: IPv4Network, table: str = TABLE) -> str:
+def proxy_table(ports: Iterable[ServicePort], pod_cidr: IPv4Network) -> str:
     """Render the nftables table. Traffic from `pod_cidr` to a ClusterIP keeps its source address."""
     cluster_ips, no_endpoints, node_ports, chains = [], [], [], []
     for port in ports:
@@ -106,7 +106,7 @@ def proxy_table(ports: Iterable[ServicePort], pod_cidr: IPv4Network, table: str 
         chains += _service_chains(chain, port, pod_cidr)
     newline = "\n"
     return f"""\
-table {table} {{
+table {TABLE} {{
     map service-ips {{
         type ipv4_addr . inet_proto . inet_service : verdict
 {_elements(cluster_ips)}    }}
@@ -171,23 +171,13 @@ def _elements(elements: list[str]) -> str:
     return f"        elements = {{ {', '.join(elements)} }}\n" if elements else ""
 
 
-class ServiceProxy:
-    """kube-proxy for all nodes of one cluster. `table` is TABLE or GLOBAL_TABLE."""
+class LoadBalancer:
+    """Programs the global services on all nodes of one cluster."""
 
-    def __init__(
-        self,
-        services: Reflector,
-        slices: Reflector,
-        node_namespaces: Iterable[str],
-        pod_cidr: IPv4Network,
-        remote_endpoints: RemoteEndpointMap,
-        table: str = TABLE,
-    ) -> None:
-        self._table = table
-        self._services = services
-        self._slices = slices
-        self._nodes = tuple(node_namespaces)
-        self._pod_cidr = pod_cidr
+    def __init__(self, client: ApiClient, region: LabRegion, remote_endpoints: RemoteEndpointMap) -> None:
+        self._services, self._slices = Reflector(client, SERVICES), Reflector(client, ENDPOINT_SLICES)
+        self._nodes = [node.netns for node in region.nodes]
+        self._pod_cidr = region.plan.pod_cidr
         self._remote_endpoints = remote_endpoints
         self._loaded: dict[str, str] = {}
         self._changed = asyncio.Event()
@@ -197,14 +187,18 @@ class ServiceProxy:
         self._loaded.pop(node, None)
         self._changed.set()
 
-    async def run(self, fabric_ready: asyncio.Event) -> None:
-        """Sync the rules from `fabric_ready` until cancelled. The caller runs the reflectors."""
+    async def run(self) -> None:
+        """Sync the rules until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            for task in (self._services.run(), self._slices.run(), self._sync()):
+                tasks.create_task(task)
+
+    async def _sync(self) -> None:
         changed = self._changed
         for reflector in (self._services, self._slices):
             reflector.add_handler(lambda _change: changed.set())
         self._remote_endpoints.add_listener(changed.set)
         await synced(self._services, self._slices)
-        await fabric_ready.wait()
         changed.set()
         while True:
             await changed.wait()
@@ -214,7 +208,7 @@ class ServiceProxy:
             outdated = [node for node in self._nodes if tables[node] != self._loaded.get(node)]
             try:
                 await asyncio.gather(
-                    *(asyncio.to_thread(kernel.load_rules, node, self._table, tables[node]) for node in outdated)
+                    *(asyncio.to_thread(kernel.load_rules, node, TABLE, tables[node]) for node in outdated)
                 )
             except kernel.KernelError as error:
                 log.warning("%s", error)
@@ -224,13 +218,12 @@ class ServiceProxy:
             self._loaded |= {node: tables[node] for node in outdated}
 
     def _tables(self) -> dict[str, str]:
-        shared = list(filter(self._remote_endpoints.is_global, self._services))
+        shared = list(filter(keys.is_global, self._services))
         global_services = {(service["metadata"]["namespace"], service["metadata"]["name"]) for service in shared}
-        services = shared if self._table == GLOBAL_TABLE else self._services
 
         @cache
         def table(remote: frozenset[RemoteEndpoint]) -> str:
             backends = [entry for entry in remote if (entry.namespace, entry.service) in global_services]
-            return proxy_table(service_ports(services, self._slices, backends), self._pod_cidr, self._table)
+            return proxy_table(service_ports(shared, self._slices, backends), self._pod_cidr)
 
         return {node: table(self._remote_endpoints.for_node(node)) for node in self._nodes}

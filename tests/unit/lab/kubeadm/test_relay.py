@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import socket
 
-from lab.kube.real import relay
-from lab.kube.real.servers import hold_port
+from lab.kubeadm.servers import hold_port
+
+from lab.kubeadm import relay
 
 LOOPBACK = "127.0.0.1"
 PLENTY = bytes(range(256)) * 4096

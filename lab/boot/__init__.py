@@ -1,1 +1,0 @@
-"""Start-up of a lab: its PID 1, the agents process, initial Kubernetes objects and simulated images."""
