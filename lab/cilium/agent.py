@@ -6,8 +6,7 @@
   /var/run/cilium, which contains the agent's socket (see `api`).
 - It needs list and watch permissions on the resources in `watch`, and full access to CiliumEndpoints and
   CiliumIdentities.
-- It expects its CiliumNode to have an InternalIP, a CiliumInternalIP and one pod CIDR. The optional `spec.health.ipv4`
-  must be an address in the node's network namespace.
+- It expects its CiliumNode to have an InternalIP, a CiliumInternalIP and one pod CIDR.
 """
 
 from __future__ import annotations

@@ -6,10 +6,8 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from ipaddress import IPv4Address, IPv4Network
 
 from lab.cilium import keys
-from lab.cilium.endpoints import ClusterInfo
 from lab.cilium.remote import RemoteClusterSync
 from lab.cilium.state import (
-    HEALTH,
     HOST,
     REMOTE_NODE,
     RESERVED_LABELS,
@@ -28,44 +26,36 @@ _DEFAULT_ROUTE = IPv4Network("0.0.0.0/0")
 
 def build_ipcache(
     watch: CiliumWatch,
-    cluster: ClusterInfo,
     nodes: Sequence[NodeEntry],
     remotes: Collection[RemoteClusterSync],
     tunnels: Sequence[TunnelEntry],
-    *,
-    pod_cidrs: bool,
 ) -> tuple[IpcacheRecord, ...]:
     """Return every known address with its security identity and tunnel endpoint, sorted by prefix.
 
-    `tunnels` is the kernel's tunnel map. With `pod_cidrs`, the pod CIDRs of other nodes are included.
+    `tunnels` is the kernel's tunnel map.
     """
     tunnel_map = {entry.prefix: entry.endpoint for entry in tunnels}
     lengths = sorted({prefix.prefixlen for prefix in tunnel_map}, reverse=True)
     entries = {_DEFAULT_ROUTE: IpcacheRecord(_DEFAULT_ROUTE, WORLD)}
-    if pod_cidrs:
-        entries |= {prefix: IpcacheRecord(prefix, WORLD, node_ip) for prefix, node_ip in tunnel_map.items()}
 
-    def add(address: IPv4Address, identity: int, cluster_id: int) -> None:
+    def add(address: IPv4Address, identity: int) -> None:
         # Pass integers: `ipaddress` would format an address object and parse it again.
         supernets = (IPv4Network((int(address), length), strict=False) for length in lengths)
         tunnel = next((tunnel_map[prefix] for prefix in supernets if prefix in tunnel_map), None)
         prefix = IPv4Network(int(address))
-        entries[prefix] = IpcacheRecord(prefix, identity, tunnel, cluster_id != cluster.cluster_id)
+        entries[prefix] = IpcacheRecord(prefix, identity, tunnel)
 
     for node in nodes:
         role = HOST if node.source is NodeSource.LOCAL else REMOTE_NODE
-        add(node.address, role, node.cluster_id)
+        add(node.address, role)
         if node.router is not None:
-            add(node.router, role, node.cluster_id)
-        if node.health is not None:
-            add(node.health, HEALTH, node.cluster_id)
+            add(node.router, role)
     for obj in watch.endpoints:
         if endpoint := keys.parse_cilium_endpoint(obj):
-            add(endpoint.address, endpoint.identity, cluster.cluster_id)
+            add(endpoint.address, endpoint.identity)
     for remote in remotes:
-        remote_id = remote.state.config.cluster_id if remote.state.config else 0
         for endpoint in remote.cache.endpoints.values():
-            add(endpoint.address, endpoint.identity, remote_id)
+            add(endpoint.address, endpoint.identity)
     return tuple(entries[prefix] for prefix in sorted(entries))
 
 
@@ -88,8 +78,7 @@ def list_services(watch: CiliumWatch, cluster: str, remotes: Collection[RemoteCl
         if not address or address == "None":
             continue
         backends = keys.ready_backends(watch.slices, meta["namespace"], meta["name"], cluster)
-        shared = keys.is_global(obj)
-        if shared:
+        if keys.is_global(obj):
             backends += tuple(
                 backend
                 for service in shared_services(remotes)
@@ -98,19 +87,8 @@ def list_services(watch: CiliumWatch, cluster: str, remotes: Collection[RemoteCl
             )
         for port in spec.get("ports") or ():
             port_key = port.get("name") or "", port.get("protocol") or "TCP"
-            entries.append(
-                ServiceEntry(
-                    id=len(entries) + 1,
-                    namespace=meta["namespace"],
-                    name=meta["name"],
-                    kind=spec.get("type") or "ClusterIP",
-                    address=IPv4Address(address),
-                    port=int(port["port"]),
-                    protocol=port_key[1],
-                    backends=tuple(item for item in backends if (item.name, item.protocol) == port_key),
-                    shared=shared,
-                )
-            )
+            of_port = tuple(item for item in backends if (item.name, item.protocol) == port_key)
+            entries.append(ServiceEntry(meta["namespace"], meta["name"], of_port))
     return tuple(entries)
 
 

@@ -155,19 +155,11 @@ class EtcdChannel(Channel):
         self._target = target
         self._context = context
         self._opened: _TrackedProtocol | None = None
-        self._transport: asyncio.Transport | None = None
-        self.peer = ""
 
     @property
     def is_open(self) -> bool:
         """Whether the connection is established."""
         return self._opened is not None and not self._opened.ended
-
-    @property
-    def tls_version(self) -> str:
-        """The negotiated TLS version, or "" before the handshake."""
-        tls = self._transport.get_extra_info("ssl_object") if self._transport else None
-        return str(tls.version()) if tls else ""
 
     def close_error(self) -> EtcdError | None:
         """Return the error that closed the connection, or None if it has not closed."""
@@ -235,8 +227,7 @@ class EtcdChannel(Channel):
             if not protocol.ended:
                 transport.abort()
             raise
-        self._transport, self._opened = transport, protocol
-        self.peer = f"{address}:{self._target.port}"
+        self._opened = protocol
         return protocol
 
     def _socket(self) -> socket.socket:

@@ -22,7 +22,6 @@ _CILIUM_PREFIX = "io.cilium.k8s"
 _IGNORED = ("pod-template-generation", "pod-template-hash", "controller-revision-hash")
 FINISHED = frozenset({"Succeeded", "Failed"})
 _CONCURRENCY = 8
-_FIRST_ENDPOINT_ID, _ENDPOINT_ID_COUNT = 10, 4000
 
 
 @dataclass(frozen=True)
@@ -158,16 +157,13 @@ class LocalEndpoints:
         labels = identity_labels(pod, namespace, self._cluster.name)
         identity = await self._allocator.allocate(labels, self._cluster)
         cached = self._watch.endpoints.get(meta["name"], meta["namespace"])
-        endpoint_id = _endpoint_id(meta["uid"])
         entry = EndpointEntry(
-            id=endpoint_id,
             namespace=meta["namespace"],
             pod=meta["name"],
             address=IPv4Address(pod["status"]["podIP"]),
             identity=identity,
             labels=labels,
             device=device_name(pod),
-            container=hashlib.sha256(meta["uid"].encode()).hexdigest(),
         )
         status = self._status(entry)
         owner = {"apiVersion": "v1", "kind": "Pod", "name": meta["name"], "uid": meta["uid"]}
@@ -199,17 +195,9 @@ class LocalEndpoints:
 
     def _status(self, entry: EndpointEntry) -> dict[str, Any]:
         return {
-            "id": entry.id,
             "identity": {"id": entry.identity, "labels": list(entry.labels)},
             "networking": {"addressing": [{"ipv4": str(entry.address)}], "node": str(self._address)},
-            "external-identifiers": {
-                "container-id": entry.container,
-                "k8s-namespace": entry.namespace,
-                "k8s-pod-name": entry.pod,
-                "pod-name": f"{entry.namespace}/{entry.pod}",
-            },
-            "encryption": {},
-            "state": entry.state,
+            "state": "ready",
         }
 
     async def _delete_stale(self, present: set[tuple[str, str]]) -> None:
@@ -232,8 +220,3 @@ class LocalEndpoints:
             and bool(status.get("podIP"))
             and status.get("phase") not in FINISHED
         )
-
-
-def _endpoint_id(uid: str) -> int:
-    """Derive the endpoint ID from the pod's UID, so that it survives an agent restart."""
-    return _FIRST_ENDPOINT_ID + int(hashlib.sha256(uid.encode()).hexdigest()[:8], 16) % _ENDPOINT_ID_COUNT

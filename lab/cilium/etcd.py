@@ -100,16 +100,6 @@ class EtcdClient:
         """Whether the connection is established."""
         return self._channel.is_open
 
-    @property
-    def peer(self) -> str:
-        """The server's "IP:PORT"."""
-        return self._channel.peer
-
-    @property
-    def protocol(self) -> str:
-        """The negotiated TLS version."""
-        return self._channel.tls_version
-
     def close(self) -> None:
         """Close the connection."""
         self._channel.close()
@@ -138,10 +128,6 @@ class EtcdClient:
     async def delete(self, key: str) -> int:
         """Delete a key and return the number of deleted keys."""
         return int((await self._call("KV/DeleteRange", key=key.encode())).deleted)
-
-    async def delete_prefix(self, prefix: str) -> int:
-        """Delete all keys that start with `prefix` and return their number."""
-        return int((await self._call("KV/DeleteRange", key=prefix.encode(), range_end=prefix_end(prefix))).deleted)
 
     async def write(self, puts: Sequence[tuple[str, bytes]], deletes: Sequence[str] = (), lease: int = 0) -> None:
         """Put and delete keys, in transactions of at most `BATCH` operations."""
@@ -181,10 +167,6 @@ class EtcdClient:
         """Renew a lease once. Return False if it has expired."""
         response = await self._call("Lease/LeaseKeepAlive", Cardinality.STREAM_STREAM, ID=lease)
         return bool(response.TTL > 0)
-
-    async def version(self) -> str:
-        """Return the etcd server version."""
-        return str((await self._call("Maintenance/Status")).version)
 
     async def add_user(self, name: str, roles: Sequence[str]) -> None:
         """Add a user without a password, who authenticates by the common name of a client certificate."""

@@ -117,17 +117,7 @@ def node_value(node: NodeEntry) -> bytes:
             "Cluster": node.cluster,
             "IPAddresses": addresses,
             "IPv4AllocCIDR": cidr,
-            "IPv4SecondaryAllocCIDRs": None,
-            "IPv4HealthIP": str(node.health or ""),
-            "IPv4IngressIP": "",
             "ClusterID": node.cluster_id,
-            "Source": NodeSource.CUSTOM_RESOURCE.value,
-            "EncryptionKey": 0,
-            "Labels": {},
-            "Annotations": {},
-            "NodeIdentity": 1,
-            "WireguardPubKey": "",
-            "BootID": "",
         }
     )
 
@@ -139,7 +129,6 @@ def read_node(value: bytes) -> NodeEntry:
     if "InternalIP" not in addresses:
         raise ValueError("the node has no InternalIP")
     cidr = data.get("IPv4AllocCIDR")
-    health = data.get("IPv4HealthIP")
     return NodeEntry(
         cluster=str(data["Cluster"]),
         name=str(data["Name"]),
@@ -147,7 +136,6 @@ def read_node(value: bytes) -> NodeEntry:
         address=addresses["InternalIP"],
         pod_cidr=_network(cidr) if cidr else None,
         router=addresses.get("CiliumInternalIP"),
-        health=IPv4Address(health) if health else None,
         source=NodeSource.CLUSTERMESH,
     )
 
@@ -162,11 +150,8 @@ def endpoint_value(endpoint: StoredEndpoint) -> bytes:
     return _json(
         {
             "IP": str(endpoint.address),
-            "Mask": None,
             "HostIP": str(endpoint.host),
             "ID": endpoint.identity,
-            "Key": 0,
-            "Metadata": "",
             "K8sNamespace": endpoint.namespace,
             "K8sPodName": endpoint.pod,
         }
@@ -216,11 +201,7 @@ def service_value(service: StoredService) -> bytes:
             "cluster": service.cluster,
             "namespace": service.namespace,
             "name": service.name,
-            "frontends": {},
             "backends": backends,
-            "labels": {},
-            "selector": {},
-            "includeExternal": True,
             "shared": service.shared,
             "clusterID": service.cluster_id,
         }
@@ -253,7 +234,7 @@ def parse_cilium_node(obj: Mapping[str, Any], cluster: str, cluster_id: int) -> 
     if "InternalIP" not in addresses:
         return None
     cidrs = (spec.get("ipam") or {}).get("podCIDRs") or ()
-    router, health = addresses.get("CiliumInternalIP"), (spec.get("health") or {}).get("ipv4")
+    router = addresses.get("CiliumInternalIP")
     return NodeEntry(
         cluster=cluster,
         name=str(obj["metadata"]["name"]),
@@ -261,7 +242,6 @@ def parse_cilium_node(obj: Mapping[str, Any], cluster: str, cluster_id: int) -> 
         address=IPv4Address(addresses["InternalIP"]),
         pod_cidr=IPv4Network(cidrs[0]) if cidrs else None,
         router=IPv4Address(router) if router else None,
-        health=IPv4Address(health) if health else None,
         source=NodeSource.CUSTOM_RESOURCE,
     )
 

@@ -16,12 +16,11 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path, PurePosixPath
 from typing import Protocol
 
-from lab.cilium import api, cluster_view, keys, settings
+from lab.cilium import api, cluster_view, health, keys, settings
 from lab.cilium.connection import BadCertificateError, EtcdTarget, EtcdUnreachableError, TlsCredentials
 from lab.cilium.dbg.command import run_command
 from lab.cilium.endpoints import ClusterInfo, IdentityAllocator, LocalEndpoints, identity_labels
 from lab.cilium.etcd import Backoff
-from lab.cilium.health import HealthProber
 from lab.cilium.policy.enforcer import AgentView, PolicyEnforcer
 from lab.cilium.policy.model import PolicySemantics
 from lab.cilium.remote import ClusterIds, KvstoreAccess, RemoteClusterSync
@@ -29,8 +28,8 @@ from lab.cilium.state import (
     AgentState,
     ControllerState,
     EndpointEntry,
-    IpcacheRecord,
     NodeEntry,
+    NodeHealth,
     NodeSource,
     TunnelEntry,
     minor_version,
@@ -48,8 +47,6 @@ RETRY_MIN_S = 0.1
 RETRY_MAX_S = 2.0
 API_TIMEOUT_S = 3.0
 CONTAINER = "cilium-agent"
-POD_CIDRS_IN_IPCACHE = (1, 18)
-"""From this version on, the ipcache holds remote pod CIDRs and replaces the tunnel map."""
 
 
 class NodeDatapath(Protocol):
@@ -115,7 +112,6 @@ class AgentInstance:
         self._remotes_changed = asyncio.Event()
         node = context.node
         self._endpoints = LocalEndpoints(node.name, node.address, self._cluster, context.watch, context.allocator)
-        self._health = HealthProber(node.netns, f"{self._cluster.name}/{node.name}", self.nodes)
         self._health_enabled = self._settings.get("enable-health-checking", "true") == "true"
         self._failures: dict[str, str] = {}
         self._remotes_synced = asyncio.Event()
@@ -139,7 +135,7 @@ class AgentInstance:
             tasks.create_task(self._sync_tunnels(inherited))
             tasks.create_task(self._policy.run(self._remotes_synced))
             if self._health_enabled:
-                tasks.create_task(self._health.run())
+                tasks.create_task(health.serve(self.namespace))
 
     def disconnect(self) -> None:
         """Disconnect from all remote clusters. Call this when cancelling `run`."""
@@ -158,16 +154,6 @@ class AgentInstance:
         """The network namespace that the agent connects from."""
         return self._context.node.netns
 
-    @property
-    def version(self) -> str:
-        """The agent's version, such as "1.16.5"."""
-        return self._version
-
-    @property
-    def settings_folder(self) -> Path:
-        """The directory with one etcd configuration file per remote cluster."""
-        return self._context.settings_folder
-
     def resolve(self, host: str) -> tuple[IPv4Address, ...]:
         """Resolve an IP literal or one of the pod's hostAliases."""
         try:
@@ -175,10 +161,9 @@ class AgentInstance:
         except ValueError:
             return self._host_aliases.get(host, ())
 
-    async def probe(self) -> None:
-        """Refresh the health report, unless health checking is disabled."""
-        if self._health_enabled:
-            await self._health.probe()
+    async def probe(self) -> tuple[NodeHealth, ...]:
+        """Probe all nodes, or none if health checking is disabled."""
+        return await health.probe(self.namespace, self.nodes()) if self._health_enabled else ()
 
     def nodes(self) -> tuple[NodeEntry, ...]:
         """Return all known nodes, the local node first."""
@@ -195,44 +180,24 @@ class AgentInstance:
         """Return a snapshot of the agent. With `maps`, also read the tunnel map and build the ipcache."""
         context = self._context
         nodes = self.nodes()
-        local = next((node for node in nodes if node.source is NodeSource.LOCAL), None)
         tunnels = await asyncio.to_thread(context.datapath.tunnel_map) if maps else ()
-        kubernetes_version, kubernetes_error = await self._check_api_server()
+        kubernetes_error = await self._check_api_server()
         entries = self._with_enforcement(self._endpoints.entries)
         remotes = [remote for _, remote in sorted(self._remotes.items())]
-        ipcache: tuple[IpcacheRecord, ...] = ()
-        if maps:
-            pod_cidrs = minor_version(self._version) >= POD_CIDRS_IN_IPCACHE
-            ipcache = cluster_view.build_ipcache(
-                context.watch, self._cluster, nodes, remotes, tunnels, pod_cidrs=pod_cidrs
-            )
-        allocated = [(entry.address, f"{entry.namespace}/{entry.pod}") for entry in entries]
-        if local and local.router:
-            allocated.append((local.router, "router"))
-        if local and local.health:
-            allocated.append((local.health, "health"))
         return AgentState(
             version=self._version,
             cluster=self._cluster.name,
             cluster_id=self._cluster.cluster_id,
             node=context.node.name,
-            address=context.node.address,
-            router=local.router if local else None,
-            pod_cidr=local.pod_cidr if local else None,
             settings=self._settings,
             kubernetes_error=kubernetes_error,
-            kubernetes_version=kubernetes_version,
-            allocated=tuple(sorted(allocated)),
             nodes=nodes,
             tunnels=tunnels,
-            ipcache=ipcache,
+            ipcache=cluster_view.build_ipcache(context.watch, nodes, remotes, tunnels) if maps else (),
             identities=cluster_view.list_identities(context.watch, remotes),
             endpoints=entries,
             services=cluster_view.list_services(context.watch, self._cluster.name, remotes),
-            policies=self._policy.policies,
-            policy_revision=self._policy.revision,
             remotes=tuple(remote.state for remote in remotes),
-            health=self._health.last,
             controllers=self._controllers(),
         )
 
@@ -288,7 +253,7 @@ class AgentInstance:
     def _on_remote_change(self) -> None:
         self._remotes_changed.set()
         self._context.policy_changed.set()
-        if all(remote.state.synced.complete for remote in self._remotes.values()):
+        if all(remote.state.synced for remote in self._remotes.values()):
             self._remotes_synced.set()
         self._publish_backends()
 
@@ -324,7 +289,7 @@ class AgentInstance:
                 for node in self.nodes()
                 if node.pod_cidr is not None and node.source is not NodeSource.LOCAL
             }
-            if not all(remote.state.synced.complete for remote in self._remotes.values()) or not self._remotes:
+            if not all(remote.state.synced for remote in self._remotes.values()) or not self._remotes:
                 prefixes = {entry.prefix for entry in desired}
                 desired |= {entry for entry in inherited if entry.prefix not in prefixes}
             if desired != applied:
@@ -410,20 +375,20 @@ class AgentInstance:
         except OSError as error:
             raise BadCertificateError(f"open {path}: {(error.strerror or '').lower()}") from error
 
-    async def _check_api_server(self) -> tuple[str, str]:
-        """Return the API server's (version, error), testing reachability from the node's network namespace."""
+    async def _check_api_server(self) -> str:
+        """Return why the API server is unreachable from the node's network namespace, or "" if it responds."""
         endpoint = f"{self._context.control_plane.address}:{API_SERVER_PORT}"
         try:
             async with asyncio.timeout(API_TIMEOUT_S):
                 await self._tcp_connect(self._context.control_plane.address, API_SERVER_PORT)
-                version = await self._context.watch.client.request("GET", "/version")
+                await self._context.watch.client.request("GET", "/version")
         except TimeoutError:
-            return "", f"dial tcp {endpoint}: i/o timeout"
+            return f"dial tcp {endpoint}: i/o timeout"
         except OSError as error:
-            return "", f"dial tcp {endpoint}: connect: {os.strerror(error.errno or 0).lower()}"
+            return f"dial tcp {endpoint}: connect: {os.strerror(error.errno or 0).lower()}"
         except ApiError as error:
-            return "", str(error)
-        return f"{version.get('major', '')}.{version.get('minor', '')} ({version.get('gitVersion', '')})", ""
+            return str(error)
+        return ""
 
     async def _tcp_connect(self, address: IPv4Address, port: int) -> None:
         kind = socket.SOCK_STREAM | socket.SOCK_NONBLOCK

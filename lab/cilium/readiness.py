@@ -74,9 +74,9 @@ def check_policy(topology: LabTopology, node: LabNode) -> None:
 
 
 def _query_json(node: LabNode, *args: str) -> Any:
-    """Return the parsed JSON output of `cilium`, the program name that exists in every version."""
+    """Return the parsed JSON output of a `cilium-dbg` command."""
     try:
-        return json.loads(query_agent(node, "cilium", *args, "-o", "json"))
+        return json.loads(query_agent(node, "cilium-dbg", *args, "-o", "json"))
     except (OSError, ValueError) as error:
         raise NotReadyError(f"the agent on {node.name} does not respond: {error}") from None
 

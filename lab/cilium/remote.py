@@ -11,14 +11,13 @@ import logging
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import aclosing
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
 from typing import TypeVar
 
 from lab.cilium import keys
 from lab.cilium.connection import EtcdError, EtcdRequestError, EtcdTarget, TlsCredentials
 from lab.cilium.etcd import Backoff, EtcdClient, KeyEvent, RangeResult
 from lab.cilium.keys import StoredConfig, StoredEndpoint, StoredService
-from lab.cilium.state import Labels, NodeEntry, RemoteConfig, RemoteState, RemoteSync
+from lab.cilium.state import Labels, NodeEntry, RemoteState
 
 log = logging.getLogger(__name__)
 
@@ -28,7 +27,6 @@ RETRY_MIN_S = 0.05
 RETRY_MAX_S = 0.5
 QUORUM_CHECK_S = 15.0
 WAITING = "Waiting for initial connection to be established"
-ALL_SYNCED = RemoteSync(nodes=True, endpoints=True, identities=True, services=True)
 
 
 @dataclass(frozen=True)
@@ -116,7 +114,6 @@ class RemoteClusterSync:
             nodes=len(cache.nodes),
             endpoints=len(cache.endpoints),
             identities=len(cache.identities),
-            services=len(cache.services),
         )
 
     def reconnect(self) -> None:
@@ -159,7 +156,7 @@ class RemoteClusterSync:
             await _await_keys(client, keys.synced_prefix(self.name), canaries)
         result = await client.get_prefix(keys.STATE)
         self.cache.replace(result)
-        self._state = replace(self._state, synced=ALL_SYNCED, status=_healthy_status(result.cluster))
+        self._state = replace(self._state, synced=True, status=_healthy_status(result.cluster))
         self._changed()
         log.info("%s: cluster %s synced: %d nodes", self._owner, self.name, len(self.cache.nodes))
         backoff.reset()
@@ -173,15 +170,14 @@ class RemoteClusterSync:
             check.cancel()
 
     async def _read_config(self, client: EtcdClient) -> StoredConfig:
-        self._state = replace(self._state, config=RemoteConfig(required=True, retrieved=False))
+        self._state = replace(self._state, cluster_id=None)
         key = keys.config_key(self.name)
         value = (await _await_keys(client, key, {key}))[key]
         try:
             config = keys.read_config(value)
         except (ValueError, TypeError) as error:
             raise EtcdRequestError(f"cannot decode {key}: {error}") from error
-        retrieved = RemoteConfig(True, True, config.cluster_id, sync_canaries=config.synced_canaries)
-        self._state = replace(self._state, config=retrieved)
+        self._state = replace(self._state, cluster_id=config.cluster_id)
         return config
 
     def _on_events(self, changes: tuple[KeyEvent, ...]) -> None:
@@ -208,9 +204,8 @@ class RemoteClusterSync:
             state,
             connected=False,
             ready=False,
-            status=f"Err: quorum check failed: {error}" if state.synced.complete else WAITING,
+            status=f"Err: quorum check failed: {error}" if state.synced else WAITING,
             failures=state.failures + 1,
-            last_failure=datetime.now(UTC),
             last_error=str(error),
         )
 

@@ -1,18 +1,12 @@
-"""Define the snapshot of a Cilium agent's state that `lab.cilium.dbg` renders as text and JSON."""
+"""Define the snapshot of a Cilium agent's state that `lab.cilium.dbg` renders."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
 from enum import Enum
 from ipaddress import IPv4Address, IPv4Network
-from typing import Any
 
-NEVER = datetime(1, 1, 1, tzinfo=UTC)
-"""Go's zero time, which the agent reports for an event that has not occurred."""
-
-HOST, WORLD, HEALTH, REMOTE_NODE = 1, 2, 4, 6
+HOST, WORLD, REMOTE_NODE = 1, 2, 6
 """Reserved identities."""
 
 Labels = tuple[str, ...]
@@ -53,7 +47,6 @@ class NodeEntry:
     Attributes:
         address: its InternalIP.
         router: its CiliumInternalIP.
-        health: the IP of its health endpoint, if it has one.
     """
 
     cluster: str
@@ -62,7 +55,6 @@ class NodeEntry:
     address: IPv4Address
     pod_cidr: IPv4Network | None
     router: IPv4Address | None
-    health: IPv4Address | None
     source: NodeSource
 
 
@@ -73,7 +65,6 @@ class IpcacheRecord:
     prefix: IPv4Network
     identity: int
     tunnel: IPv4Address | None = None
-    remote_cluster: bool = False
 
 
 @dataclass(frozen=True)
@@ -88,33 +79,13 @@ class IdentityEntry:
 class EndpointEntry:
     """A local pod. `enforcement` has the (ingress, egress) policy enforcement flags."""
 
-    id: int
     namespace: str
     pod: str
     address: IPv4Address
     identity: int
     labels: Labels
     device: str
-    container: str
-    state: str = "ready"
     enforcement: tuple[bool, bool] = (False, False)
-
-
-@dataclass(frozen=True)
-class PolicyEntry:
-    """An imported policy.
-
-    Attributes:
-        kind: "cnp", "ccnp" or "knp".
-        namespace: "" for a cluster-wide policy.
-        specs: the unparsed specs of the API object.
-    """
-
-    kind: str
-    namespace: str
-    name: str
-    uid: str
-    specs: tuple[Mapping[str, Any], ...]
 
 
 @dataclass(frozen=True)
@@ -130,44 +101,11 @@ class Backend:
 
 @dataclass(frozen=True)
 class ServiceEntry:
-    """One frontend of a service."""
+    """One port of a service."""
 
-    id: int
     namespace: str
     name: str
-    kind: str
-    address: IPv4Address
-    port: int
-    protocol: str
     backends: tuple[Backend, ...]
-    shared: bool = False
-
-
-@dataclass(frozen=True)
-class RemoteSync:
-    """The resource types of a remote cluster that have completed their initial sync."""
-
-    nodes: bool = False
-    endpoints: bool = False
-    identities: bool = False
-    services: bool = False
-
-    @property
-    def complete(self) -> bool:
-        """Whether all resource types have synced."""
-        return self.nodes and self.endpoints and self.identities and self.services
-
-
-@dataclass(frozen=True)
-class RemoteConfig:
-    """The status of a remote cluster's configuration (the key cilium/cluster-config/NAME)."""
-
-    required: bool
-    retrieved: bool
-    cluster_id: int = 0
-    kvstoremesh: bool = False
-    sync_canaries: bool = False
-    service_exports: bool | None = None
 
 
 @dataclass(frozen=True)
@@ -177,9 +115,9 @@ class RemoteState:
     Attributes:
         ready: connected, and the cluster's configuration was retrieved and accepted.
         status: the message that `cilium-dbg status` prints.
-        config: None until it is first requested.
+        cluster_id: None until the cluster's configuration is retrieved.
+        synced: the initial list of the cluster's state is complete.
         failures: the number of failed or lost connections.
-        last_failure: NEVER if there was none.
         last_error: the reason for the last failure, or "" once ready.
     """
 
@@ -187,59 +125,23 @@ class RemoteState:
     connected: bool
     ready: bool
     status: str
-    config: RemoteConfig | None = None
-    synced: RemoteSync = RemoteSync()
+    cluster_id: int | None = None
+    synced: bool = False
     nodes: int = 0
     endpoints: int = 0
     identities: int = 0
-    services: int = 0
     failures: int = 0
-    last_failure: datetime = NEVER
     last_error: str = ""
 
 
 @dataclass(frozen=True)
-class PathHealth:
-    """The result of one probe. `status` is the error, or "" on success."""
-
-    status: str
-    latency_ns: int = 0
-    probed: datetime = NEVER
-
-
-@dataclass(frozen=True)
-class AddressHealth:
-    """The ICMP and HTTP probe results for one address."""
-
-    address: IPv4Address
-    icmp: PathHealth
-    http: PathHealth
-
-
-@dataclass(frozen=True)
-class NodeHealthEntry:
-    """The probe results for a node and, if it has one, its health endpoint."""
+class NodeHealth:
+    """The health probes of the node "CLUSTER/NODE". `icmp` and `http` are the errors, or "" on success."""
 
     name: str
-    host: AddressHealth
-    endpoint: AddressHealth | None = None
-
-    @property
-    def reachable(self) -> bool:
-        """Whether all ICMP and HTTP probes succeeded."""
-        return all(
-            not path.icmp.status and not path.http.status for path in (self.host, self.endpoint) if path is not None
-        )
-
-
-@dataclass(frozen=True)
-class HealthReport:
-    """The last round of health probes."""
-
-    local: str
-    nodes: tuple[NodeHealthEntry, ...]
-    timestamp: datetime
-    interval_s: float
+    address: IPv4Address
+    icmp: str
+    http: str
 
 
 @dataclass(frozen=True)
@@ -258,8 +160,6 @@ class AgentState:
     Attributes:
         version: from the pod's image tag, such as "1.16.5".
         settings: the data of cilium-config when the agent started.
-        allocated: (IP, owner) for each allocation in the pod CIDR; owners look like "kube-system/coredns-x" or
-            "router".
         kubernetes_error: the error of the API server check, or "".
         tunnels: the tunnel map, read from the kernel.
     """
@@ -268,29 +168,16 @@ class AgentState:
     cluster: str
     cluster_id: int
     node: str
-    address: IPv4Address
-    router: IPv4Address | None
-    pod_cidr: IPv4Network | None
     settings: dict[str, str] = field(default_factory=dict)
     kubernetes_error: str = ""
-    kubernetes_version: str = ""
-    allocated: tuple[tuple[IPv4Address, str], ...] = ()
     nodes: tuple[NodeEntry, ...] = ()
     tunnels: tuple[TunnelEntry, ...] = ()
     ipcache: tuple[IpcacheRecord, ...] = ()
     identities: tuple[IdentityEntry, ...] = ()
     endpoints: tuple[EndpointEntry, ...] = ()
     services: tuple[ServiceEntry, ...] = ()
-    policies: tuple[PolicyEntry, ...] = ()
-    policy_revision: int = 1
     remotes: tuple[RemoteState, ...] = ()
-    health: HealthReport | None = None
     controllers: tuple[ControllerState, ...] = ()
-
-    @property
-    def minor(self) -> tuple[int, int]:
-        """The agent's (major, minor) version."""
-        return minor_version(self.version)
 
 
 def minor_version(version: str) -> tuple[int, int]:

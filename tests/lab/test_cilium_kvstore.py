@@ -28,7 +28,6 @@ from lab.cilium.connection import (
 )
 from lab.cilium.dbg.commandline import parse
 from lab.cilium.dbg.kvstore import run_kvstore
-from lab.cilium.dbg.troubleshoot import troubleshoot
 from lab.cilium.etcd import EtcdClient, KeyValue
 from lab.cilium.names import ADMIN_SECRET, REMOTE_USER, kvstore_host
 from lab.cilium.remote import ClusterIds, KvstoreAccess, RemoteClusterSync
@@ -284,10 +283,10 @@ def test_remote_is_ready_after_config_and_synced_after_markers(etcd):
             assert not west.state.ready
             await admin.write([CONFIG, node_entry(1)])
             await until(lambda: west.state.ready)
-            assert not west.state.synced.complete
+            assert not west.state.synced
             assert west.state.nodes == 0
             await admin.write(SYNC_MARKERS)
-            await until(lambda: west.state.synced.complete)
+            await until(lambda: west.state.synced)
             assert west.state.nodes == 1
             await admin.write([node_entry(2)], deletes=[node_entry(1)[0]])
             await until(lambda: [entry.name for entry in west.cache.nodes.values()] == ["crdb-westus-node2"])
@@ -409,7 +408,7 @@ def test_kvstore_copy_fault_omits_one_key(etcd):
             saved = await asyncio.to_thread(fault.apply, control)
             try:
                 async with remote_cluster(copied) as west:
-                    await until(lambda: west.state.synced.complete)
+                    await until(lambda: west.state.synced)
                     assert list(west.cache.nodes) == [node_entry(2)[0]]
                     await admin.write([node_entry(3)])
                     await until(lambda: list(west.cache.nodes) == [node_entry(2)[0], node_entry(3)[0]])
@@ -423,10 +422,6 @@ class LoopbackAgent:
     """The part of an agent that `cilium-dbg` needs to reach the loopback etcd."""
 
     namespace = None
-    version = "1.16.5"
-
-    def __init__(self, folder: Path) -> None:
-        self.settings_folder = folder
 
     def resolve(self, host: str) -> tuple[IPv4Address, ...]:
         return (LOOPBACK,) if host == kvstore_host(WEST) else ()
@@ -449,7 +444,7 @@ def pod(etcd, tmp_path):
 
 def dbg(line: str, pod: Path):
     options = f"--kvstore etcd --kvstore-opt etcd.config=/var/lib/cilium/clustermesh/{WEST}"
-    agent = LoopbackAgent(pod / "var/lib/cilium/clustermesh")
+    agent = LoopbackAgent()
     return asyncio.run(run_kvstore(parse(f"{line} {options}".split()), pod, agent))
 
 
@@ -468,20 +463,3 @@ def test_cilium_dbg_kvstore_reads_and_reports_denials(etcd, pod):
         refused = dbg(line, pod)
         assert refused.code == 1
         assert "permission denied" in refused.err
-
-
-def test_troubleshoot_reports_connection_steps(etcd, pod):
-    agent = LoopbackAgent(pod / "var/lib/cilium/clustermesh")
-
-    async def report():
-        (await etcd.bootstrap()).close()
-        return (await troubleshoot([], EAST, pod, agent)).out
-
-    healthy = asyncio.run(report())
-    assert "✅ TLS connection successfully established" in healthy
-    assert "✅ Etcd connection successfully established" in healthy
-    assert "❌" not in healthy
-    etcd.stop()
-    stopped = asyncio.run(troubleshoot([], EAST, pod, agent))
-    assert "❌ Cannot establish TCP connection" in stopped.out
-    assert stopped.code == 0

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from ipaddress import IPv4Address
-from pathlib import Path
 from typing import Protocol
 
-from lab.cilium.state import AgentState
+from lab.cilium.state import AgentState, NodeHealth
 
 
 class AgentApi(Protocol):
@@ -17,22 +16,12 @@ class AgentApi(Protocol):
         """The network namespace to connect from, or None for the current one."""
         ...
 
-    @property
-    def version(self) -> str:
-        """The agent's version, such as "1.16.5"."""
-        ...
-
-    @property
-    def settings_folder(self) -> Path:
-        """The directory with one etcd configuration file per remote cluster."""
-        ...
-
     def resolve(self, host: str) -> tuple[IPv4Address, ...]:
         """Resolve a host name as the agent's pod would. An unknown name has no addresses."""
         ...
 
-    async def probe(self) -> None:
-        """Refresh the health report."""
+    async def probe(self) -> tuple[NodeHealth, ...]:
+        """Probe all nodes, or none if health checking is disabled."""
         ...
 
     async def state(self, *, maps: bool = False) -> AgentState:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-_WITH_VALUE = frozenset({"output", "kvstore", "kvstore-opt", "key", "value", "timeout", "host"})
-_SHORT = {"o": "output", "D": "debug", "h": "help", "n": "numeric", "a": "all"}
+_WITH_VALUE = frozenset({"output", "kvstore", "kvstore-opt", "key", "value"})
+_SHORT = {"o": "output"}
 
 
 @dataclass(frozen=True)
@@ -16,15 +16,6 @@ class CommandLine:
     positionals: tuple[str, ...]
     options: dict[str, str]
 
-    @property
-    def output(self) -> str:
-        """The requested output format: "json", or "" for text."""
-        return self.options.get("output", "")
-
-    def has(self, *names: str) -> bool:
-        """Return whether any of these options is present and not "false"."""
-        return any(self.options.get(name, "false") != "false" for name in names)
-
 
 def parse(arguments: Sequence[str]) -> CommandLine:
     """Parse arguments as Go's pflag does: `--name value`, `--name=value`, `-o value`, `-ovalue`."""
@@ -33,9 +24,6 @@ def parse(arguments: Sequence[str]) -> CommandLine:
     rest = list(arguments)
     while rest:
         argument = rest.pop(0)
-        if argument == "--":
-            positionals += rest
-            break
         if not argument.startswith("-") or argument == "-":
             positionals.append(argument)
             continue

@@ -9,8 +9,8 @@ from lab.cilium.api import CliReply, error_reply
 from lab.cilium.connection import EtcdError, EtcdTarget, TlsCredentials
 from lab.cilium.dbg.agent import AgentApi
 from lab.cilium.dbg.commandline import CommandLine
-from lab.cilium.dbg.formatting import to_json
-from lab.cilium.etcd import EtcdClient, KeyValue
+from lab.cilium.dbg.output import to_json
+from lab.cilium.etcd import EtcdClient
 from lab.cilium.settings import EtcdSettings, SettingsError, read_settings, split_endpoint
 
 
@@ -70,15 +70,13 @@ async def run_kvstore(command: CommandLine, root: Path, agent: AgentApi) -> CliR
 
 
 async def _get(client: EtcdClient, key: str, command: CommandLine) -> CliReply:
-    if command.has("recursive"):
+    if "recursive" in command.options:
         rows = (await client.get_prefix(key)).items
-        if command.output == "json":
-            return CliReply(to_json({row.key: _entry(row) for row in rows}))
-        return CliReply("".join(f"{row.key} => {_text(row.value)}\n" for row in rows))
+        return CliReply(to_json({row.key: {"Data": base64.b64encode(row.value).decode()} for row in rows}))
     row = await client.get(key)
     if row is None:
         return error_reply(f"Error: key {key} is not found")
-    return CliReply(to_json(_text(row.value)) if command.output == "json" else f"{row.key} => {_text(row.value)}\n")
+    return CliReply(f"{row.key} => {row.value.decode(errors='replace')}\n")
 
 
 async def _set(client: EtcdClient, key: str, command: CommandLine) -> CliReply:
@@ -88,21 +86,10 @@ async def _set(client: EtcdClient, key: str, command: CommandLine) -> CliReply:
     return CliReply()
 
 
-async def _delete(client: EtcdClient, key: str, command: CommandLine) -> CliReply:
-    if command.has("recursive"):
-        await client.delete_prefix(key)
-    else:
-        await client.delete(key)
+async def _delete(client: EtcdClient, key: str, _command: CommandLine) -> CliReply:
+    await client.delete(key)
     return CliReply()
 
 
 _ACTIONS = {"get": _get, "set": _set, "delete": _delete}
 _ERROR_PREFIXES = {"get": "Unable to retrieve", "set": "Unable to set", "delete": "Unable to delete"}
-
-
-def _entry(row: KeyValue) -> dict[str, object]:
-    return {"Data": base64.b64encode(row.value).decode(), "ModRevision": row.revision, "LeaseID": row.lease}
-
-
-def _text(value: bytes) -> str:
-    return value.decode(errors="replace")

@@ -1,5 +1,5 @@
 #!/usr/bin/env -S python3 -I -S
-"""Forward a `cilium-dbg`, `cilium` or `cilium-health` command line to the node's agent and print the reply.
+"""Forward a `cilium-dbg` or `cilium-health` command line to the node's agent and print the reply.
 
 This script runs in the agent's pod, so it uses only the standard library.
 """

@@ -21,7 +21,7 @@ from lab.cilium.policy.kubernetes import read_network_policy
 from lab.cilium.policy.model import InvalidPolicyError, PolicySemantics, PolicySpec
 from lab.cilium.policy.parser import read_policy
 from lab.cilium.remote import RemoteClusterSync
-from lab.cilium.state import EndpointEntry, Labels, NodeEntry, PolicyEntry
+from lab.cilium.state import EndpointEntry, Labels, NodeEntry
 from lab.cilium.watch import CiliumWatch
 from lab.kube.client import KubeObject
 from lab.policy.rules import PodRules
@@ -82,8 +82,6 @@ class PolicyEnforcer:
         self._logged: set[str] = set()
         self._loaded: tuple[PodRules, ...] | None = None
         self._load_error = ""
-        self._imported: tuple[tuple[PolicySpec, ...], tuple[PolicyEntry, ...]] = ((), ())
-        self._revision = 1
         self._changed = changed
         self._admitted: dict[str, EnforcedEndpoint] = {}  # pods without a CiliumEndpoint yet, by device
         self._waiting: list[asyncio.Future[None]] = []
@@ -149,20 +147,9 @@ class PolicyEnforcer:
             await self._changed.wait()
             await asyncio.sleep(_DEBOUNCE_S)
 
-    @property
-    def policies(self) -> tuple[PolicyEntry, ...]:
-        """The imported policies."""
-        return self._imported[1]
-
-    @property
-    def revision(self) -> int:
-        """The policy revision, incremented whenever the imported policies change."""
-        return self._revision
-
     def _read_policies(self) -> tuple[PolicySpec, ...]:
         """Parse the cluster's policies. Invalid ones are logged once and skipped."""
         specs: list[PolicySpec] = []
-        entries: list[PolicyEntry] = []
         for kind, objects in (
             ("cnp", self._watch.policies),
             ("ccnp", self._watch.cluster_policies),
@@ -175,14 +162,9 @@ class PolicyEnforcer:
                     self._warn_once(str(error))
                     continue
                 specs += parsed
-                entries.append(_entry(kind, obj))
                 for warning in (warning for spec in parsed for warning in spec.notes):
                     self._warn_once(warning)
-        imported = tuple(sorted(specs, key=lambda spec: spec.name)), tuple(entries)
-        if imported != self._imported:
-            self._imported = imported
-            self._revision += 1
-        return imported[0]
+        return tuple(sorted(specs, key=lambda spec: spec.name))
 
     def _translate(self, settings: EnforcementSettings) -> tuple[PodRules, ...]:
         view, policies = self._view(), self._read_policies()
@@ -209,9 +191,3 @@ class PolicyEnforcer:
 
 def _parse_policy(kind: str, obj: KubeObject, semantics: PolicySemantics) -> tuple[PolicySpec, ...]:
     return (read_network_policy(obj, semantics),) if kind == "knp" else read_policy(obj, semantics)
-
-
-def _entry(kind: str, obj: KubeObject) -> PolicyEntry:
-    meta = obj["metadata"]
-    specs = (*([obj["spec"]] if obj.get("spec") else []), *(obj.get("specs") or ()))
-    return PolicyEntry(kind, str(meta.get("namespace") or ""), meta["name"], str(meta.get("uid") or ""), specs)

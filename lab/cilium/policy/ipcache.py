@@ -13,7 +13,7 @@ from ipaddress import IPv4Address, IPv4Network
 from lab.cilium import keys
 from lab.cilium.policy.selectors import CLUSTER_KEY, RESERVED, EndpointSelector, has_value
 from lab.cilium.remote import RemoteClusterSync
-from lab.cilium.state import HEALTH, HOST, REMOTE_NODE, RESERVED_LABELS, Labels, NodeEntry, NodeSource
+from lab.cilium.state import HOST, REMOTE_NODE, RESERVED_LABELS, Labels, NodeEntry, NodeSource
 from lab.cilium.watch import CiliumWatch
 from lab.kube.client import KubeObject
 
@@ -77,8 +77,6 @@ def build_policy_ipcache(
         role = RESERVED_LABELS[HOST if node.source is NodeSource.LOCAL else REMOTE_NODE]
         for address in filter(None, (node.address, node.router)):
             labels[address] = (*role, _KUBE_API_SERVER) if address in api_servers else role
-        if node.health is not None:
-            labels[node.health] = RESERVED_LABELS[HEALTH]
     local_identities = {int(obj["metadata"]["name"]): keys.parse_cilium_identity(obj) for obj in watch.identities}
     for obj in watch.endpoints:
         if endpoint := keys.parse_cilium_endpoint(obj):

@@ -1,0 +1,150 @@
+"""Render an agent's state in the formats of Cilium 1.16, limited to the fields that meshproof reads."""
+
+from __future__ import annotations
+
+import json
+from ipaddress import IPv4Address
+from typing import Any
+
+from lab.cilium.state import AgentState, NodeHealth, RemoteState
+
+_POLICY_ENABLED = {(False, False): "none", (True, False): "ingress", (False, True): "egress", (True, True): "both"}
+
+
+def to_json(value: object) -> str:
+    """Serialize with two-space indentation and sorted keys."""
+    return json.dumps(value, indent=2, sort_keys=True, ensure_ascii=False) + "\n"
+
+
+def status(state: AgentState) -> str:
+    """Render `status -o json`."""
+    settings = state.settings
+    agent = {"state": "Ok", "msg": f"{state.version} (v{state.version})"}
+    if state.kubernetes_error:
+        agent = {"state": "Failure", "msg": f"Kubernetes service is not ready: {state.kubernetes_error}"}
+    bits = 15 if settings.get("max-connected-clusters") == "511" else 16
+    masquerades = settings.get("enable-ipv4-masquerade", "true") == "true"
+    routing = settings.get("routing-mode", "tunnel")
+    return to_json(
+        {
+            "cilium": agent,
+            "cluster": {"self": state.node if state.cluster == "default" else f"{state.cluster}/{state.node}"},
+            "cluster-mesh": {"clusters": [_remote(remote) for remote in state.remotes]},
+            "controllers": [
+                {
+                    "name": each.name,
+                    "status": _omit_empty(consecutive_failure_count=each.failures, last_failure_msg=each.last_error),
+                }
+                for each in state.controllers
+            ],
+            "identity-range": {
+                "min-identity": state.cluster_id << bits or 256,
+                "max-identity": (state.cluster_id + 1 << bits) - 1,
+            },
+            "masquerading": _omit_empty(
+                enabled=masquerades,
+                enabledProtocols=_omit_empty(ipv4=masquerades),
+                snat_exclusion_cidr_v4=settings.get("ipv4-native-routing-cidr"),
+            ),
+            "routing": _omit_empty(
+                inter_host_routing_mode=routing.capitalize(),
+                tunnel_protocol=settings.get("tunnel-protocol", "vxlan") if routing == "tunnel" else "",
+            ),
+        }
+    )
+
+
+def nodes(state: AgentState) -> str:
+    """Render `node list -o json`."""
+    return to_json(
+        [
+            {
+                "name": f"{node.cluster}/{node.name}",
+                "primary-address": {"ipv4": {"alloc-range": str(node.pod_cidr or ""), "ip": str(node.address)}},
+                "source": node.source.value,
+            }
+            for node in state.nodes
+        ]
+    )
+
+
+def tunnels(state: AgentState) -> str:
+    """Render `bpf tunnel list -o json`."""
+    return to_json({str(entry.prefix.network_address): [f"{entry.endpoint}:0"] for entry in state.tunnels})
+
+
+def ipcache(state: AgentState) -> str:
+    """Render `bpf ipcache list` as text, which the observers filter line by line."""
+    rows = (
+        f"{entry.prefix!s:21}identity={entry.identity} encryptkey=0 tunnelendpoint={entry.tunnel or IPv4Address(0)} "
+        f"flags={'hastunnel' if entry.tunnel else '<none>'}\n"
+        for entry in state.ipcache
+    )
+    return "IP PREFIX/ADDRESS    IDENTITY\n" + "".join(rows)
+
+
+def identities(state: AgentState) -> str:
+    """Render `identity list -o json`."""
+    return to_json([{"id": identity.id, "labels": identity.labels} for identity in state.identities])
+
+
+def endpoints(state: AgentState) -> str:
+    """Render `endpoint list -o json`."""
+    return to_json(
+        [
+            {
+                "status": {
+                    "external-identifiers": {"k8s-namespace": endpoint.namespace, "k8s-pod-name": endpoint.pod},
+                    "identity": {"id": endpoint.identity, "labels": endpoint.labels},
+                    "policy": {"realized": {"policy-enabled": _POLICY_ENABLED[endpoint.enforcement]}},
+                }
+            }
+            for endpoint in state.endpoints
+        ]
+    )
+
+
+def services(state: AgentState) -> str:
+    """Render `service list -o json`."""
+    return to_json(
+        [
+            {
+                "spec": {
+                    "backend-addresses": [{"ip": str(each.address), "port": each.port} for each in service.backends],
+                    "flags": {"name": service.name, "namespace": service.namespace},
+                }
+            }
+            for service in state.services
+        ]
+    )
+
+
+def health(report: tuple[NodeHealth, ...]) -> str:
+    """Render `cilium-health status -o json`. A successful probe has no `status` field."""
+    return to_json({"nodes": [{"name": node.name, "host": {"primary-address": _probes(node)}} for node in report]})
+
+
+def _probes(node: NodeHealth) -> dict[str, Any]:
+    return {"ip": str(node.address), "icmp": _omit_empty(status=node.icmp), "http": _omit_empty(status=node.http)}
+
+
+def _remote(remote: RemoteState) -> dict[str, Any]:
+    model = _omit_empty(
+        name=remote.name,
+        ready=remote.ready,
+        connected=remote.connected,
+        status=remote.status,
+        num_nodes=remote.nodes,
+        num_endpoints=remote.endpoints,
+        num_identities=remote.identities,
+        num_failures=remote.failures,
+    )
+    model["synced"] = dict.fromkeys(("nodes", "endpoints", "identities", "services") if remote.synced else (), True)
+    if remote.cluster_id is not None:
+        model["config"] = _omit_empty(retrieved=True, cluster_id=remote.cluster_id)
+    return model
+
+
+def _omit_empty(**fields: Any) -> dict[str, Any]:
+    """Return the fields that Go's `omitempty` would keep, with hyphens for the underscores in their names."""
+    return {name.replace("_", "-"): value for name, value in fields.items() if value}
