@@ -1,7 +1,7 @@
 """Render a node's BIRD configuration from Calico resources, as confd does.
 
 The file differs from Calico's in two ways. It uses BIRD 2 syntax. And where Calico's BIRD fork routes encapsulated
-pools through `tunl0`, a second table resolves BGP next hops to the node's tunnel device, IP-in-IP or VXLAN.
+pools through `tunl0`, a second table resolves BGP next hops to that device.
 As in Calico, the IPPools of the node that receives a route determine its encapsulation: traffic for a prefix outside
 every pool is sent unencapsulated, and the underlay drops it.
 """
@@ -163,13 +163,10 @@ protocol direct direct1 {{
 
 
 def _tunnel_table(node: CalicoNode, tunnel_nodes: Iterable[CalicoNode]) -> str:
-    def gateway(other: CalicoNode) -> str:
-        return f"{other.address.ip}%'{IPIP_DEVICE}'" if node.ipip else f"{other.tunnel_address}%'{TUNNEL_DEVICE}'"
-
     routes = "\n".join(
-        f"  route {other.address.ip}/32 via {gateway(other)} onlink;"
+        f"  route {other.address.ip}/32 via {other.address.ip}%'{IPIP_DEVICE}' onlink;"
         for other in sorted(tunnel_nodes, key=lambda peer: peer.address.ip)
-        if other.tunnel_address is not None and other.address.ip != node.address.ip
+        if other.address.ip != node.address.ip
     )
     return f"""\
 # BGP next hop -> tunnel endpoint.
@@ -215,10 +212,9 @@ def _filters(cluster: CalicoCluster, node: CalicoNode, blocks: Iterable[IPv4Netw
 
 
 def _pool_encapsulation(pool: IpPool, node: CalicoNode) -> Iterator[str]:
-    mode = pool.ipip_mode if node.ipip else pool.vxlan_mode
-    if mode == "Always":
+    if pool.ipip_mode == "Always":
         yield f"  if net ~ {pool.cidr} then accept;"
-    elif mode == "CrossSubnet":
+    elif pool.ipip_mode == "CrossSubnet":
         yield f"  if net ~ {pool.cidr} && !(bgp_next_hop ~ {node.address.network}) then accept;"
 
 

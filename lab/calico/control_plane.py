@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from analysis.core.plan import Encapsulation
 from lab.calico.rbac import READ, role_with_binding, rule
 from lab.cluster.manifests import TOLERATE_ALL, WorkloadSpec, deployment, host_path
 from lab.kube.objects import KubeObject, Resource
@@ -76,9 +75,9 @@ def service_accounts() -> tuple[tuple[str, str], ...]:
     )
 
 
-def objects(region: LabRegion, version: str, tunnel: Encapsulation) -> list[KubeObject]:
+def objects(region: LabRegion, version: str) -> list[KubeObject]:
     """Return the RBAC objects and the Installation. `version` is Calico's image tag."""
-    return [*_rbac_objects(), _installation(region, version, tunnel)]
+    return [*_rbac_objects(), _installation(region, version)]
 
 
 def workloads(version: str) -> list[KubeObject]:
@@ -110,12 +109,12 @@ def _rbac_objects() -> list[KubeObject]:
     ]
 
 
-def _installation(region: LabRegion, version: str, tunnel: Encapsulation) -> KubeObject:
+def _installation(region: LabRegion, version: str) -> KubeObject:
     pool = {
         "name": "default-ipv4-ippool",
         "cidr": str(region.plan.pod_cidr),
         "blockSize": region.plan.block_size,
-        "encapsulation": tunnel.name,
+        "encapsulation": "IPIP",
         "natOutgoing": "Enabled",
         "nodeSelector": "all()",
     }

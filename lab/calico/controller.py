@@ -16,7 +16,6 @@ from lab.calico.authentication import BGP_SECRET, BGP_SECRET_NAMESPACE, supports
 from lab.calico.control_plane import FELIX_HEALTH_PORT, LOOPBACK
 from lab.calico.health import serve_health
 from lab.calico.ipam import Ipam
-from lab.calico.kube_controllers import KubeControllers
 from lab.calico.policy.engine import PolicyEngine
 from lab.calico.resources import (
     BGP_CONFIGURATIONS,
@@ -27,7 +26,6 @@ from lab.calico.resources import (
     IPAM_BLOCKS,
     BgpConfiguration,
     CalicoCluster,
-    CalicoNode,
     FelixConfiguration,
     SecretKeyRef,
     read_all,
@@ -53,9 +51,6 @@ RETRY_MIN_S = 0.1
 RETRY_MAX_S = 2.0
 BIRD_FOLDER = "var/run/calico"
 
-# Applied to a node that was removed from its cluster: no sessions and no routes.
-_NO_CLUSTER = CalicoCluster(bgp=BgpConfiguration(node_mesh=False))
-
 
 class CalicoWatch:
     """Watch caches of one cluster's Calico resources."""
@@ -72,9 +67,6 @@ class CalicoWatch:
             client, SECRETS, namespace=BGP_SECRET_NAMESPACE, field_selector=f"metadata.name={BGP_SECRET}"
         )
         self.ipam = Ipam(client, nodes=self.nodes, pools=self.pools, affinities=self.affinities, blocks=self.blocks)
-        self._kube_controllers = KubeControllers(
-            client, nodes=self.nodes, affinities=self.affinities, blocks=self.blocks
-        )
         self._config_sources = (
             self.nodes,
             self.pools,
@@ -93,7 +85,6 @@ class CalicoWatch:
             for reflector in (*self._config_sources, self.blocks):
                 tasks.create_task(reflector.run())
             tasks.create_task(self.ipam.run())
-            tasks.create_task(self._kube_controllers.run())
 
     async def synced(self) -> None:
         """Wait for the initial list of every resource."""
@@ -112,9 +103,9 @@ class CalicoWatch:
             passwords=self._passwords(),
         )
 
-    def pod_mtu(self, *, ipip: bool) -> int:
+    def pod_mtu(self) -> int:
         """Return the MTU for a new pod."""
-        return felix.tunnel_mtu(self._felix_configuration(), ipip=ipip)
+        return self._felix_configuration().ipip_mtu
 
     def _felix_configuration(self) -> FelixConfiguration:
         obj = self._felix.get("default")
@@ -143,7 +134,6 @@ class _NodeReconciler:
         self.name = node.name
         self.region = node.region
         self.netns = node.netns
-        self.last_seen: CalicoNode | None = None
         self._folder = host_tree(node.name) / BIRD_FOLDER
         self._dataplane = felix.Dataplane(node.netns)
         self._desired: _DesiredState | None = None
@@ -257,15 +247,7 @@ class CalicoController:
         tunnel_nodes = [node for cluster in clusters.values() for node in cluster.nodes]
         by_name = {node.name: node for node in tunnel_nodes}
         for agent in self._agents:
-            cluster, node, endpoints = clusters[agent.region], by_name.get(agent.name), tunnel_nodes
-            if node is None:
-                if agent.last_seen is None:
-                    continue
-                cluster, node, endpoints = _NO_CLUSTER, agent.last_seen, []
-            agent.last_seen = node
-            agent.set_desired(
-                _DesiredState(
-                    birdconfig.render(cluster, node, endpoints),
-                    felix.desired_state(cluster, node, endpoints),
-                )
-            )
+            if node := by_name.get(agent.name):
+                cluster = clusters[agent.region]
+                config = birdconfig.render(cluster, node, tunnel_nodes)
+                agent.set_desired(_DesiredState(config, felix.desired_state(cluster, node)))

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from functools import partial
 
-from analysis.core.plan import Encapsulation
 from lab.calico.cni import CalicoPodNetwork
 from lab.calico.controller import CalicoController, CalicoWatch
 from lab.calico.federated_services import FederatedServices
@@ -43,8 +41,7 @@ class CalicoMesh:
         """Return the CNI plugin of a region."""
         nodes = {node.name: node.netns for node in self._topology.region(region).nodes}
         watch = self._watches[region]
-        mtu = partial(watch.pod_mtu, ipip=self._topology.encapsulation is Encapsulation.IPIP)
-        return CalicoPodNetwork(nodes, watch.ipam, mtu, self._engines[region].admit)
+        return CalicoPodNetwork(nodes, watch.ipam, watch.pod_mtu, self._engines[region].admit)
 
     def node_booted(self, node: str) -> None:
         """Program the node's tunnel and filters again. Policy follows when its calico-node container restarts."""

@@ -15,17 +15,16 @@ from typing import Any, TypeVar
 
 from lab.calico.selector import Predicate, parse_selector
 from lab.kube.objects import KubeObject, Resource
-from lab.topology import VXLAN_VNI
+from lab.topology import UNDERLAY_MTU
 
 GROUP = "crd.projectcalico.org"
 DEFAULT_AS = 64512
 DEFAULT_BLOCK_SIZE = 26
+IPIP_MTU = UNDERLAY_MTU - 20
 ADDRESS_ANNOTATION = "projectcalico.org/IPv4Address"
 AS_ANNOTATION = "projectcalico.org/ASNumber"
 REFLECTOR_ANNOTATION = "projectcalico.org/RouteReflectorClusterID"
-TUNNEL_ADDRESS_ANNOTATION = "projectcalico.org/IPv4VXLANTunnelAddr"
 IPIP_ADDRESS_ANNOTATION = "projectcalico.org/IPv4IPIPTunnelAddr"
-TUNNEL_MAC_ANNOTATION = "projectcalico.org/VXLANTunnelMACAddr"
 
 
 def cluster_object(kind: str, name: str, spec: dict[str, Any]) -> KubeObject:
@@ -59,7 +58,6 @@ class CalicoNode:
         as_number: the per-node ASN, or None for the cluster's default.
         reflector_cluster_id: set only on route reflectors.
         tunnel_address: the IP of the tunnel device.
-        ipip: whether that device is IP-in-IP rather than VXLAN.
     """
 
     name: str
@@ -67,9 +65,7 @@ class CalicoNode:
     labels: tuple[tuple[str, str], ...]
     as_number: int | None
     reflector_cluster_id: str | None
-    tunnel_address: IPv4Address | None
-    tunnel_mac: str | None
-    ipip: bool = False
+    tunnel_address: IPv4Address
 
     def matches(self, selector: Predicate) -> bool:
         """Return whether the selector matches this node's labels."""
@@ -78,14 +74,13 @@ class CalicoNode:
 
 @dataclass(frozen=True)
 class IpPool:
-    """An IPPool. `disabled` only stops allocation. The modes are "Never", "Always" or "CrossSubnet"."""
+    """An IPPool. `disabled` only stops allocation. `ipip_mode` is "Never", "Always" or "CrossSubnet"."""
 
     name: str
     cidr: IPv4Network
     disabled: bool
     nat_outgoing: bool
     disable_bgp_export: bool
-    vxlan_mode: str
     ipip_mode: str
     block_size: int
     node_selector: str
@@ -127,12 +122,10 @@ class BgpPeer:
 
 @dataclass(frozen=True)
 class FelixConfiguration:
-    """The Felix settings for inter-node traffic. The MTUs also apply to pods; 0 derives them from the underlay."""
+    """The Felix settings for inter-node traffic. The MTU also applies to new pods."""
 
     external_nodes: tuple[IPv4Network, ...] = ()
-    vxlan_vni: int = VXLAN_VNI
-    vxlan_mtu: int = 0
-    ipip_mtu: int = 0
+    ipip_mtu: int = IPIP_MTU
 
 
 @dataclass(frozen=True)
@@ -161,20 +154,17 @@ Value = TypeVar("Value")
 
 
 def read_node(obj: KubeObject) -> CalicoNode:
-    """Parse a Kubernetes Node. Raises BadObjectError if its address annotation is missing or invalid."""
+    """Parse a Kubernetes Node. Raises BadObjectError if an address annotation is missing or invalid."""
     with wrap_parse_errors(obj):
         node_annotations = obj["metadata"].get("annotations") or {}
-        asn, ipip = node_annotations.get(AS_ANNOTATION), node_annotations.get(IPIP_ADDRESS_ANNOTATION)
-        tunnel = ipip or node_annotations.get(TUNNEL_ADDRESS_ANNOTATION)
+        asn = node_annotations.get(AS_ANNOTATION)
         return CalicoNode(
             name=obj["metadata"]["name"],
             address=IPv4Interface(node_annotations[ADDRESS_ANNOTATION]),
             labels=tuple((obj["metadata"].get("labels") or {}).items()),
             as_number=int(asn) if asn else None,
             reflector_cluster_id=node_annotations.get(REFLECTOR_ANNOTATION) or None,
-            tunnel_address=IPv4Address(tunnel) if tunnel else None,
-            tunnel_mac=node_annotations.get(TUNNEL_MAC_ANNOTATION) or None,
-            ipip=bool(ipip),
+            tunnel_address=IPv4Address(node_annotations[IPIP_ADDRESS_ANNOTATION]),
         )
 
 
@@ -188,7 +178,6 @@ def read_pool(obj: KubeObject) -> IpPool:
             disabled=bool(spec.get("disabled", False)),
             nat_outgoing=bool(spec.get("natOutgoing", False)),
             disable_bgp_export=bool(spec.get("disableBGPExport", False)),
-            vxlan_mode=spec.get("vxlanMode") or "Never",
             ipip_mode=spec.get("ipipMode") or "Never",
             block_size=int(spec.get("blockSize") or DEFAULT_BLOCK_SIZE),
             node_selector=_validate_selector(spec.get("nodeSelector") or "all()"),
@@ -243,9 +232,7 @@ def read_felix_configuration(obj: KubeObject) -> FelixConfiguration:
         spec = obj.get("spec") or {}
         return FelixConfiguration(
             external_nodes=tuple(IPv4Network(entry, strict=False) for entry in spec.get("externalNodesList") or ()),
-            vxlan_vni=int(spec.get("vxlanVNI", VXLAN_VNI)),
-            vxlan_mtu=int(spec.get("vxlanMTU") or 0),
-            ipip_mtu=int(spec.get("ipipMTU") or 0),
+            ipip_mtu=int(spec.get("ipipMTU") or IPIP_MTU),
         )
 
 

@@ -10,7 +10,7 @@ from string import ascii_lowercase
 from typing import Any
 from uuid import NAMESPACE_DNS, uuid5
 
-from analysis.core.plan import REFLECTOR_LABEL, Encapsulation
+from analysis.core.plan import REFLECTOR_LABEL
 from lab.calico import control_plane
 from lab.calico.authentication import BGP_PASSWORD_KEY, BGP_SECRET
 from lab.calico.control_plane import OPERATOR_GROUP
@@ -22,8 +22,6 @@ from lab.calico.resources import (
     GROUP,
     IPIP_ADDRESS_ANNOTATION,
     REFLECTOR_ANNOTATION,
-    TUNNEL_ADDRESS_ANNOTATION,
-    TUNNEL_MAC_ANNOTATION,
     block_affinity,
     cluster_object,
     empty_block,
@@ -84,11 +82,10 @@ def service_accounts() -> tuple[tuple[str, str], ...]:
 def _node(topology: LabTopology, node: LabNode) -> KubeObject:
     """Build the labels and annotations that the operator and calico-node set on a Node."""
     region = topology.region(node.region)
-    values = {ADDRESS_ANNOTATION: f"{node.address}/{region.plan.node_cidr.prefixlen}"}
-    if topology.encapsulation is Encapsulation.IPIP:
-        values[IPIP_ADDRESS_ANNOTATION] = str(node.tunnel_address)
-    else:
-        values |= {TUNNEL_ADDRESS_ANNOTATION: str(node.tunnel_address), TUNNEL_MAC_ANNOTATION: node.tunnel_mac}
+    values = {
+        ADDRESS_ANNOTATION: f"{node.address}/{region.plan.node_cidr.prefixlen}",
+        IPIP_ADDRESS_ANNOTATION: str(node.tunnel_address),
+    }
     if node.is_reflector:
         values[REFLECTOR_ANNOTATION] = str(region.plan.cluster_id)
     labels = {REFLECTOR_LABEL: "true"} if node.is_reflector else {}
@@ -102,20 +99,20 @@ def _node(topology: LabTopology, node: LabNode) -> KubeObject:
 def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
     """Return a cluster's RBAC, BGP, Felix, IPAM and policy objects."""
     remotes = [remote for remote in topology.regions if remote is not region]
-    tunnel, plan = topology.encapsulation, region.plan
+    plan = region.plan
     return [
         *(_node(topology, node) for node in region.nodes),
         *bgp_password_rbac(),
-        *control_plane.objects(region, CALICO_VERSION, tunnel),
+        *control_plane.objects(region, CALICO_VERSION),
         _cluster_information(topology, region),
         _bgp_configuration(region),
         _reflector_peering(),
         *(_remote_peering(remote) for remote in remotes),
         _felix_configuration(remotes),
-        _pool("default-ipv4-ippool", plan.pod_cidr, tunnel, blockSize=plan.block_size, natOutgoing=True),
-        *(pool for remote in remotes for pool in _remote_pools(remote, tunnel)),
+        _pool("default-ipv4-ippool", plan.pod_cidr, blockSize=plan.block_size, natOutgoing=True),
+        *(pool for remote in remotes for pool in _remote_pools(remote)),
         *(block_affinity(node.name, node.block) for node in region.nodes),
-        *(_first_block(node, tunnel) for node in region.nodes),
+        *(_first_block(node) for node in region.nodes),
         *policy.objects(topology, region),
     ]
 
@@ -144,15 +141,15 @@ def workloads(_topology: LabTopology, _region: LabRegion) -> list[KubeObject]:
     return [daemon_set(calico_node), *control_plane.workloads(CALICO_VERSION)]
 
 
-def _first_block(node: LabNode, tunnel: Encapsulation) -> KubeObject:
+def _first_block(node: LabNode) -> KubeObject:
     """Build the node's first IPAMBlock, with its first IP allocated to the tunnel device."""
     block = empty_block(node.name, node.block)
     block["spec"]["allocations"][0] = 0
     block["spec"]["unallocated"].remove(0)
     block["spec"]["attributes"] = [
         {
-            "handle_id": f"{tunnel.value}-tunnel-addr-{node.name}",
-            "secondary": {"node": node.name, "type": f"{tunnel.value}TunnelAddress"},
+            "handle_id": f"ipip-tunnel-addr-{node.name}",
+            "secondary": {"node": node.name, "type": "ipipTunnelAddress"},
         }
     ]
     return block
@@ -163,18 +160,17 @@ def _cluster_letter(region: LabRegion) -> str:
     return ascii_lowercase[region.index]
 
 
-def _pool(name: str, cidr: IPv4Network, tunnel: Encapsulation, **fields: Any) -> KubeObject:
-    modes = {"ipipMode": "Never", "vxlanMode": "Never"} | {f"{tunnel.value}Mode": "Always"}
-    spec = {"cidr": str(cidr), **modes, "nodeSelector": "all()", **fields}
+def _pool(name: str, cidr: IPv4Network, **fields: Any) -> KubeObject:
+    spec = {"cidr": str(cidr), "ipipMode": "Always", "vxlanMode": "Never", "nodeSelector": "all()", **fields}
     return cluster_object("IPPool", name, spec)
 
 
-def _remote_pools(remote: LabRegion, tunnel: Encapsulation) -> tuple[KubeObject, KubeObject]:
+def _remote_pools(remote: LabRegion) -> tuple[KubeObject, KubeObject]:
     """Build disabled pools for a remote cluster's CIDRs, which exempts them from SNAT without allocating from them."""
     letter = _cluster_letter(remote)
     return (
-        _pool(f"fed-ipv4-cluster{letter}", remote.plan.pod_cidr, tunnel, natOutgoing=False, disabled=True),
-        _pool(f"fed-serviceips-cluster{letter}", remote.plan.service_cidr, tunnel, natOutgoing=False, disabled=True),
+        _pool(f"fed-ipv4-cluster{letter}", remote.plan.pod_cidr, natOutgoing=False, disabled=True),
+        _pool(f"fed-serviceips-cluster{letter}", remote.plan.service_cidr, natOutgoing=False, disabled=True),
     )
 
 

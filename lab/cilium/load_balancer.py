@@ -36,7 +36,6 @@ class ServicePort:
     address: IPv4Address
     protocol: str
     port: int
-    node_port: int | None
     endpoints: tuple[tuple[IPv4Address, int], ...]
 
 
@@ -69,7 +68,6 @@ def service_ports(
                         address=IPv4Address(spec["clusterIP"]),
                         protocol=protocol.lower(),
                         port=int(port["port"]),
-                        node_port=port.get("nodePort"),
                         endpoints=tuple(sorted({*local, *remote})),
                     )
                 )
@@ -89,7 +87,7 @@ def _endpoints(slices: Iterable[KubeObject], port_name: str | None, protocol: st
 
 def proxy_table(ports: Iterable[ServicePort], pod_cidr: IPv4Network) -> str:
     """Render the nftables table. Traffic from `pod_cidr` to a ClusterIP keeps its source address."""
-    cluster_ips, no_endpoints, node_ports, chains = [], [], [], []
+    cluster_ips, no_endpoints, chains = [], [], []
     for port in ports:
         key = f"{port.address} . {port.protocol} . {port.port}"
         if not port.endpoints:
@@ -97,12 +95,6 @@ def proxy_table(ports: Iterable[ServicePort], pod_cidr: IPv4Network) -> str:
             continue
         chain = f"service-{port.address}-{port.protocol}-{port.port}"
         cluster_ips.append(f"{key} : goto {chain}")
-        if port.node_port is not None:
-            node_ports.append(f"{port.protocol} . {port.node_port} : goto nodeport-{port.protocol}-{port.node_port}")
-            chains.append(
-                f"    chain nodeport-{port.protocol}-{port.node_port} {{\n"
-                f"        meta mark set meta mark or {_MASQUERADE_MARK}\n        goto {chain}\n    }}"
-            )
         chains += _service_chains(chain, port, pod_cidr)
     newline = "\n"
     return f"""\
@@ -110,16 +102,12 @@ table {TABLE} {{
     map service-ips {{
         type ipv4_addr . inet_proto . inet_service : verdict
 {_elements(cluster_ips)}    }}
-    map service-nodeports {{
-        type inet_proto . inet_service : verdict
-{_elements(node_ports)}    }}
     set no-endpoint-services {{
         type ipv4_addr . inet_proto . inet_service
 {_elements(no_endpoints)}    }}
 {newline.join(chains)}
     chain services {{
         ip daddr . meta l4proto . th dport vmap @service-ips
-        fib daddr type local meta l4proto . th dport vmap @service-nodeports
     }}
     chain nat-prerouting {{
         type nat hook prerouting priority dstnat - 1

@@ -1,7 +1,7 @@
 """A small asyncio client for the Kubernetes API, and the reflector that keeps a local copy of a list up to date.
 
 Objects are plain JSON dictionaries: the lab's components own what they read, and foreign fields must survive a
-round trip. Works against the lab's API server and against a real kube-apiserver alike.
+round trip.
 """
 
 from __future__ import annotations
@@ -46,31 +46,15 @@ RETRY_MOST_S = 2.0
 
 
 CONFIG_MAPS = Resource("", "v1", "configmaps", "ConfigMap")
-ENDPOINTS = Resource("", "v1", "endpoints", "Endpoints")
 NAMESPACES = Resource("", "v1", "namespaces", "Namespace", namespaced=False)
 NODES = Resource("", "v1", "nodes", "Node", namespaced=False)
 PODS = Resource("", "v1", "pods", "Pod")
 SECRETS = Resource("", "v1", "secrets", "Secret")
 SERVICE_ACCOUNTS = Resource("", "v1", "serviceaccounts", "ServiceAccount")
 SERVICES = Resource("", "v1", "services", "Service")
-PERSISTENT_VOLUME_CLAIMS = Resource("", "v1", "persistentvolumeclaims", "PersistentVolumeClaim")
-PERSISTENT_VOLUMES = Resource("", "v1", "persistentvolumes", "PersistentVolume", namespaced=False)
 DAEMON_SETS = Resource("apps", "v1", "daemonsets", "DaemonSet")
 DEPLOYMENTS = Resource("apps", "v1", "deployments", "Deployment")
-REPLICA_SETS = Resource("apps", "v1", "replicasets", "ReplicaSet")
-STATEFUL_SETS = Resource("apps", "v1", "statefulsets", "StatefulSet")
 ENDPOINT_SLICES = Resource("discovery.k8s.io", "v1", "endpointslices", "EndpointSlice")
-POD_DISRUPTION_BUDGETS = Resource("policy", "v1", "poddisruptionbudgets", "PodDisruptionBudget")
-STORAGE_CLASSES = Resource("storage.k8s.io", "v1", "storageclasses", "StorageClass", namespaced=False)
-LEASES = Resource("coordination.k8s.io", "v1", "leases", "Lease")
-
-
-class Patch(Enum):
-    """The three patch formats; the value is the media type. Custom resources take no strategic merge."""
-
-    MERGE = "application/merge-patch+json"
-    STRATEGIC = "application/strategic-merge-patch+json"
-    JSON = "application/json-patch+json"
 
 
 class ApiError(Exception):
@@ -91,15 +75,7 @@ class ApiError(Exception):
         self.request = request
 
 
-class Unauthorized(ApiError):  # noqa: N818 - Kubernetes' own names for its answers
-    """401: the token is not known."""
-
-
-class Forbidden(ApiError):  # noqa: N818
-    """403: no role grants this to the user."""
-
-
-class NotFound(ApiError):  # noqa: N818
+class NotFound(ApiError):  # noqa: N818 - Kubernetes' own names for its answers
     """404: no such object, or no such kind."""
 
 
@@ -115,22 +91,11 @@ class Gone(ApiError):  # noqa: N818
     """410: the resourceVersion is older than the server remembers."""
 
 
-class Invalid(ApiError):  # noqa: N818
-    """422: the object breaks a rule of its kind."""
-
-
 class Unreachable(ApiError):  # noqa: N818
     """No answer: the server is down, or the connection broke."""
 
 
-_BY_CODE: Mapping[int, type[ApiError]] = {
-    401: Unauthorized,
-    403: Forbidden,
-    404: NotFound,
-    409: Conflict,
-    410: Gone,
-    422: Invalid,
-}
+_BY_CODE: Mapping[int, type[ApiError]] = {404: NotFound, 409: Conflict, 410: Gone}
 
 
 def error_from_status(status: Mapping[str, Any], code: int, request: str) -> ApiError:
@@ -300,12 +265,11 @@ class ApiClient:
         patch: Any,
         namespace: str | None = None,
         *,
-        kind: Patch = Patch.MERGE,
         subresource: str | None = None,
     ) -> KubeObject:
-        """Changes parts of an object; `patch` is in the format that `kind` names."""
+        """Applies a JSON merge patch (RFC 7386)."""
         path = resource.path(namespace, name, subresource)
-        return await self.request("PATCH", path, body=patch, content_type=kind.value)
+        return await self.request("PATCH", path, body=patch, content_type="application/merge-patch+json")
 
     async def patch_status(
         self, resource: Resource, name: str, status: Mapping[str, Any], namespace: str | None = None
@@ -314,26 +278,10 @@ class ApiClient:
         return await self.patch(resource, name, {"status": status}, namespace, subresource="status")
 
     async def delete(
-        self,
-        resource: Resource,
-        name: str,
-        namespace: str | None = None,
-        *,
-        grace_seconds: int | None = None,
-        uid: str | None = None,
+        self, resource: Resource, name: str, namespace: str | None = None, *, uid: str | None = None
     ) -> KubeObject:
-        """Asks for an object's deletion.
-
-        Args:
-            resource: the kind.
-            name: the object's name.
-            namespace: its namespace, for namespaced kinds.
-            grace_seconds: a pod's time to end by itself; 0 removes the object at once.
-            uid: delete only if the object is still this one; else Conflict.
-        """
+        """Asks for an object's deletion. Raises Conflict if `uid` is given and is not the object's."""
         body: KubeObject = {"apiVersion": "v1", "kind": "DeleteOptions"}
-        if grace_seconds is not None:
-            body["gracePeriodSeconds"] = grace_seconds
         if uid is not None:
             body["preconditions"] = {"uid": uid}
         return await self.request("DELETE", resource.path(namespace, name), body=body)

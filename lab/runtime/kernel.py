@@ -21,11 +21,6 @@ def ip(namespace: str, commands: Iterable[str]) -> None:
     _batch("ip", namespace, commands)
 
 
-def bridge(namespace: str, commands: Iterable[str]) -> None:
-    """Run `bridge` commands in order. Raises KernelError at the first failure."""
-    _batch("bridge", namespace, commands)
-
-
 def tc(namespace: str, commands: Iterable[str]) -> None:
     """Run `tc` commands in order. Raises KernelError at the first failure."""
     _batch("tc", namespace, commands)

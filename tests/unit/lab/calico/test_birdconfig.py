@@ -10,7 +10,6 @@ import pytest
 
 from lab.calico.birdconfig import node_sessions, render
 from lab.calico.resources import BgpConfiguration, BgpPeer, BlockAffinity
-from provision.lab_options import Timers
 
 
 @pytest.fixture
@@ -90,9 +89,9 @@ def test_omits_blocks_of_other_nodes(cluster, worker, all_nodes):
 
 def test_maps_next_hops_to_tunnel_endpoints(cluster, worker, all_nodes):
     text = render(cluster, worker, all_nodes)
-    mapped = re.findall(r"route ([\d.]+)/32 via ([\d.]+)%'vxlan.calico' onlink;", text)
+    mapped = re.findall(r"route ([\d.]+)/32 via ([\d.]+)%'tunl0' onlink;", text)
     assert len(mapped) == 11
-    assert ("10.1.1.11", "192.168.64.128") in mapped
+    assert ("10.1.1.11", "10.1.1.11") in mapped
     assert "10.0.1.11" not in dict(mapped)
 
 
@@ -100,8 +99,8 @@ def test_pools_control_export_and_encapsulation(cluster, worker, all_nodes):
     local, remote, *_ = cluster.pools
     pools = (
         local,
-        replace(remote, vxlan_mode="CrossSubnet"),
-        replace(remote, name="bare", cidr=IPv4Network("10.50.0.0/16"), vxlan_mode="Never"),
+        replace(remote, ipip_mode="CrossSubnet"),
+        replace(remote, name="bare", cidr=IPv4Network("10.50.0.0/16"), ipip_mode="Never"),
         replace(remote, name="secret", cidr=IPv4Network("10.60.0.0/16"), disable_bgp_export=True),
     )
     text = render(replace(cluster, pools=pools), worker, all_nodes)
@@ -121,13 +120,11 @@ def test_omits_cidr_without_pool(cluster, worker, all_nodes):
     assert "192.168.64.0/18" not in render(replace(cluster, pools=remaining), worker, all_nodes)
 
 
-def test_timer_profiles(cluster, worker, all_nodes):
-    fast, calico = (render(cluster, worker, all_nodes, timers) for timers in (Timers.FAST, Timers.CALICO))
-    assert "hold time 3;" in fast
-    assert "graceful restart time 5;" in fast
-    assert "hold time" not in calico
-    assert "graceful restart time" not in calico
-    assert all("graceful restart on;" in text for text in (fast, calico))
+def test_uses_calico_timers(cluster, worker, all_nodes):
+    text = render(cluster, worker, all_nodes)
+    assert "hold time" not in text
+    assert "graceful restart time" not in text
+    assert "graceful restart on;" in text
 
 
 def test_logs_to_stderr(cluster, worker, all_nodes):
@@ -135,11 +132,10 @@ def test_logs_to_stderr(cluster, worker, all_nodes):
 
 
 @pytest.mark.skipif(shutil.which("bird", path="/usr/sbin:/usr/bin") is None, reason="BIRD is not installed")
-@pytest.mark.parametrize("timers", Timers)
 @pytest.mark.parametrize("position", [0, 1])
-def test_bird_accepts_rendered_config(cluster, all_nodes, timers, position, tmp_path):
+def test_bird_accepts_rendered_config(cluster, all_nodes, position, tmp_path):
     config = tmp_path / "bird.cfg"
-    config.write_text(render(cluster, cluster.nodes[position], all_nodes, timers))
+    config.write_text(render(cluster, cluster.nodes[position], all_nodes))
     result = subprocess.run(["/usr/sbin/bird", "-p", "-c", config], capture_output=True, text=True)
     assert result.returncode == 0, result.stderr
 

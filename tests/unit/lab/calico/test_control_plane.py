@@ -18,7 +18,7 @@ from lab.kube.pki import create_cluster_pki
 def issued(lab, tmp_path_factory):
     """The credential objects of each cluster, by region."""
     folder = tmp_path_factory.mktemp("pki")
-    pki = {region.name: create_cluster_pki(folder, region.name, {}) for region in lab.regions}
+    pki = {region.name: create_cluster_pki(folder, region.name) for region in lab.regions}
     return credentials.create(folder, lab, pki)
 
 

@@ -1,4 +1,4 @@
-"""Test the tunnel endpoints and nftables table of the simulated Felix."""
+"""Test the tunnel device and nftables table of the simulated Felix."""
 
 import re
 from dataclasses import replace
@@ -15,16 +15,15 @@ def members(rules: str, name: str) -> set[str]:
     return set(re.findall(r"[\d.]+/\d+", body[1]))
 
 
-def test_accepts_vxlan_from_local_and_external_nodes(clusters):
+def test_accepts_ipip_from_local_and_external_nodes(clusters):
     rules = filter_table(clusters["us-east-1"])
     local = {f"10.0.1.{last}/32" for last in (10, 11, 12, 13)}
-    assert members(rules, "cali40all-vxlan-net") == local | {"10.1.1.0/24", "10.2.1.0/24"}
-    assert members(rules, "cali40all-hosts-net") == members(rules, "cali40all-vxlan-net")
+    assert members(rules, "cali40all-hosts-net") == local | {"10.1.1.0/24", "10.2.1.0/24"}
 
 
 def test_accepts_only_local_nodes_by_default(clusters):
     cluster = replace(clusters["us-east-1"], felix=FelixConfiguration())
-    assert len(members(filter_table(cluster), "cali40all-vxlan-net")) == 4
+    assert len(members(filter_table(cluster), "cali40all-hosts-net")) == 4
 
 
 def test_snat_applies_to_local_pool_and_exempts_all_pools(clusters):
@@ -53,35 +52,22 @@ def test_renders_empty_sets_without_pools(clusters):
     assert "elements = {  }" not in rules
 
 
-def test_has_vtep_for_every_other_node(clusters, all_nodes):
-    cluster = clusters["us-east-1"]
-    state = desired_state(cluster, cluster.nodes[0], all_nodes)
-    assert state.device is not None
-    assert str(state.device.address) == "192.168.0.64"
-    assert len(state.endpoints) == len(all_nodes) - 1
-    assert state.device.local not in {endpoint.remote for endpoint in state.endpoints}
-
-
-def test_tunnel_mtu_default_and_override(clusters, all_nodes):
+def test_tunnel_mtu_default_and_override(clusters):
     cluster = clusters["us-east-1"]
     overridden = replace(
-        cluster, felix=read_felix_configuration({"metadata": {"name": "d"}, "spec": {"vxlanMTU": 1400}})
+        cluster, felix=read_felix_configuration({"metadata": {"name": "d"}, "spec": {"ipipMTU": 1400}})
     )
-    devices = [desired_state(variant, variant.nodes[0], all_nodes).device for variant in (cluster, overridden)]
-    assert [device.mtu for device in devices if device] == [1450, 1400]
+    assert [desired_state(variant, variant.nodes[0]).mtu for variant in (cluster, overridden)] == [1480, 1400]
 
 
-def test_mtu_change_keeps_device(clusters, all_nodes, monkeypatch):
-    executed, deleted = [], []
+def test_applies_only_what_changed(clusters, monkeypatch):
+    executed = []
     monkeypatch.setattr(felix.kernel, "ip", lambda _netns, commands: executed.extend(commands))
-    monkeypatch.setattr(felix.kernel, "bridge", lambda _netns, _commands: None)
-    monkeypatch.setattr(felix.kernel, "load_rules", lambda _netns, _table, _rules: None)
-    monkeypatch.setattr(felix.kernel, "delete_if_present", lambda _program, _netns, commands: deleted.extend(commands))
-    state = desired_state(clusters["us-east-1"], clusters["us-east-1"].nodes[0], all_nodes)
-    assert state.device is not None
+    monkeypatch.setattr(felix.kernel, "load_rules", lambda _netns, table, _rules: executed.append(table))
+    state = desired_state(clusters["us-east-1"], clusters["us-east-1"].nodes[0])
     dataplane = Dataplane("node")
     dataplane.apply(state)
+    assert executed == ["address replace 192.168.0.64/32 dev tunl0", "link set tunl0 mtu 1480 up", "ip calico"]
     executed.clear()
-    dataplane.apply(replace(state, device=replace(state.device, mtu=1400)))
-    assert deleted == []
-    assert executed == ["link set vxlan.calico mtu 1400"]
+    dataplane.apply(replace(state, mtu=1400))
+    assert executed == ["address replace 192.168.0.64/32 dev tunl0", "link set tunl0 mtu 1400 up"]

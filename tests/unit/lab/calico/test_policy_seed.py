@@ -3,11 +3,11 @@
 from copy import deepcopy
 
 import pytest
+from lab.kube.apiserver.schemas import check, prune
 
 from lab.calico.policy.objects import read_network_set, read_policy
 from lab.calico.policy.schemas import schema_of
 from lab.calico.policy.seed import isolation_policy, objects
-from lab.kube.apiserver.schemas import check, prune
 from lab.topology import aws_calico, azure_cilium
 from provision.lab_options import PolicyPeers
 

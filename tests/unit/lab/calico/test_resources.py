@@ -17,7 +17,7 @@ from lab.calico.resources import (
 
 def test_applies_calico_defaults():
     pool = read_pool({"metadata": {"name": "p"}, "spec": {"cidr": "10.0.0.0/16"}})
-    assert (pool.block_size, pool.vxlan_mode, pool.disabled, pool.nat_outgoing) == (26, "Never", False, False)
+    assert (pool.block_size, pool.ipip_mode, pool.disabled, pool.nat_outgoing) == (26, "Never", False, False)
 
     bgp = read_bgp_configuration({"metadata": {"name": "default"}, "spec": {}})
     assert (bgp.as_number, bgp.node_mesh) == (64512, True)

@@ -60,8 +60,3 @@ def test_service_without_endpoints_is_rejected():
     table = proxy_table(service_ports([service()], []), PODS)
     assert "elements = { 172.20.0.10 . udp . 53 }" in table
     assert "dnat" not in table
-
-
-def test_node_port_is_proxied():
-    ports = service_ports([service(nodePort=30053)], [endpoint_slice(("192.168.0.70", True))])
-    assert "udp . 30053 : goto nodeport-udp-30053" in proxy_table(ports, PODS)

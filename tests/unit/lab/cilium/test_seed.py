@@ -1,16 +1,17 @@
 """Test the initial objects of the clusters in the azure-cilium lab."""
 
 import json
-from ipaddress import IPv4Address, IPv4Network
+import re
+from ipaddress import IPv4Network
 
 import pytest
 
-from lab.boot import seed
 from lab.cilium import credentials
-from lab.dns.translation import COREFILE_KEY, translate
+from lab.cluster.dns import corefile
+from lab.kubeadm import workloads
 from lab.topology import azure_cilium
 
-LAB = azure_cilium("unit")
+LAB = azure_cilium("unit", nodes=3)
 
 
 @pytest.fixture(scope="module")
@@ -20,7 +21,7 @@ def issued(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def seeded(issued):
-    return {region.name: seed.objects(LAB, region, issued[region.name]) for region in LAB.regions}
+    return {region.name: workloads.objects(LAB, region, issued[region.name]) for region in LAB.regions}
 
 
 def of_kind(objects, kind):
@@ -28,14 +29,12 @@ def of_kind(objects, kind):
 
 
 def test_seed_is_json_in_dependency_order(seeded):
-    namespaces, kinds, uids, keys = {"kube-system"}, set(), set(), set()
+    namespaces, kinds, keys = {"default", "kube-system"}, set(), set()
     for obj in seeded["eastus"]:
         json.dumps(obj)
         meta = obj["metadata"]
         assert meta.get("namespace") is None or meta["namespace"] in namespaces, obj
         assert not obj["apiVersion"].startswith("cilium.io") or obj["kind"] in kinds
-        assert all(owner["uid"] in uids for owner in meta.get("ownerReferences", ()))
-        uids.add(meta.get("uid"))
         keys.add((obj["kind"], meta.get("namespace"), meta["name"]))
         if obj["kind"] == "Namespace":
             namespaces.add(meta["name"])
@@ -66,13 +65,6 @@ def test_nodes_have_pod_cidr_and_router_ip(seeded):
             assert addresses == {"InternalIP": str(node.address), "CiliumInternalIP": str(node.tunnel_address)}
 
 
-def test_nodes_are_voting_k3s_servers(seeded):
-    for node in of_kind(seeded["westus"], "Node").values():
-        labels, conditions = node["metadata"]["labels"], node["status"]["conditions"]
-        assert {labels[f"node-role.kubernetes.io/{role}"] for role in ("control-plane", "etcd", "master")} == {"true"}
-        assert [(item["type"], item["status"]) for item in conditions] == [("EtcdIsVoter", "True")]
-
-
 def test_host_aliases_map_kvstores_to_node_ips(seeded):
     aliases = of_kind(seeded["eastus"], "DaemonSet")["cilium"]["spec"]["template"]["spec"]["hostAliases"]
     assert {(item["ip"], *item["hostnames"]) for item in aliases} == {
@@ -87,10 +79,10 @@ def test_kvstore_node_ports_are_unique(seeded):
 
 
 def test_dns_forwards_remote_zones_to_node_ports(seeded):
-    corefile = of_kind(seeded["eastus"], "ConfigMap")["coredns"]["data"]["Corefile"]
-    forwarded = translate([(COREFILE_KEY, corefile)], "nameserver 198.51.100.53").forwarded
-    assert forwarded["westus.svc.cluster.local"] == tuple((IPv4Address(f"10.2.1.{host}"), 31450) for host in (4, 5, 6))
-    assert forwarded["northeurope.svc.cluster.local"][0] == (IPv4Address("10.3.1.4"), 31451)
+    text = corefile(LAB, LAB.region("eastus"))
+    forwarded = dict(re.findall(r"^(\w\S+):53 \{.*?forward \. ([\d.: ]*\d)", text, re.DOTALL | re.MULTILINE))
+    assert forwarded["westus.svc.cluster.local"].split() == [f"10.2.1.{host}:31450" for host in (4, 5, 6)]
+    assert forwarded["northeurope.svc.cluster.local"].split()[0] == "10.3.1.4:31451"
     services = [of_kind(objects, "Service")["kube-dns-lb"]["spec"]["ports"] for objects in seeded.values()]
     assert [{port["nodePort"] for port in ports} for ports in services] == [{31449}, {31450}, {31451}]
     assert [{port["protocol"] for port in ports} for ports in services] == [{"UDP", "TCP"}] * 3
@@ -108,7 +100,7 @@ def test_no_rbac_in_calico_namespaces(seeded):
     namespaces = of_kind(seeded["eastus"], "Namespace").keys()
     assert "calico-system" not in namespaces
     roles = [obj for obj in seeded["eastus"] if obj["kind"] in ("Role", "RoleBinding")]
-    assert {role["metadata"]["namespace"] for role in roles} <= namespaces
+    assert {role["metadata"]["namespace"] for role in roles} <= {*namespaces, "kube-system"}
 
 
 def test_credentials_share_ca_and_cover_all_remotes(issued):

@@ -7,13 +7,14 @@ import json
 import ssl
 from contextlib import asynccontextmanager
 from ipaddress import IPv4Address
+from types import SimpleNamespace
 
 import pytest
 from aiohttp import web
+from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from lab.kube import pki
 from lab.kube.client import (
-    LEASES,
+    DEPLOYMENTS,
     NODES,
     PODS,
     AlreadyExists,
@@ -21,24 +22,23 @@ from lab.kube.client import (
     ApiError,
     ChangeKind,
     Conflict,
-    Forbidden,
-    Invalid,
     NotFound,
-    Patch,
     Reflector,
     Unreachable,
 )
+from provision.pki import CertificateAuthority
 
 
 @pytest.fixture(scope="module")
 def keys(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("pki")
-    return pki.create_cluster_pki(folder, "east", {"n": IPv4Address("10.0.0.1")})
+    ca = CertificateAuthority("east", tmp_path_factory.mktemp("pki"))
+    server = ca.issue("api-server", usages=[ExtendedKeyUsageOID.SERVER_AUTH], addresses=[IPv4Address("127.0.0.1")])
+    return SimpleNamespace(ca=ca.certificate_file, api_server=server)
 
 
 @pytest.fixture(scope="module")
 def stranger(tmp_path_factory):
-    return pki.create_cluster_pki(tmp_path_factory.mktemp("other"), "west", {"n": IPv4Address("10.0.0.1")})
+    return CertificateAuthority("west", tmp_path_factory.mktemp("other"))
 
 
 @asynccontextmanager
@@ -72,7 +72,7 @@ def test_paths_are_those_of_the_api():
     assert PODS.path() == "/api/v1/pods"
     assert PODS.path("ns", "p", "status") == "/api/v1/namespaces/ns/pods/p/status"
     assert NODES.path(None, "n") == "/api/v1/nodes/n"
-    assert LEASES.path("ns") == "/apis/coordination.k8s.io/v1/namespaces/ns/leases"
+    assert DEPLOYMENTS.path("ns") == "/apis/apps/v1/namespaces/ns/deployments"
     with pytest.raises(ValueError, match="needs a namespace"):
         PODS.path(None, "p")
 
@@ -83,8 +83,8 @@ def test_paths_are_those_of_the_api():
         (404, "NotFound", NotFound),
         (409, "Conflict", Conflict),
         (409, "AlreadyExists", AlreadyExists),
-        (403, "Forbidden", Forbidden),
-        (422, "Invalid", Invalid),
+        (403, "Forbidden", ApiError),
+        (422, "Invalid", ApiError),
         (500, "InternalError", ApiError),
     ],
 )
@@ -111,15 +111,14 @@ def test_requests_carry_token_format_and_body(keys):
 
     async def ask():
         async with serving(keys, answer) as client:
-            await client.patch(PODS, "p", [{"op": "remove", "path": "/x"}], "ns", kind=Patch.JSON)
+            await client.patch(PODS, "p", {"x": None}, "ns")
             patched = dict(seen)
-            await client.delete(PODS, "p", "ns", grace_seconds=0, uid="u")
+            await client.delete(PODS, "p", "ns", uid="u")
             return patched
 
     patched = asyncio.run(ask())
     assert patched["Authorization"] == "Bearer secret"
-    assert (patched["method"], patched["type"]) == ("PATCH", "application/json-patch+json")
-    assert seen["body"]["gracePeriodSeconds"] == 0
+    assert (patched["method"], patched["type"]) == ("PATCH", "application/merge-patch+json")
     assert seen["body"]["preconditions"] == {"uid": "u"}
 
 
@@ -128,7 +127,7 @@ def test_a_server_with_another_authority_is_not_talked_to(keys, stranger):
         pytest.fail("the request must not arrive")
 
     async def ask():
-        async with serving(keys, answer, ca=stranger.ca) as client:
+        async with serving(keys, answer, ca=stranger.certificate_file) as client:
             await client.get(NODES, "n")
 
     with pytest.raises(Unreachable, match="certificate"):
