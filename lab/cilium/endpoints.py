@@ -165,7 +165,7 @@ class LocalEndpoints:
             labels=labels,
             device=device_name(pod),
         )
-        status = self._status(entry)
+        status = self._status(entry, meta["uid"])
         owner = {"apiVersion": "v1", "kind": "Pod", "name": meta["name"], "uid": meta["uid"]}
         if cached is None and meta["uid"] not in self._written:
             obj: KubeObject = {
@@ -193,10 +193,12 @@ class LocalEndpoints:
         patch = {"metadata": {"ownerReferences": [owner]}, "status": status}
         await self._watch.client.patch(CILIUM_ENDPOINTS, entry.pod, patch, entry.namespace)
 
-    def _status(self, entry: EndpointEntry) -> dict[str, Any]:
+    def _status(self, entry: EndpointEntry, uid: str) -> dict[str, Any]:
         return {
             "identity": {"id": entry.identity, "labels": list(entry.labels)},
             "networking": {"addressing": [{"ipv4": str(entry.address)}], "node": str(self._address)},
+            # Tells a recreated pod from its predecessor, whose IP it may have.
+            "external-identifiers": {"container-id": uid},
             "state": "ready",
         }
 
