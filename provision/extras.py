@@ -10,7 +10,7 @@ from provision.errors import ProvisionError
 if TYPE_CHECKING:
     from provision.environment.model import Environment
 
-_MODULES = {"aws": ("boto3",), "capture": ("scapy",), "lab": ("aiohttp", "asyncssh", "grpclib", "pyroute2", "patroni")}
+_MODULES = {"aws": ("boto3",), "capture": ("scapy",), "lab": ("aiohttp", "grpclib", "pyroute2", "patroni")}
 
 
 def has_extra(extra: str) -> bool:
