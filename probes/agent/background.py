@@ -47,13 +47,21 @@ class Daemon:
                     handler(mask)
 
     def on_control(self, _mask: int) -> None:
-        """Accept a control connection and handle its command."""
+        """Accept a control connection. There is no timeout: on a busy node the client may not run for seconds."""
         try:
             connection, _ = self.control.accept()
-            connection.settimeout(CONTROL_TIMEOUT)
-            self.handle_command(connection, connection.recv(128))
         except OSError:
             return
+        self.watch(connection, lambda _mask: self.on_command(connection))
+
+    def on_command(self, connection: socket.socket) -> None:
+        """Handle the command of a control connection."""
+        del self.handlers[connection.fileno()]
+        self.poll.unregister(connection)
+        try:
+            self.handle_command(connection, connection.recv(128))
+        except OSError:
+            connection.close()  # the client has exited
 
     def handle_command(self, connection: socket.socket, command: bytes) -> None:
         """Reply with the state as JSON; exit afterwards if the command is "stop"."""
@@ -72,10 +80,14 @@ def control_address(name: str) -> str:
     return "\0meshproof/" + name
 
 
-def query_daemon(name: str, command: bytes, timeout: float = CONTROL_TIMEOUT) -> dict[str, Any]:
-    """Send a command to a daemon and return its state. Raises OSError if it is absent or does not reply."""
+def query_daemon(name: str, command: bytes, deadline: float, minimum: float = CONTROL_TIMEOUT) -> dict[str, Any]:
+    """Send a command to a daemon and return its state.
+
+    Raises:
+        OSError: it is absent, or has not replied by `deadline` and for `minimum` seconds.
+    """
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
-        sock.settimeout(timeout)
+        sock.settimeout(max(minimum, deadline - time.monotonic()))
         sock.connect(control_address(name))
         sock.sendall(command)
         response = b""
@@ -87,10 +99,10 @@ def query_daemon(name: str, command: bytes, timeout: float = CONTROL_TIMEOUT) ->
             response += data
 
 
-def start_daemon(daemon_class: type[Daemon], operation: dict[str, Any]) -> dict[str, Any]:
+def start_daemon(daemon_class: type[Daemon], operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     """Start a daemon unless one of that name is running; return its state and whether it was `started`."""
     try:
-        return dict(query_daemon(operation["name"], b"counters"), started=False)
+        return dict(query_daemon(operation["name"], b"counters", deadline), started=False)
     except OSError:
         pass
     reader, writer = os.pipe()

@@ -112,9 +112,9 @@ def egress_interface(address: str) -> str:
     return socket.if_indextoname(hops[0][1])
 
 
-def capture(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+def capture(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     """Start a daemon that captures up to `max_packets` matching `filter` on the interfaces `toward` some addresses."""
-    return start_daemon(PacketCapture, operation)
+    return start_daemon(PacketCapture, operation, deadline)
 
 
 def send(operation: dict[str, Any], deadline: float) -> dict[str, Any]:

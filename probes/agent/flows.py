@@ -163,9 +163,9 @@ class IdleConnections(Daemon):
         return {"age": time.monotonic() - self.opened, "targets": self.results}
 
 
-def hold_idle(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+def hold_idle(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     """Start the daemon `name`, which holds idle connections to `targets`, unless it is running."""
-    return start_daemon(IdleConnections, operation)
+    return start_daemon(IdleConnections, operation, deadline)
 
 
 def check_idle(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
@@ -174,4 +174,4 @@ def check_idle(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     Returns for each target: the seconds that they were `idle`, None if none was established; whether one `survived`
     or was `reset`; and whether a new connection worked, `control`.
     """
-    return query_daemon(operation["name"], b"check", max(0.001, deadline - time.monotonic()))
+    return query_daemon(operation["name"], b"check", deadline)

@@ -124,7 +124,10 @@ class Listeners(Daemon):
             self.count("marked", mark)
         for waiter in [entry for entry in self.waiters if self.has_marks(*entry[1:])]:
             self.waiters.remove(waiter)
-            super().handle_command(waiter[0], b"")
+            try:
+                super().handle_command(waiter[0], b"")
+            except OSError:
+                waiter[0].close()  # its client has timed out
 
     def has_marks(self, prefix: str, count: int) -> bool:
         """Return whether at least that many distinct marks with the prefix have arrived."""
@@ -151,26 +154,26 @@ class Listeners(Daemon):
         }
 
 
-def listen(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+def listen(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     """Start a daemon that listens as `identity` on `address` and the port lists `tcp`, `udp` and `sink`."""
-    return start_daemon(Listeners, operation)
+    return start_daemon(Listeners, operation, deadline)
 
 
-def counters(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+def counters(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     """Return the state of the daemon `name`."""
-    return query_daemon(operation["name"], b"counters")
+    return query_daemon(operation["name"], b"counters", deadline)
 
 
 def wait_marks(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     """Return the state of the daemon `name` once `count` marks with `prefix` have arrived, or after `timeout`."""
-    timeout = max(0.001, min(operation["timeout"], deadline - time.monotonic()))
+    until = min(time.monotonic() + operation["timeout"], deadline)
     command = "marked %s %d" % (operation["prefix"], operation["count"])
     try:
-        return query_daemon(operation["name"], command.encode("ascii"), timeout)
+        return query_daemon(operation["name"], command.encode("ascii"), until, minimum=0.001)
     except socket.timeout:
-        return query_daemon(operation["name"], b"counters")
+        return query_daemon(operation["name"], b"counters", deadline)
 
 
-def stop(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+def stop(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     """Stop the daemon `name` and return its final state."""
-    return query_daemon(operation["name"], b"stop")
+    return query_daemon(operation["name"], b"stop", deadline)

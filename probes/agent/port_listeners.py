@@ -82,11 +82,11 @@ class PortListeners(Listeners):
         return dict(super().state(), ports=ports, failed=self.failed)
 
 
-def listen_ports(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+def listen_ports(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     """Start a daemon that listens as `identity` on `address` and exactly the port lists `tcp`, `udp` and `sctp`."""
-    return start_daemon(PortListeners, operation)
+    return start_daemon(PortListeners, operation, deadline)
 
 
-def take_counters(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
+def take_counters(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     """Return the state of the daemon `name` and reset its counters."""
-    return query_daemon(operation["name"], b"take_counters")
+    return query_daemon(operation["name"], b"take_counters", deadline)

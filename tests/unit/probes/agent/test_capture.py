@@ -1,6 +1,7 @@
 """The agent's one-way marks, crafted packets and packet captures."""
 
 import base64
+import json
 import secrets
 import socket
 import struct
@@ -9,6 +10,7 @@ from ipaddress import IPv4Network
 
 import pytest
 
+from probes.agent.background import control_address
 from probes.observers.mtu.capture import capture_filter
 
 LOOPBACK = "127.0.0.1"
@@ -56,6 +58,14 @@ def test_wait_marks_returns_on_last_mark(pod, listeners):
 def test_wait_marks_times_out(pod, listeners):
     result = pod.run(wait_operation(listeners, "never.", 1, timeout=0.05)).operations[0]
     assert result["seen"]["marked"] == {}
+
+
+def test_client_that_is_slow_to_send_its_command_is_answered_and_delays_no_other(pod, listeners):
+    with socket.socket(socket.AF_UNIX) as slow:
+        slow.connect(control_address(listeners["name"]))
+        assert "seen" in pod.run({"op": "counters", "name": listeners["name"]}).operations[0]
+        slow.sendall(b"counters")
+        assert "seen" in json.load(slow.makefile())
 
 
 def test_sends_every_copy(pod, listeners):
