@@ -24,3 +24,6 @@ def aws_calico(name, *, nodes=4, **options):
 
 def azure_cilium(name, *, nodes=3, **options):
     return SampleTopology(**vars(topology.azure_cilium(name, nodes=nodes, **options)))
+
+
+SAMPLES = {"aws-calico": aws_calico, "azure-cilium": azure_cilium}

@@ -21,7 +21,7 @@ from analysis.facts import PacketOrigin, Probe, ProbeOutcome, ProbeProtocol
 from analysis.facts.shared_rows import RowCollector, Rows
 from analysis.reachability.node_pairs import plan_pairs
 from analysis.underlay.ports import plan_port_probes
-from lab.topology import TOPOLOGIES, LabNode, LabRegion, LabTopology
+from lab.topology import LabNode, LabRegion, LabTopology
 from probes.observers.control_plane.tcp_connect import DatastoreEndpoint, select_endpoints
 from probes.observers.mtu.encapsulation import choose_pairs
 from probes.observers.mtu.path_mtu import MAX_TARGETS
@@ -30,6 +30,7 @@ from probes.observers.underlay.nodes import MAX_TRACE_TARGETS
 from probes.runtime.probe_pods import ProbePod
 from storage.facts import facts_file, write_facts
 from storage.serialization import from_json, to_json
+from tests.topologies import SAMPLES
 from tests.unit.analysis import cilium_world, world
 from tests.unit.analysis.dns.dns_world import perfect_dns
 from tests.unit.analysis.underlay.cloud_world import world_of
@@ -60,7 +61,6 @@ def widen(region: LabRegion, count: int) -> LabRegion:
             public_address=IPv4Address(f"198.18.{4 * region.index}.0") + number,
             block=blocks[number],
             tunnel_address=blocks[number][0],
-            is_control_plane=number <= 3,
             is_reflector=first.is_reflector and number == 1,
         )
         for number in range(1, count + 1)
@@ -72,7 +72,7 @@ class LargeMesh:
     """Builds the families of facts. Tables are built in shared form, as the observers store them."""
 
     def __init__(self, profile: str, count: int, limit: int) -> None:
-        small = TOPOLOGIES[profile]("recorded", nodes=1)
+        small = SAMPLES[profile]("recorded")
         self.lab: LabTopology = replace(small, regions=tuple(widen(region, count) for region in small.regions))
         self.plan, self.limit, self.calico = (
             replace(self.lab.plan, budgets=Budgets()),

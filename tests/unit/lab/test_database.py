@@ -2,15 +2,12 @@
 
 import os
 
-import pytest
 import yaml
 
 from analysis.core.plan import DatabasePlan
-from analysis.facts import COCKROACHDB, POSTGRESQL
 from lab import database
-from lab.topology import aws_calico, azure_cilium
+from lab.topology import aws_calico
 
-PAUSE = "pause"
 LAB = aws_calico("unit")
 PLAN = DatabasePlan(cpu=4000, memory=8 << 30)
 
@@ -19,27 +16,18 @@ def of_kind(objects, kind):
     return {obj["metadata"]["name"]: obj for obj in objects if obj["kind"] == kind}
 
 
-def test_one_pod_per_worker_with_stable_name():
-    region = aws_calico("unit").regions[1]
-    pods = of_kind(database.objects(LAB, region, PLAN, PAUSE), "Pod")
-    assert {name: pod["spec"]["nodeName"] for name, pod in pods.items()} == {
-        f"cockroachdb-{number}": f"us-east-2-node-{number + 2}" for number in range(3)
-    }
-    assert all(
-        (pod["spec"]["hostname"], pod["spec"]["subdomain"]) == (name, "cockroachdb") for name, pod in pods.items()
-    )
-    assert {pod["metadata"]["namespace"] for pod in pods.values()} == {"us-east-2"}
-
-
-def test_uses_control_plane_nodes_without_workers():
-    region = azure_cilium("unit", nodes=2).regions[0]
-    pods = of_kind(database.objects(LAB, region, PLAN, PAUSE), "Pod").values()
-    assert [pod["spec"]["nodeName"][-1] for pod in pods] == ["1", "2", "1"]
+def test_volumes_are_spread_over_the_workers():
+    lab = aws_calico("unit", nodes=4, database=True)
+    volumes = of_kind(database.objects(lab, lab.regions[1], PLAN), "PersistentVolume")
+    for number in range(3):
+        volume = volumes[name := f"datadir-cockroachdb-{number}"]
+        assert volume["metadata"]["labels"] == {"kubernetes.io/hostname": f"us-east-2-node-{number + 2}"}
+        assert volume["spec"]["claimRef"] == {"namespace": "us-east-2", "name": name}
 
 
 def test_headless_and_public_services():
     region = aws_calico("unit").regions[0]
-    services = of_kind(database.objects(LAB, region, PLAN, PAUSE), "Service")
+    services = of_kind(database.objects(LAB, region, PLAN), "Service")
     headless, public = services["cockroachdb"]["spec"], services["cockroachdb-public"]["spec"]
     assert (headless["clusterIP"], headless["publishNotReadyAddresses"]) == ("None", True)
     assert public["clusterIP"].startswith("172.20.")
@@ -50,7 +38,7 @@ def test_resource_requests_follow_plan():
     region = aws_calico("unit").regions[0]
 
     def resources(plan):
-        (stateful_set,) = of_kind(database.objects(LAB, region, plan, PAUSE), "StatefulSet").values()
+        (stateful_set,) = of_kind(database.objects(LAB, region, plan), "StatefulSet").values()
         (container,) = stateful_set["spec"]["template"]["spec"]["containers"]
         return container["resources"]
 
@@ -58,10 +46,10 @@ def test_resource_requests_follow_plan():
     assert resources(DatabasePlan()) == {}
 
 
-def enabled_database(engine=POSTGRESQL, region=0):
-    lab = aws_calico("unit", database=True, engine=engine)
+def enabled_database(region=0):
+    lab = aws_calico("unit", database=True)
     lab_region = lab.regions[region]
-    return lab_region, database.objects(lab, lab_region, lab.plan.database, PAUSE)
+    return lab_region, database.objects(lab, lab_region, lab.plan.database)
 
 
 def container_of(stateful_set):
@@ -110,11 +98,13 @@ def test_patroni_timers_are_valid_and_fit_rto(tmp_path):
     assert 2 * effective["ttl"] <= aws_calico("unit", database=True).plan.budgets.rto.total_seconds()
 
 
-@pytest.mark.parametrize("engine", [POSTGRESQL, COCKROACHDB])
-def test_runs_as_non_root(engine):
-    _, objects = enabled_database(engine)
-    for stateful_set in of_kind(objects, "StatefulSet").values():
-        assert stateful_set["spec"]["template"]["spec"]["securityContext"]["runAsUser"] == 1000
+def test_runs_as_non_root():
+    _, objects = enabled_database()
+    assert (
+        of_kind(objects, "StatefulSet")["database-store"]["spec"]["template"]["spec"]["securityContext"]["runAsUser"]
+        == 1000
+    )
+    assert "exec setpriv --reuid=1000 " in database.standin.entry_point()[-1]
 
 
 def test_dcs_spans_all_regions():
@@ -128,21 +118,3 @@ def test_dcs_spans_all_regions():
         "us-west-1",
     ]
     assert "--peer-client-cert-auth" in container_of(dcs)["args"]
-
-
-def test_cockroachdb_join_list_and_locality():
-    region, objects = enabled_database(engine=COCKROACHDB)
-    container = container_of(of_kind(objects, "StatefulSet")["cockroachdb"])
-    start = container["command"][-1]
-    joined = start.partition("--join=")[2].split()[0].split(",")
-    assert len(joined) == len(set(joined)) == 9
-    assert "cockroachdb-2.cockroachdb.us-west-1.svc.cluster.local:26257" in joined
-    assert f"--locality=region={region.name},zone={region.name}a" in start
-    assert "--insecure" not in start
-    assert container["readinessProbe"]["httpGet"]["path"] == "/health?ready=1"
-    assert "database-store" not in of_kind(objects, "StatefulSet")
-
-
-def test_cockroachdb_is_initialised_from_one_region_only():
-    pods = [name for region in range(3) for name in of_kind(enabled_database(COCKROACHDB, region)[1], "Pod")]
-    assert pods == ["cluster-init"]

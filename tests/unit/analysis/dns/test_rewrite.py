@@ -1,5 +1,7 @@
 """Test the model of `rewrite` and `force_tcp`, and compare it with CoreDNS on loopback if that is installed."""
 
+import os
+import shutil
 import socket
 import subprocess
 from contextlib import contextmanager
@@ -13,7 +15,6 @@ import pytest
 
 from analysis.dns.coredns import load_corefile, trace_query
 from analysis.facts import QueryPurpose
-from lab.runtime.host import coredns_program
 from probes.agent.dns_messages import build_dns_query, parse_dns_response
 from probes.observers.dns.resolution import DnsQuery, read_dns_response
 
@@ -79,7 +80,7 @@ def test_record_of_another_name_counts_only_behind_a_cname():
 @contextmanager
 def coredns(path):
     """Yield a UDP socket that is connected to CoreDNS."""
-    if not (program := coredns_program()):
+    if not (program := shutil.which(os.environ.get("MESHPROOF_COREDNS", "coredns"))):
         pytest.skip("needs coredns on PATH or in MESHPROOF_COREDNS")
     with socket.create_server((HOST, 0)) as free:
         port = free.getsockname()[1]

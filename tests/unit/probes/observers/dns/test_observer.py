@@ -6,11 +6,12 @@ from ipaddress import IPv4Address
 from types import SimpleNamespace
 
 import pytest
-from lab.boot import seed
 
 from analysis.facts import COCKROACHDB, CloudNetworks, DatabasePodDns, Gap, ProbeProtocol, QueryPurpose
 from kube.errors import ApiError
 from lab import database
+from lab.cluster.dns import corefile, node_port_service
+from lab.cluster.manifests import config_map
 from probes.observers.dns.resolution import (
     build_queries,
     join_list,
@@ -72,14 +73,39 @@ def cilium():
     return azure_cilium("demo", engine=COCKROACHDB)
 
 
+def dns_objects(lab, region):
+    """Yield the nodes, the Services and pods of DNS and of the database, and the Corefile."""
+
+    def pod(namespace, name, labels, **spec):
+        metadata = {"name": name, "namespace": namespace, "labels": labels}
+        return {"kind": "Pod", "metadata": metadata, "spec": {"nodeName": region.nodes[0].name, **spec}, "status": {}}
+
+    for node in region.nodes:
+        addresses = [{"type": "InternalIP", "address": str(node.address)}]
+        yield {"kind": "Node", "metadata": {"name": node.name}, "status": {"addresses": addresses}}
+    yield config_map("kube-system", "coredns", {"Corefile": corefile(lab, region)})
+    service = node_port_service(region)
+    if not lab.plan.services_routed:
+        yield service
+    ports = [{key: value for key, value in port.items() if key != "nodePort"} for port in service["spec"]["ports"]]
+    spec = service["spec"] | {"type": "ClusterIP", "clusterIP": str(region.plan.dns_address), "ports": ports}
+    yield service | {"metadata": service["metadata"] | {"name": "kube-dns"}, "spec": spec}
+    for number in range(2):
+        yield pod("kube-system", f"coredns-{number}", {"k8s-app": "kube-dns"}, containers=[{"name": "coredns"}])
+    yield from database.objects(lab, region, lab.plan.database)
+    for name in (f"cockroachdb-{number}" for number in range(3)):
+        spec = {"hostname": name, "subdomain": "cockroachdb", "containers": [{"name": "cockroachdb"}]}
+        yield pod(region.name, name, {"app": "cockroachdb"}, **spec)
+
+
 class FakeDnsCluster:
-    """A fake cluster that serves the lab's initial objects."""
+    """A fake cluster that serves `dns_objects`."""
 
     log = recent_log = ""
 
     def __init__(self, lab, region):
         self.region = region.name
-        self._objects = seed.objects(lab, region)
+        self._objects = list(dns_objects(lab, region))
 
     def items(self, path, **query):
         kinds = {"pods": "Pod", "services": "Service", "nodes": "Node"}
