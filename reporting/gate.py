@@ -111,10 +111,15 @@ class Gate:
         return EXIT_UNDECIDED if self.blocking or not self.verified else EXIT_MET
 
     def result(self, exit_code: int) -> str:
-        """Return FAILED for a nonzero exit code, INCOMPLETE if a requirement is undecided, and otherwise PASSED."""
+        """Return FAILED for a nonzero exit code, INCOMPLETE if a requirement is undecided, and otherwise PASSED.
+
+        Outages beyond the default ones are optional. `coverage` counts the requirements that need them.
+        """
         if exit_code != EXIT_MET:
             return "FAILED"
-        return "INCOMPLETE" if any(map(self.results.with_outcome, (Outcome.INCONCLUSIVE, *_UNTESTED))) else "PASSED"
+        untested = (row for row in self.results.rows if row.verdict in _UNTESTED)
+        incomplete = any(not row.requirement.needs_all_outages for row in untested)
+        return "INCOMPLETE" if incomplete or self.results.with_outcome(Outcome.INCONCLUSIVE) else "PASSED"
 
     @property
     def coverage(self) -> str:

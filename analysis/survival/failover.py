@@ -25,7 +25,7 @@ from analysis.survival.outages import (
     sample_size_gaps,
     select_outages,
     surviving_regions,
-    untested_region_gaps,
+    untested_regions,
 )
 from analysis.survival.recovery import judge_durability
 
@@ -36,9 +36,11 @@ _SLOW_FAILOVER = "the surviving regions have no quorum, leader election is slow,
 
 
 def judge_pods_lost(plan: Plan, outages: Sequence[Outage]) -> Verdict:
-    """DB-SURV-001: verify failover within the RTO when each region in turn loses its database pods."""
+    """DB-SURV-001: verify failover within the RTO when a region loses power or its database pods."""
     relevant = select_outages(outages, PROCESS_FAILURES, regions=1)
-    return _judge(plan, relevant, "one region loses its database pods", untested_region_gaps(plan, relevant))
+    return _judge(
+        plan, relevant, "one region loses power or its database pods", [], warnings=untested_regions(plan, relevant)
+    )
 
 
 def judge_isolation(plan: Plan, outages: Sequence[Outage]) -> Verdict:
@@ -61,7 +63,8 @@ def judge_primary_lost(plan: Plan, outages: Sequence[Outage], database: Database
 def judge_client_failover(plan: Plan, outages: Sequence[Outage]) -> Verdict:
     """DB-SURV-014: verify that clients fail over to another region when their local database pods are down."""
     relevant = select_outages(outages, (OutageMode.PODS,), regions=1)
-    violations, gaps = [], untested_region_gaps(plan, relevant)
+    violations: list[Finding] = []
+    gaps: list[Finding] = []
     examined = 0
     for outage in relevant:
         unknown = outage_gaps(outage, "operations")
@@ -102,11 +105,17 @@ def judge_client_failover(plan: Plan, outages: Sequence[Outage]) -> Verdict:
         summary=f"clients in {format_list(dict.fromkeys(r for outage in relevant for r in outage.regions))} "
         "failed over "
         "to other regions",
+        warnings=untested_regions(plan, relevant),
     )
 
 
 def _judge(
-    plan: Plan, relevant: Sequence[Outage], condition: str, gaps: Sequence[Finding], violations: Sequence[Finding] = ()
+    plan: Plan,
+    relevant: Sequence[Outage],
+    condition: str,
+    gaps: Sequence[Finding],
+    violations: Sequence[Finding] = (),
+    warnings: Sequence[str] = (),
 ) -> Verdict:
     """Compare the read and write downtime of every surviving region with the RTO budget."""
     budget = plan.budgets.rto.total_seconds()
@@ -148,6 +157,7 @@ def _judge(
         gaps=all_gaps,
         what="read and write workloads in surviving regions",
         summary=summary,
+        warnings=warnings,
     )
 
 

@@ -120,12 +120,8 @@ def sample_size_gaps(outage: Outage, availability: Availability) -> list[Finding
     ]
 
 
-def untested_region_gaps(plan: Plan, outages: Sequence[Outage]) -> list[Finding]:
-    """Return a gap if any region was the target of none of the outages."""
+def untested_regions(plan: Plan, outages: Sequence[Outage]) -> list[str]:
+    """Return a remark that names the regions that none of the outages hit, if there are any."""
     lost = {region for outage in outages for region in outage.regions}
     missing = [region.name for region in plan.regions if region.name not in lost]
-    return (
-        [Finding(f"loss of {format_list(missing)}", "an outage of every region", "not tested")]
-        if missing and outages
-        else []
-    )
+    return [f"the loss of {format_list(missing)} was not tested: it needs --outages all"] if missing and outages else []

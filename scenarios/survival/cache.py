@@ -17,9 +17,6 @@ from scenarios.survival.runner import PreconditionError
 from storage.facts import GATHERING, OUTAGE_PREFIX, facts_file, read_facts, write_facts
 from storage.files import write_json
 
-ALL_WANTED = "all-outages.json"
-"""A marker in the facts directory that makes a replay inherit `--outages all`."""
-
 HISTORIES = "histories"
 """The subdirectory of a run that holds the operation histories and pod logs."""
 
@@ -52,7 +49,6 @@ class OutageCache:
         self._folder = folder
         self._selected = selected
         self._open_runner = open_runner
-        self._precondition_file = folder / f"{OUTAGE_PREFIX}environment.failed"
         self._loaded: dict[str, Outage] = {}
 
     def file(self, experiment: Experiment) -> Path:
@@ -70,17 +66,14 @@ class OutageCache:
             with FileLock(self._folder / f".{OUTAGE_PREFIX}experiments.lock"):
                 if not self.is_finished(experiment):
                     self._run_pending(experiment)
-            for reason in (self._failure_file(experiment), self._precondition_file):
-                if reason.exists() and not self.file(experiment).exists():
-                    raise RequirementInconclusive(json.loads(reason.read_text(encoding="utf-8")))
+            if (reason := self._failure_file(experiment)).exists():
+                raise RequirementInconclusive(json.loads(reason.read_text(encoding="utf-8")))
             self._loaded[experiment.name] = read_facts(self.file(experiment), Outage)
         return self._loaded[experiment.name]
 
     def is_finished(self, experiment: Experiment) -> bool:
         """Return whether the experiment has a record or a recorded failure."""
-        return any(
-            path.exists() for path in (self.file(experiment), self._failure_file(experiment), self._precondition_file)
-        )
+        return self.file(experiment).exists() or self._failure_file(experiment).exists()
 
     def _failure_file(self, experiment: Experiment) -> Path:
         return self._folder / f"{OUTAGE_PREFIX}{experiment.name}.failed"
@@ -101,9 +94,8 @@ class OutageCache:
                     write_json(self._failure_file(experiment), str(error))
                 except Exception as error:
                     message = f"the outage {experiment.name} could not be run: {str(error) or type(error).__name__}"
-                    fatal = isinstance(error, PreconditionError)
-                    write_json(self._precondition_file if fatal else self._failure_file(experiment), message)
-                    if fatal:
-                        return
+                    skipped, pending = (pending, []) if isinstance(error, PreconditionError) else ([], pending)
+                    for each in (experiment, *skipped):
+                        write_json(self._failure_file(each), message)
                 finally:
                     marker.unlink()

@@ -60,27 +60,35 @@ class Experiment:
 
 
 def plan_experiments(plan: Plan, modes: Iterable[OutageMode], *, all_outages: bool) -> tuple[Experiment, ...]:
-    """Return the experiments that `modes` supports, in execution order. `all_outages` adds the optional ones."""
-    regions = [region.name for region in plan.regions]
-    experiments = [
-        Experiment("control-plane-primary", OutageMode.CONTROL_PLANE, TargetRegions.PRIMARY),
-        Experiment("routing-primary", OutageMode.ROUTING, TargetRegions.PRIMARY),
+    """Return the experiments that `modes` supports, in execution order.
+
+    By default the primary region is partitioned, and then the new primary region loses power or, without power
+    control, its database pods. `all_outages` selects every mode in every region.
+    """
+    regions, supported = [region.name for region in plan.regions], frozenset(modes)
+    if not all_outages:
+        loss = OutageMode.POWER if OutageMode.POWER in supported else OutageMode.PODS
+        return tuple(_of_primary(mode) for mode in (OutageMode.ISOLATION, loss) if mode in supported)
+    experiments = (
+        _of_primary(OutageMode.CONTROL_PLANE),
+        _of_primary(OutageMode.ROUTING),
         *(Experiment(f"pods-{region}", OutageMode.PODS, region=region) for region in regions),
-        Experiment("shutdown-primary", OutageMode.SHUTDOWN, TargetRegions.PRIMARY),
-        Experiment("isolation-primary", OutageMode.ISOLATION, TargetRegions.PRIMARY),
+        _of_primary(OutageMode.SHUTDOWN),
+        _of_primary(OutageMode.ISOLATION),
         Experiment("two-regions", OutageMode.POWER, TargetRegions.OTHERS),
         Experiment("pod-each", OutageMode.POD_EACH, TargetRegions.ALL),
-    ]
-    if all_outages:
-        # Tests quorum loss without power control. It is opt-in because it makes the database unavailable.
-        experiments.append(Experiment("pods-two-regions", OutageMode.PODS, TargetRegions.OTHERS))
-        experiments += (
+        Experiment("pods-two-regions", OutageMode.PODS, TargetRegions.OTHERS),
+        *(
             Experiment(f"{mode.value}-{region}", mode, region=region)
             for mode in (OutageMode.ISOLATION, OutageMode.POWER, OutageMode.HANG, OutageMode.ONE_WAY)
             for region in regions
-        )
-    supported = frozenset(modes)
+        ),
+    )
     return tuple(experiment for experiment in experiments if experiment.mode in supported)
+
+
+def _of_primary(mode: OutageMode) -> Experiment:
+    return Experiment(f"{mode.value}-primary", mode, TargetRegions.PRIMARY)
 
 
 def next_experiment(pending: Sequence[Experiment], primary_region: Callable[[], str]) -> Experiment:
@@ -118,7 +126,7 @@ def missing_outage_verdict(requirement: str, fleet: Fleet, *, all_outages: bool)
         return None
     if covered(fleet.outage_modes, all_outages=True):
         return not_tested("", "needs --outages all", opt_in=True)
-    partitions = covered(PARTITION_MODES, all_outages=False)
+    partitions = covered(PARTITION_MODES, all_outages=True)
     step = "outages.partition_image" if partitions else "an outage mode that this environment lacks"
     return not_tested("", f"needs {step} (docs/guides/outages.md)", opt_in=True)
 

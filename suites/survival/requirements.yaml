@@ -5,20 +5,21 @@ depends_on: [NET-UNDR-006, DB-FORM-001]
 
 requirements:
   DB-SURV-001:
-    title: When any one region loses its database pods, the other regions resume reads and writes within the RTO.
+    title: When a region loses power or its database pods, the other regions resume reads and writes within the RTO.
     severity: blocker
     needs: [database, disruption]
-    outages: [pods]
+    outages: [power, pods]
     method:
       observation: >-
-        Kills the database pods of each region in turn and keeps them down, while SQL clients in every region read and
-        write. The measured RTO is the longest interval between acknowledgements, per region and separately for reads
-        and writes. The RPO is reported here and judged by DB-SURV-005.
+        Powers off the primary region or, without power control, kills its database pods and keeps them down, while SQL
+        clients in every region read and write. `--outages all` does both to each region in turn; otherwise a remark
+        names the other regions. The measured RTO is the longest interval between acknowledgements, per region and
+        separately for reads and writes. The RPO is reported here and judged by DB-SURV-005.
       met: In every surviving region, reads and writes resume before healing and within `budgets.rto`.
       violated: Reads or writes in a surviving region are unavailable for longer than `budgets.rto`.
       inconclusive: >-
-        An outage could not be run or its record is incomplete, a region was not tested, a phase has fewer than 5
-        acknowledgements, or the fault was healed before service resumed and before the budget expired.
+        An outage could not be run or its record is incomplete, a phase has fewer than 5 acknowledgements, or the
+        fault was healed before service resumed and before the budget expired.
     remedy: >-
       Check `budgets.rto` in the environment file. Verify that the surviving regions hold a quorum (DB-FORM-014) and
       that automatic failover is enabled. The timeline in `survival/` and the pod logs in `histories/` show where the
@@ -121,8 +122,8 @@ requirements:
     two_regions: true
     method:
       observation: >-
-        Powers off two non-primary regions or, with `--outages all`, kills their database pods, then restores them one
-        at a time. Not applicable with more than four regions, and not tested if two of four regions keep a quorum.
+        Powers off two non-primary regions, and separately kills their database pods, then restores them one at a
+        time. Not applicable with more than four regions, and not tested if two of four regions keep a quorum.
       met: >-
         No write is acknowledged without a quorum. Writes resume within `budgets.rejoin` of restoring the first region,
         and the history has no anomaly.
@@ -291,14 +292,14 @@ requirements:
     needs: [database, disruption]
     outages: [pods]
     method:
-      observation: While each region's database pods are down, its SQL clients connect to the other regions by DNS name.
+      observation: While a region's database pods are down, its SQL clients connect to the other regions by DNS name.
       met: At least 5 reads and 5 writes from that region are acknowledged during the outage.
       violated: >-
         None of at least 5 reads, or of at least 5 writes, is acknowledged in an outage that lasts `budgets.rto` or
         longer.
       inconclusive: >-
-        An outage could not be run or its record is incomplete, a region was not tested, or the operations are too few
-        or the outage too short for either verdict.
+        An outage could not be run or its record is incomplete, or the operations are too few or the outage too short
+        for either verdict.
     remedy: >-
       Verify that the other regions' database names resolve in the affected region and are SANs of the node
       certificates, and that network policy allows remote clients on the SQL port.

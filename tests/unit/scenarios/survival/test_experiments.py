@@ -6,6 +6,7 @@ from contextlib import nullcontext
 
 import pytest
 
+from analysis.core.catalogue import load_catalogue
 from analysis.core.errors import RequirementInconclusive
 from analysis.core.fleet import OutageMode
 from analysis.facts import Outage
@@ -15,17 +16,32 @@ from scenarios.survival.runner import PreconditionError
 from tests.topologies import aws_calico
 from tests.unit.scenarios.survival.double import CENTRE, EAST, PLAN, REGIONS, WEST
 
-DEFAULT = plan_experiments(PLAN, OutageMode, all_outages=False)
+DEFAULT, ALL = (plan_experiments(PLAN, OutageMode, all_outages=each) for each in (False, True))
 PODS = Experiment("pods-east", OutageMode.PODS, region=EAST)
 
 
 @pytest.mark.parametrize("number", range(1, 15))
 def test_every_requirement_has_an_experiment(number):
-    assert experiments_for(f"DB-SURV-{number:03}", DEFAULT)
+    requirement = load_catalogue().get(f"DB-SURV-{number:03}")
+    assert experiments_for(requirement.id, ALL)
+    assert bool(experiments_for(requirement.id, DEFAULT)) is not requirement.needs_all_outages
+
+
+@pytest.mark.parametrize(
+    ("modes", "names"),
+    [
+        (OutageMode, ["isolation-primary", "power-primary"]),
+        ({OutageMode.PODS, OutageMode.ISOLATION, OutageMode.SHUTDOWN}, ["isolation-primary", "pods-primary"]),
+        ({OutageMode.PODS}, ["pods-primary"]),
+    ],
+)
+def test_default_is_a_partition_and_the_loss_of_the_primary_region(modes, names):
+    assert [item.name for item in plan_experiments(PLAN, modes, all_outages=False)] == names
 
 
 def test_regions_fail_in_turn():
-    assert [item.name for item in experiments_for("DB-SURV-001", DEFAULT)] == [f"pods-{region}" for region in REGIONS]
+    names = [f"{mode}-{region}" for mode in ("pods", "power") for region in REGIONS]
+    assert [item.name for item in experiments_for("DB-SURV-001", ALL)] == names
 
 
 def test_names_are_unique():
@@ -45,7 +61,6 @@ def test_quorum_loss_by_pods_is_opt_in():
     )
     assert experiments_for("DB-SURV-006", default) == ()
     assert [item.name for item in experiments_for("DB-SURV-006", extended)] == ["pods-two-regions"]
-    assert experiments_for("DB-SURV-001", extended) == experiments_for("DB-SURV-001", default)
 
 
 def test_targets_depend_on_primary():
@@ -79,14 +94,14 @@ def test_first_read_runs_all_experiments(tmp_path):
 
     def run(experiment):
         executed.append(experiment.name)
-        if experiment is DEFAULT[0]:
+        if experiment is ALL[0]:
             raise OSError("the API refused")
         return outage(experiment.name)
 
-    cache = experiments(tmp_path, run, DEFAULT[:3])
-    assert cache.read(DEFAULT[2]).name == DEFAULT[2].name
-    assert cache.read(DEFAULT[1]).name == DEFAULT[1].name
-    assert executed == [item.name for item in DEFAULT[:3]]
+    cache = experiments(tmp_path, run, ALL[:3])
+    assert cache.read(ALL[2]).name == ALL[2].name
+    assert cache.read(ALL[1]).name == ALL[1].name
+    assert executed == [item.name for item in ALL[:3]]
 
 
 @pytest.mark.parametrize("primary", REGIONS)
@@ -100,9 +115,11 @@ def test_pods_of_the_primary_region_are_killed_last(tmp_path, primary):
     def primary_region():  # CockroachDB has none until the first experiment creates the workload's database
         return primary if executed else ""
 
-    OutageCache(tmp_path, DEFAULT, lambda _experiments: nullcontext(run), primary_region).read(DEFAULT[0])
-    assert [each.region for each in executed if each.region] == sorted(REGIONS, key=primary.__eq__)
-    assert [each.mode for each in executed] == [each.mode for each in DEFAULT]
+    OutageCache(tmp_path, ALL, lambda _experiments: nullcontext(run), primary_region).read(ALL[0])
+    assert [each.region for each in executed if each.region and each.mode is OutageMode.PODS] == sorted(
+        REGIONS, key=primary.__eq__
+    )
+    assert [each.mode for each in executed] == [each.mode for each in ALL]
 
 
 def test_failure_is_not_retried(tmp_path):
@@ -120,6 +137,6 @@ def test_failed_precondition_skips_remaining_experiments(tmp_path):
         raise PreconditionError("the database was unhealthy")
 
     with pytest.raises(RequirementInconclusive):
-        experiments(tmp_path, fail_precondition).read(PODS)
+        experiments(tmp_path, fail_precondition, ALL).read(PODS)
     with pytest.raises(RequirementInconclusive, match="was unhealthy"):
-        experiments(tmp_path, lambda experiment: outage(experiment.name)).read(DEFAULT[-1])
+        experiments(tmp_path, lambda experiment: outage(experiment.name)).read(ALL[-1])
