@@ -14,7 +14,6 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from analysis.core.fleet import DatabaseAccess
 from analysis.core.plan import DatabasePlan
-from analysis.facts import POSTGRESQL
 from analysis.formation.members import database_of
 from lab.kube.objects import KubeObject
 from lab.topology import LabTopology
@@ -43,9 +42,8 @@ def create(folder: Path, topology: LabTopology) -> dict[str, list[KubeObject]]:
         return {}
     plan = database_of(topology.plan)
     secrets = _database_secrets(folder / _FOLDER, topology, plan)
-    if topology.engine == POSTGRESQL:
-        for region, dcs_secrets in _dcs_secrets(folder / _DCS_FOLDER, topology, plan).items():
-            secrets[region] += dcs_secrets
+    for region, dcs_secrets in _dcs_secrets(folder / _DCS_FOLDER, topology, plan).items():
+        secrets[region] += dcs_secrets
     return secrets
 
 

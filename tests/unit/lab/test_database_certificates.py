@@ -125,6 +125,5 @@ def test_files_are_private(secrets, folder):
     assert {path.stat().st_mode & 0o777 for path in folder.rglob("*") if path.is_dir()} == {0o700}
 
 
-def test_cockroachdb_has_no_dcs_secrets(tmp_path):
-    objects = create(tmp_path, aws_calico("unit", database=True, engine=COCKROACHDB))
-    assert [secret["metadata"]["name"] for secret in objects[REGION]] == ["cockroachdb.node", "cockroachdb.client.root"]
+def test_the_add_on_issues_the_certificates_of_cockroachdb(tmp_path):
+    assert create(tmp_path, aws_calico("unit", database=True, engine=COCKROACHDB)) == {}

@@ -264,10 +264,9 @@ def test_hitless_modes_use_stall_budget():
         assert all(row.within_budget for row in downtime_rows(PLAN, outage(mode, downtime={})))
 
 
-def test_every_region_must_be_lost_in_turn():
-    verdict = judge_pods_lost(PLAN, IN_TURN[:2])
-    assert verdict.outcome is INCONCLUSIVE
-    assert C in verdict.observed
+def test_regions_that_were_not_lost_are_named():
+    assert judge_pods_lost(PLAN, IN_TURN[:2]).warnings == (f"the loss of {C} was not tested: it needs --outages all",)
+    assert not judge_pods_lost(PLAN, IN_TURN).warnings
 
 
 def test_read_downtime_alone_violates():

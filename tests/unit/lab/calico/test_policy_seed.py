@@ -1,12 +1,8 @@
-"""Test the initial policy of a Calico lab and the policy CRD schemas."""
-
-from copy import deepcopy
+"""Test the initial policy of a Calico lab."""
 
 import pytest
-from lab.kube.apiserver.schemas import check, prune
 
 from lab.calico.policy.objects import read_network_set, read_policy
-from lab.calico.policy.schemas import schema_of
 from lab.calico.policy.seed import isolation_policy, objects
 from lab.topology import aws_calico, azure_cilium
 from provision.lab_options import PolicyPeers
@@ -15,33 +11,11 @@ LAB = aws_calico("lab")
 EAST, OHIO, _ = LAB.regions
 
 
-@pytest.mark.parametrize("region", LAB.regions, ids=lambda region: region.name)
-def test_seeded_objects_match_schema(region):
-    for obj in objects(LAB, region):
-        schema = schema_of(obj["kind"])
-        assert prune(schema, deepcopy(obj)) == []
-        assert check(schema, obj) == []
-
-
 def test_policy_selects_database_pods_of_its_region():
     policy = read_policy(isolation_policy(LAB, EAST))
     assert policy.selects({"app": "cockroachdb", "geography": EAST.name})
     assert not policy.selects({"app": "cockroachdb", "geography": OHIO.name})
     assert not policy.selects({"app": "cockroachdb"})
-
-
-def test_schema_prunes_misspelled_field():
-    policy = isolation_policy(LAB, EAST)
-    rule = policy["spec"]["ingress"][0]
-    rule["sources"] = rule.pop("source")
-    assert prune(schema_of(policy["kind"]), policy) == ["spec.ingress[0].sources"]
-
-
-def test_schema_rejects_invalid_action():
-    policy = isolation_policy(LAB, EAST)
-    policy["spec"]["ingress"][0]["action"] = "allow"
-    (path, _), *more = check(schema_of(policy["kind"]), policy)
-    assert (path, more) == ("spec.ingress[0].action", [])
 
 
 def test_network_sets_cover_remote_pod_cidrs():

@@ -196,7 +196,7 @@ def test_unresolved_load_balancer_is_gap(cilium, monkeypatch):
 
 def test_the_headless_service_publishes_unready_pods(cilium):
     region = cilium.regions[0]
-    objects = database.objects(cilium, region, cilium.plan.database, "pause")
+    objects = database.objects(cilium, region, cilium.plan.database)
     (service,) = [
         read_service(region.name, o)
         for o in objects
