@@ -24,8 +24,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any, NoReturn
 
-from provision.lab_options import MESH_PROFILES
-from provision.lab_options import AWS_CALICO
+from provision.lab_options import AWS_CALICO, MESH_PROFILES
 from tools.bench_checkout import BASELINE, CURRENT, BenchError, Checkout, export_baseline
 from tools.bench_relay import delayed_environment
 

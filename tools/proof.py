@@ -89,7 +89,6 @@ class FaultTrial:
         violated_checks: requirement ids by the node id of each check that reported a violation.
         unexpected: failing requirements that the fault does not explain (false alarms).
         layer_named: the root cause layer in the report, if any.
-        cpu: CPU seconds of the pytest run, excluding the lab.
         error: why the trial did not complete, or "".
         narrow: whether only the fault's requirement was checked.
         unchecked: requirements without a verdict or with deselected checks.
@@ -104,7 +103,6 @@ class FaultTrial:
     unexpected: tuple[str, ...] = ()
     layer_named: str | None = None
     seconds: float = 0.0
-    cpu: float = 0.0
     error: str = ""
     narrow: bool = False
     unchecked: tuple[str, ...] = ()
@@ -198,7 +196,6 @@ def _entry(trial: FaultTrial) -> dict[str, Any]:
         "layer": trial.fault.layer.value,
         "layer_named": trial.layer_named,
         "seconds": round(trial.seconds, 2),
-        "cpu_seconds": round(trial.cpu, 2),
         "error": trial.error,
         "narrow": trial.narrow,
         "not_checked": list(trial.unchecked),
@@ -280,6 +277,11 @@ class ProofRecord:
         trial = self._trials.get((profile, fault.name))
         return trial is not None and trial.passed
 
+    def pending(self, catalogues: Catalogues) -> list[tuple[str, Fault]]:
+        """Return the faults without a passing trial, with their profiles."""
+        pairs = ((profile, fault) for profile, faults in catalogues.items() for fault in faults)
+        return [pair for pair in pairs if not self.has_passed(*pair)]
+
     def has_baseline(self, kind: LabKind) -> bool:
         """Return whether a baseline run is recorded for this kind of lab."""
         return kind in self._baseline
@@ -336,7 +338,6 @@ def _parse_trial(entry: dict[str, Any], fault: Fault) -> FaultTrial:
         unexpected=tuple(sorted(set(entry["verdicts"]) - {fault.requirement} - fault.follows)),
         layer_named=entry["layer_named"],
         seconds=entry["seconds"],
-        cpu=entry["cpu_seconds"],
         error=entry["error"],
         narrow=entry["narrow"],
         unchecked=tuple(entry["not_checked"]),

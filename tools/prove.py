@@ -1,14 +1,14 @@
 """Prove that every check can fail: plant each fault in a lab, run the suites, and compare the verdicts.
 
-    python tools/prove.py [--profile NAME ...] [--fault NAME ...] [--sample N] [--labs N] [--narrow] [--reports DIR]
-                          [--resume [--any-code]]
+    python tools/prove.py [--profile NAME ...] [--fault NAME ...] [--sample N] [--labs N | --lab NAME] [--narrow]
+                          [--reports DIR] [--resume [--any-code]]
 
 A fault is killed when its requirement is violated, at its `place` if it has one. Any other failing requirement outside
 `Fault.follows` is a false alarm. Results go to `reports/proof.json` and `reports/proof.md`, and the evidence of
 unexpected results to `reports/proof/PROFILE/FAULT/`. See docs/internals/fault-injection.md.
 
 Exit code: 0 if all faults were killed without a false alarm and the root cause layer was correct for at least 95%; 1
-otherwise; 4 for an unknown fault or unreadable results; 130 if interrupted.
+otherwise; 4 for an unknown fault, an unsuitable lab or unreadable results; 130 if interrupted.
 """
 
 from __future__ import annotations
@@ -19,12 +19,15 @@ import json
 import os
 import shutil
 import signal
+import subprocess
 import sys
 import tempfile
 import threading
 import time
 from collections import deque
-from collections.abc import Hashable, Iterable, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -34,23 +37,26 @@ from zlib import crc32
 ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 
-from analysis.core.verdict import Outcome  # noqa: E402 - the path must be set first
+from analysis.core.catalogue import load_catalogue  # noqa: E402 - the path must be set first
+from analysis.core.verdict import Outcome  # noqa: E402
 from lab import launcher, state  # noqa: E402
-from lab.faults import CATALOGUES  # noqa: E402
+from lab.access import LabAccess  # noqa: E402
+from lab.faults import CATALOGUES, catalogue  # noqa: E402
 from lab.faults.control import LabControl, wait_for  # noqa: E402
 from lab.faults.model import Fault, FaultError, PlantedFault  # noqa: E402
 from lab.faults.steps.database_client import database_health_error  # noqa: E402
 from lab.runtime.stages import Stage  # noqa: E402
 from lab.topology import TOPOLOGIES  # noqa: E402
+from provision.errors import ProvisionError  # noqa: E402
 from provision.progress import NoProgress  # noqa: E402
 from tools.proof import Catalogues, FaultTrial, LabKind, PreviousResults, ProofRecord, current_revision, load_results  # noqa: E402
-from tools.suite_server import SuiteServer, SuitesTimeoutError  # noqa: E402
 from tools.trial_selection import read_deselected  # noqa: E402
 
-LAB_PREFIX = "prove-"
-LABS = 3
-CONFIRM_TIMEOUT = timedelta(seconds=20)
-HEAL_TIMEOUT = timedelta(seconds=60)
+LAB_PREFIX, SCRATCH_PREFIX = "prove-", "meshproof-prove-"
+CONFIRM_TIMEOUT = timedelta(seconds=60)
+"""Long enough for a rollout."""
+HEAL_TIMEOUT = timedelta(seconds=90)
+"""BIRD waits up to 30 s before it retries a session that failed."""
 DATABASE_TIMEOUT = timedelta(seconds=120)
 """How long the database may take to become healthy, at lab start and after a fault."""
 REPORTS = ROOT / "reports"
@@ -69,9 +75,11 @@ POLICY_AREA = "NET-POL"
 POLICY_SAMPLE_INTERVAL = 5
 """One in this many faults of other areas also runs the policy checks."""
 
+PYTEST = (sys.executable, "-m", "pytest")
 NO_EXTRA_REPORTS = ("--alluredir=", "--junitxml=")
 """Disables the reports that trials do not use."""
 
+STOP_SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM)
 SUITE_TIMEOUT = timedelta(minutes=10)
 NO_VERDICT = {Outcome.NOT_APPLICABLE.value, Outcome.NOT_COVERED.value, Outcome.NOT_TESTED.value}
 NOT_FAILING = NO_VERDICT | {Outcome.MET.value, Outcome.WAIVED.value}
@@ -85,7 +93,6 @@ class SuiteRun:
 
     folder: Path
     report: dict[str, Any]
-    cpu: float = 0.0
 
     @property
     def rows(self) -> list[dict[str, Any]]:
@@ -124,85 +131,109 @@ class SuiteRun:
         return "\n".join(f"{row['id']} {row['verdict']}\n{row['reason']}\n" for row in self.rows if row["id"] in ids)
 
 
+@contextmanager
+def temporary_lab(kind: LabKind, name: str = "") -> Iterator[str]:
+    """Start a lab, yield its name once it is ready, and remove it. It also stops if this process is killed.
+
+    Raises:
+        ProvisionError: the lab did not start.
+    """
+    profile, database = kind
+    name = name or _lab_name(0)
+    folder = state.claim(name)
+    try:
+        lab = launcher.launch(TOPOLOGIES[profile](name, database=database), folder, progress=NoProgress())
+        launcher.await_stage(lab, Stage.READY, progress=NoProgress())
+        yield name
+    finally:
+        if registered := state.read_lab(folder):
+            state.remove(registered)
+
+
+def _lab_name(number: int | str) -> str:
+    return f"{LAB_PREFIX}{os.getpid()}-{number}"
+
+
 class TrialLab:
-    """A lab that runs fault trials in sequence. Use it as a context manager.
+    """Runs fault trials in sequence on a running lab.
 
     Attributes:
+        control: administrative access to the lab.
         reusable: False after a fault could not be applied or healed, which leaves the lab's state unknown.
     """
 
-    def __init__(
-        self,
-        kind: LabKind,
-        number: int,
-        scratch: Path,
-        evidence: Path,
-        *,
-        narrow: bool = False,
-        name: str = "",
-        nodes: int = 0,
-    ) -> None:
-        self.profile, self._database = kind
-        self.name = name or f"{LAB_PREFIX}{os.getpid()}-{number}"
-        self._reports = scratch / self.name
-        self._evidence = evidence
+    def __init__(self, name: str, scratch: Path, evidence: Path | None = None, *, narrow: bool = False) -> None:
+        """Wait for the lab's database, if it has one.
+
+        Args:
+            name: as in `meshproof lab list`.
+            scratch: a directory for the runs' output, which the caller removes.
+            evidence: where to keep the output of unexpected results; by default in `scratch`.
+            narrow: whether a trial runs only the checks of its fault's requirement.
+
+        Raises:
+            ProvisionError: there is no such lab.
+            FaultError: the database did not become healthy.
+        """
+        self._lab = state.find_lab(name)
+        self._topology = LabAccess(self._lab).topology
+        self.profile = self._topology.profile
+        self.control = LabControl(name)
         self.reusable = True
-        self._narrow = narrow
-        self._size: dict[str, Any] = {"nodes": nodes} if nodes else {}
-        self._server: SuiteServer | None = None
-        self._control: LabControl | None = None
-        self._lab: state.Lab | None = None
-
-    def __enter__(self) -> TrialLab:
-        # Launch directly instead of through the CLI, so that the lab exits with this process.
+        self._reports = scratch / name
         self._reports.mkdir(parents=True, exist_ok=True)
-        self._server = SuiteServer(self._reports)
-        folder = state.claim(self.name)
-        topology = TOPOLOGIES[self.profile](self.name, database=self._database, **self._size)
-        self._lab = launcher.launch(topology, folder, progress=NoProgress())
-        launcher.await_stage(self._lab, Stage.READY, progress=NoProgress())
-        self._control = LabControl(self.name)
+        self._evidence = evidence or scratch / EVIDENCE
+        self._narrow = narrow
+        # An interrupted trial need not clean up in a lab that is about to be removed.
+        self._outlives_run = not name.startswith(_lab_name(""))
         self._await_database()
-        return self
-
-    def __exit__(self, *exc: object) -> None:
-        self._control = None
-        if self._server is not None:
-            self._server.close()
-        if self._lab is not None:
-            state.remove(self._lab)
-
-    @property
-    def control(self) -> LabControl:
-        """Administrative access to the running lab."""
-        if self._control is None:
-            raise FaultError(f"{self.name} is not up")
-        return self._control
 
     def _await_database(self) -> None:
-        if self._database:
+        if self._topology.database:
             wait_for(lambda: not database_health_error(self.control), DATABASE_TIMEOUT, "the database to be healthy")
 
     def run_suites(self, *selection: str) -> SuiteRun:
         """Run the suites on the lab with additional pytest arguments.
 
         Raises:
-            FaultError: the run timed out or produced no usable report.
+            FaultError: the run timed out or produced no usable report, or the lab stopped.
         """
-        assert self._server is not None
         arguments = ["suites/", "-q", "-p", "no:cacheprovider", "--tb=no", "-n", "0", *NO_EXTRA_REPORTS]
         arguments += ["--env", str(self.control.folder.environment), "--reports", str(self._reports), *selection]
-        try:
-            run = self._server.pytest(arguments, SUITE_TIMEOUT)
-        except SuitesTimeoutError as error:
-            raise FaultError(f"{error} after {SUITE_TIMEOUT}") from error
-        latest = self._reports / "latest"
-        if not (latest / "compliance.json").exists() or run.code not in (0, 1, 11):
-            raise FaultError(f"pytest exited with {run.code}: {run.output[-2000:]}")
+        output, latest = self._reports / "output.txt", self._reports / "latest"
+        code = self._run_pytest(arguments, output)
+        if not (latest / "compliance.json").exists() or code not in (0, 1, 11):
+            raise FaultError(f"pytest exited with {code}: {output.read_text(errors='replace')[-2000:]}")
         # Renamed, so that the next run spends no time on drift.
         folder = latest.resolve().rename(self._reports / f"trial-{latest.resolve().name}")
         latest.unlink()
-        return SuiteRun(folder, json.loads((folder / "compliance.json").read_text()), run.cpu)
+        return SuiteRun(folder, json.loads((folder / "compliance.json").read_text()))
+
+    def _run_pytest(self, arguments: Sequence[str], output: Path) -> int:
+        """Return the exit code. No process or temporary file of the run outlasts the call, however it ends."""
+        with output.open("wb") as log, tempfile.TemporaryDirectory(dir=self._reports) as temporary:
+            process = subprocess.Popen(
+                ["setpriv", "--pdeathsig=INT", *PYTEST, *arguments],
+                cwd=ROOT,
+                env=os.environ | {"TMPDIR": temporary},
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=subprocess.STDOUT,
+                start_new_session=True,
+            )
+            try:
+                wait_for(
+                    lambda: process.poll() is not None or not self._lab.state.process.alive, SUITE_TIMEOUT, "pytest"
+                )
+            finally:
+                if self._outlives_run:
+                    process.send_signal(signal.SIGINT)  # it ends its outage and deletes its probe pods
+                    with suppress(subprocess.TimeoutExpired):
+                        process.wait(HEAL_TIMEOUT.total_seconds())
+                with suppress(ProcessLookupError):
+                    os.killpg(process.pid, signal.SIGKILL)
+                process.wait()
+        return process.returncode
 
     def run_baseline(self) -> dict[str, str]:
         """Run all checks without a fault and return those that pass, with their requirement ids.
@@ -229,6 +260,10 @@ class TrialLab:
             run = self.run_suites(*self._selection(fault), *fault.options)
         except FaultError as failure:
             error = str(failure)
+        except KeyboardInterrupt:
+            if self._outlives_run:
+                planted.heal()
+            raise
         try:
             planted.heal()
             self.control.wait_healthy(HEAL_TIMEOUT)
@@ -249,7 +284,6 @@ class TrialLab:
             unexpected=tuple(sorted(set(failing) - {fault.requirement} - fault.follows)),
             layer_named=(run.report["root_cause"] or {}).get("layer") if run else None,
             seconds=time.monotonic() - started,
-            cpu=run.cpu if run else 0.0,
             error=error,
             narrow=self._narrow,
             unchecked=run.unchecked if run else (),
@@ -267,7 +301,8 @@ class TrialLab:
         is_policy_fault = fault.requirement.startswith(POLICY_AREA)
         ports = () if is_policy_fault else ("--policy-sweep", "none")
         if self._narrow or fault.requirement.startswith(SURVIVAL_AREA):
-            return ("--requirement", fault.requirement, *ports)
+            outages = "all" if load_catalogue().get(fault.requirement).needs_all_outages else "needed"
+            return ("--requirement", fault.requirement, "--outages", outages, *ports)
         checks_policy = is_policy_fault or crc32(fault.name.encode()) % POLICY_SAMPLE_INTERVAL == 0
         without = () if checks_policy else ("--without", POLICY_AREA)
         return ("-p", "tools.trial_selection", "--disruptive-of", fault.requirement, *ports, *without)
@@ -316,49 +351,83 @@ class Backlog(Generic[K]):
 
 
 def prove(catalogues: Catalogues, labs: int, reports: Path, record: ProofRecord, *, narrow: bool = False) -> None:
-    """Run every fault that has no passing trial on record, in `labs` parallel labs.
+    """Run every fault that has no passing trial on record, in up to `labs` temporary labs at a time.
 
-    A lab is replaced if a fault could not be applied or healed. `narrow` checks only each fault's requirement and
-    skips the baseline, so it detects neither false alarms nor uncovered requirements.
+    The faults of a profile share two labs, one with and one without the database. A lab is replaced if a fault could
+    not be applied or healed. `narrow` checks only each fault's requirement and skips the baseline, so it detects
+    neither false alarms nor uncovered requirements. No lab remains when this returns or raises.
     """
-    by_kind: dict[tuple[LabKind, int], list[Fault]] = {}
-    for profile, faults in catalogues.items():
-        for fault in faults:
-            if not record.has_passed(profile, fault):
-                by_kind.setdefault(((profile, fault.database), fault.nodes), []).append(fault)
-    backlog = Backlog(by_kind)
-    total = sum(map(len, by_kind.values()))
-    count = itertools.count(1)
-    for leftover in state.all_labs():  # a killed run leaves its labs' directories behind
-        if leftover.state.name.startswith(LAB_PREFIX) and not leftover.state.process.alive:
-            state.remove(leftover)
-    evidence = reports / EVIDENCE
-    with tempfile.TemporaryDirectory(prefix="meshproof-prove-", ignore_cleanup_errors=True) as scratch:
+    by_kind: dict[LabKind, list[Fault]] = {}
+    for profile, fault in record.pending(catalogues):
+        by_kind.setdefault((profile, fault.database), []).append(fault)
+    backlog, stopping = Backlog(by_kind), threading.Event()
+    total, count = sum(map(len, by_kind.values())), itertools.count(1)
 
-        def work(number: int) -> None:
-            while task := backlog.assign_lab():
-                queue, first = task
-                kind, nodes = queue
-                try:
-                    with TrialLab(kind, number, Path(scratch), evidence, narrow=narrow, nodes=nodes) as lab:
-                        if first and not narrow and not record.has_baseline(kind):
-                            record.add_baseline(kind, lab.run_baseline())
-                        while fault := backlog.take(queue):
-                            trial = lab.run_trial(fault)
-                            record.add(trial)
-                            _print_progress(trial, next(count), total)
-                            if not lab.reusable:
-                                break
-                except Exception as error:  # the other labs continue; the remaining faults count as not tried
+    def run_trials(lab: TrialLab, kind: LabKind, *, first: bool) -> None:
+        if first and not narrow and not record.has_baseline(kind):
+            record.add_baseline(kind, lab.run_baseline())
+        while lab.reusable and (fault := backlog.take(kind)):
+            trial = lab.run_trial(fault)
+            if stopping.is_set():  # the lab was stopped during the trial
+                return
+            record.add(trial)
+            _print_progress(trial, next(count), total)
+
+    def work(number: int, scratch: Path) -> None:
+        while not stopping.is_set() and (task := backlog.assign_lab()):
+            kind, first = task
+            try:
+                with temporary_lab(kind, _lab_name(number)) as name:
+                    run_trials(TrialLab(name, scratch, reports / EVIDENCE, narrow=narrow), kind, first=first)
+            except Exception as error:  # the other labs continue; the remaining faults count as not tried
+                if not stopping.is_set():
                     print(f"{kind[0]}: {type(error).__name__}: {error}", file=sys.stderr, flush=True)
-                    backlog.discard(queue)
+                backlog.discard(kind)
 
-        # Daemon threads, so that an interrupt does not wait for running trials.
-        threads = [threading.Thread(target=work, args=(number,), daemon=True) for number in range(min(labs, total))]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
+    _remove_labs()
+    with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX) as scratch, ThreadPoolExecutor(labs) as pool:
+        others: list[Future[None]] = []
+        try:
+            others += (pool.submit(work, number, Path(scratch)) for number in range(1, min(labs, total)))
+            work(0, Path(scratch))
+            wait(others)
+        finally:
+            # Signals reach only this thread. The others end when their labs do.
+            stopping.set()
+            while wait(others, timeout=0.1).not_done:
+                for lab in _own_labs():
+                    state.stop(lab)
+            _remove_labs()
+
+
+def _own_labs() -> list[state.Lab]:
+    return [lab for lab in state.all_labs() if lab.state.name.startswith(_lab_name(""))]
+
+
+def _remove_labs() -> None:
+    """Remove the labs of this run, and the directories that a run leaves behind if it gets SIGKILL."""
+    dead = [lab for lab in state.all_labs() if lab.state.name.startswith(LAB_PREFIX) and not lab.state.process.alive]
+    for lab in (*dead, *_own_labs()):
+        state.remove(lab)
+
+
+def prove_on(name: str, catalogues: Catalogues, reports: Path, record: ProofRecord) -> None:
+    """Run narrow trials on a running lab, which is left running.
+
+    Raises:
+        FaultError: a fault could not be applied or healed. The remaining faults count as not tried.
+    """
+    faults = [fault for _, fault in record.pending(catalogues)]
+    with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX) as scratch:
+        lab = TrialLab(name, Path(scratch), reports / EVIDENCE, narrow=True)
+        for count, fault in enumerate(faults, 1):
+            trial = lab.run_trial(fault)
+            record.add(trial)
+            _print_progress(trial, count, len(faults))
+            if not lab.reusable:
+                raise FaultError(
+                    f"the state of lab {name} is unknown after {fault.name}; take it down and start it again"
+                )
 
 
 def _print_progress(trial: FaultTrial, count: int, total: int) -> None:
@@ -372,16 +441,13 @@ def _print_progress(trial: FaultTrial, count: int, total: int) -> None:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="prove", description="Verify that the suites detect every planted fault.")
-    parser.add_argument(
-        "--profile",
-        action="append",
-        choices=sorted(CATALOGUES),
-        help="only this profile; repeatable (default: the simulated ones)",
-    )
+    where = parser.add_mutually_exclusive_group()
+    where.add_argument("--profile", action="append", choices=sorted(CATALOGUES), help="only this profile; repeatable")
+    where.add_argument("--lab", metavar="NAME", help="use this running lab instead of starting any; implies --narrow")
     parser.add_argument("--fault", action="append", metavar="NAME", help="only this fault; repeatable")
     parser.add_argument("--sample", type=int, metavar="N", help="only N faults, spread over the catalogues")
     parser.add_argument("--narrow", action="store_true", help="run only the checks of each fault's requirement")
-    parser.add_argument("--labs", type=int, default=LABS, metavar="N", help=f"parallel labs (default {LABS})")
+    parser.add_argument("--labs", type=int, default=1, metavar="N", help="labs that run at a time (default 1)")
     parser.add_argument(
         "--reports", type=Path, default=REPORTS, metavar="DIR", help="output directory (default reports/)"
     )
@@ -395,12 +461,23 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _select_faults(options: argparse.Namespace) -> dict[str, list[Fault]]:
+def _available_faults(options: argparse.Namespace) -> Catalogues:
+    """Return the faults that the running lab supports, or else those of all profiles."""
+    if not options.lab:
+        return {profile: faults() for profile, faults in CATALOGUES.items()}
+    lab = LabAccess(state.find_lab(options.lab)).topology
+    return {lab.profile: [fault for fault in catalogue(lab) if lab.database or not fault.database]}
+
+
+def _select_faults(available: Catalogues, options: argparse.Namespace) -> dict[str, list[Fault]]:
     """Return the selected faults by profile. Raise ValueError for an unknown name."""
-    selected = [(profile, fault) for profile in options.profile or CATALOGUES for fault in CATALOGUES[profile]()]
+    selected = [
+        (profile, fault) for profile in dict.fromkeys(options.profile or available) for fault in available[profile]
+    ]
     if options.fault:
         if unknown := sorted(set(options.fault) - {fault.name for _, fault in selected}):
-            raise ValueError(f"unknown fault {', '.join(unknown)}; see `--list`")
+            hint = f"--lab {options.lab} --list" if options.lab else "--list"
+            raise ValueError(f"unknown fault {', '.join(unknown)}; see `{hint}`")
         selected = [(profile, fault) for profile, fault in selected if fault.name in options.fault]
     if options.sample and options.sample < len(selected):
         selected = [selected[i * len(selected) // options.sample] for i in range(options.sample)]
@@ -410,12 +487,21 @@ def _select_faults(options: argparse.Namespace) -> dict[str, list[Fault]]:
     return catalogues
 
 
+def _interrupt(*_: object) -> None:
+    """Raise KeyboardInterrupt once, so that a second signal does not interrupt the clean-up."""
+    for number in STOP_SIGNALS:
+        signal.signal(number, lambda *_: None)
+    raise KeyboardInterrupt
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the trials, write the results and return the exit code."""
     options = _parser().parse_args(arguments)
+    options.narrow |= bool(options.lab)
     try:
-        catalogues = _select_faults(options)
-    except ValueError as error:
+        available = _available_faults(options)
+        catalogues = _select_faults(available, options)
+    except (ProvisionError, ValueError) as error:
         print(error, file=sys.stderr)
         return 4
     if options.list:
@@ -424,16 +510,22 @@ def main(arguments: Sequence[str] | None = None) -> int:
             for fault in faults:
                 print(f"{profile:14} {fault.name:32} {fault.requirement:15} {fault.summary}")
         return 0
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, signal.default_int_handler)  # background jobs inherit an ignored SIGINT
+    for number in STOP_SIGNALS:
+        signal.signal(number, _interrupt)  # also SIGINT, which background jobs inherit as ignored
     options.reports.mkdir(parents=True, exist_ok=True)
     try:
-        record = _open_record(catalogues, options)
+        record = _open_record(available, catalogues, options)
     except ValueError as error:
         print(error, file=sys.stderr)
         return 4
     try:
-        prove(catalogues, max(1, options.labs), options.reports, record, narrow=options.narrow)
+        if options.lab:
+            prove_on(options.lab, catalogues, options.reports, record)
+        else:
+            prove(catalogues, max(1, options.labs), options.reports, record, narrow=options.narrow)
+    except FaultError as error:
+        print(error, file=sys.stderr)
+        return 1
     except KeyboardInterrupt:
         print(
             f"interrupted; partial results are in {options.reports / 'proof.md'}. Continue with --resume",
@@ -452,19 +544,18 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return 0 if passed and diagnosed else 1
 
 
-def _open_record(catalogues: Catalogues, options: argparse.Namespace) -> ProofRecord:
+def _open_record(available: Catalogues, catalogues: Catalogues, options: argparse.Namespace) -> ProofRecord:
     """Return a new or resumed record. Raise ValueError if the previous results are malformed."""
     revision, previous = current_revision(), PreviousResults()
     if options.resume:
-        all_faults = {profile: catalogue() for profile, catalogue in CATALOGUES.items()}
         previous = load_results(
-            options.reports, all_faults, None if options.any_code else revision.code, narrow=options.narrow
+            options.reports, available, None if options.any_code else revision.code, narrow=options.narrow
         )
         selected = {(profile, fault.name) for profile, faults in catalogues.items() for fault in faults}
         known = selected | previous.trials.keys()  # keep the results of faults that are not selected now
         catalogues = {
             profile: [fault for fault in faults if (profile, fault.name) in known]
-            for profile, faults in all_faults.items()
+            for profile, faults in available.items()
         }
     else:
         shutil.rmtree(options.reports / EVIDENCE, ignore_errors=True)

@@ -13,7 +13,7 @@ from lab.faults.control import wait_for
 from lab.faults.model import PlantedFault
 from meshproof.commands.demo import RECORDING
 from provision.lab_options import AWS_CALICO
-from tools.prove import CONFIRM_TIMEOUT, TrialLab
+from tools.prove import CONFIRM_TIMEOUT, TrialLab, temporary_lab
 
 FAULT = "route-withheld-from-one-node"
 
@@ -21,10 +21,8 @@ FAULT = "route-withheld-from-one-node"
 def main() -> None:
     """Inject the fault into a new lab with a database, and record the non-disruptive checks."""
     [fault] = (fault for fault in CATALOGUES[AWS_CALICO]() if fault.name == FAULT)
-    with (
-        tempfile.TemporaryDirectory() as scratch,
-        TrialLab((AWS_CALICO, True), 0, Path(scratch), Path(scratch), name="demo-recording") as lab,
-    ):
+    with tempfile.TemporaryDirectory() as scratch, temporary_lab((AWS_CALICO, True), "demo-recording") as name:
+        lab = TrialLab(name, Path(scratch))
         PlantedFault(fault, lab.control).apply()
         wait_for(lambda: fault.confirm(lab.control), CONFIRM_TIMEOUT, f"{FAULT} to take effect")
         lab.run_suites("-m", "not disruptive", "--record", str(RECORDING))

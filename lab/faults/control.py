@@ -12,6 +12,7 @@ from typing import Any
 
 from kubernetes import client, config
 from tenacity import RetryError, Retrying, retry_if_result, stop_after_delay, wait_fixed
+from urllib3.exceptions import HTTPError
 
 from analysis.core.plan import Plan
 from lab import state
@@ -129,9 +130,11 @@ class LabControl:
         Raises:
             FaultError: the timeout expired. The message names the failing check.
         """
-        command = self._entry.module_command(
-            "lab.cluster.readiness", str(self.folder.path), str(timeout.total_seconds())
-        )
+        arguments = str(self.folder.path), str(timeout.total_seconds())
+        try:
+            command = self._entry.module_command("lab.cluster.readiness", *arguments)
+        except ProvisionError as error:
+            raise FaultError(str(error)) from error
         # Let the child's timeout expire first, because its error names the failing check.
         _run_command(command, "lab readiness check", None, check=True, timeout=2 * timeout)
 
@@ -151,16 +154,20 @@ class LabControl:
         body: dict[str, Any] | None = None,
         content_type: str = "application/json",
     ) -> dict[str, Any]:
-        response = self._client(region).call_api(
-            path,
-            method,
-            header_params={"Accept": "application/json", "Content-Type": content_type},
-            body=body,
-            auth_settings=["BearerToken"],
-            _preload_content=False,
-            _return_http_data_only=True,
-        )
-        document: dict[str, Any] = json.loads(response.data)
+        try:
+            response = self._client(region).call_api(
+                path,
+                method,
+                header_params={"Accept": "application/json", "Content-Type": content_type},
+                body=body,
+                auth_settings=["BearerToken"],
+                _preload_content=False,
+                _return_http_data_only=True,
+                _request_timeout=COMMAND_TIMEOUT.seconds,
+            )
+            document: dict[str, Any] = json.loads(response.data)
+        except HTTPError as error:
+            raise FaultError(f"{region}: {method} {path}: {error}") from error
         return document
 
     def _client(self, region: str) -> client.ApiClient:

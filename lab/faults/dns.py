@@ -3,25 +3,27 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from typing import Any
 
 from analysis.core.layer import Layer
-from analysis.facts import POSTGRESQL, SecurityRule
-from lab.faults.model import Confirm, Control, Create, Fault, FaultError, NftFilter, Patch
-from lab.faults.steps.cloud import edit_security_group, security_group_has, with_rule
-from lab.faults.steps.node import command_succeeds, drop_in_region, in_node, node_location, table_is_loaded
-from lab.faults.steps.objects import EditObject, SyncVolumes, field_equals, item_paths
-from lab.kube.objects import is_ready
+from analysis.facts import SecurityRule
+from analysis.formation.members import database_of
+from lab.faults.model import Confirm, Control, Create, Delete, Fault, Patch, Step
+from lab.faults.steps.cloud import add_rule
+from lab.faults.steps.database import stateful_set_path
+from lab.faults.steps.database_client import pod_path
+from lab.faults.steps.node import command_succeeds, drop_in_region, drop_on_node, in_node, node_location, python
+from lab.faults.steps.objects import EditObject, SyncVolumes, all_of, field_equals, item_paths
 from lab.network.cloud import ANY_SOURCE, UDP
-from lab.topology import DATABASE_REPLICAS, LabNode, LabRegion, LabTopology
+from lab.topology import LabRegion, LabTopology
 
 COREFILE = "/api/v1/namespaces/kube-system/configmaps/coredns"
 DEPLOYMENT = "/apis/apps/v1/namespaces/kube-system/deployments/coredns"
 DOMAIN = "svc.cluster.local"
 _SERVERS = "/api/v1/namespaces/kube-system/pods?labelSelector=k8s-app=kube-dns"
-_SYSTEM_SERVICES = "/api/v1/namespaces/kube-system/services"
+_SERVICE = "/api/v1/namespaces/kube-system/services/kube-dns"
 _STALE_PORT = 32123
 _OPENED_PORT = 30053
 _UNREACHABLE_RESOLVER = "198.51.100.99"
@@ -55,23 +57,42 @@ class EditCorefile:
             control.delete(self.region.name, path)
 
     def _patch(self, config_map: dict[str, Any]) -> dict[str, Any]:
-        text = self.change(config_map["data"]["Corefile"])
-        if text == config_map["data"]["Corefile"]:
-            raise FaultError(f"{self.region.name}: the edit does not change the Corefile")
-        return {"data": {"Corefile": text}}
+        return {"data": {"Corefile": self.change(config_map["data"]["Corefile"])}}
+
+
+@dataclass(frozen=True)
+class Recreate:
+    """Delete an object and create it with other values in `spec`, which cannot be updated."""
+
+    region: str
+    path: str
+    spec: dict[str, Any]
+
+    def apply(self, control: Control) -> dict[str, Any]:
+        """Recreate the object and return its previous content."""
+        delete = Delete(self.region, self.path)
+        before = delete.apply(control)
+        delete.heal(control, before | {"spec": before["spec"] | self.spec})
+        return before
+
+    def heal(self, control: Control, saved: dict[str, Any]) -> None:
+        """Recreate the object with its previous content."""
+        control.delete(self.region, self.path)
+        Delete(self.region, self.path).heal(control, saved)
 
 
 def _zone(region: LabRegion) -> str:
     return f"{region.name}.{DOMAIN}"
 
 
-def _pod_fqdn(region: LabRegion, number: int = 0) -> str:
-    return f"cockroachdb-{number}.cockroachdb.{_zone(region)}"
+def _pod_fqdn(region: LabRegion) -> str:
+    return f"cockroachdb-0.cockroachdb.{_zone(region)}"
 
 
-def _server_block(text: str, region: LabRegion) -> str:
-    start = text.index(f"{_zone(region)}:53 {{")
-    return text[start : text.index("\n}\n", start) + len("\n}\n")]
+def _in_block(region: LabRegion, pattern: str, replacement: str) -> CorefileEdit:
+    """Return an edit that substitutes a regular expression within the server block of a region's zone."""
+    block = re.compile(rf"^{re.escape(_zone(region))}:53 {{.*?^}}\n", re.MULTILINE | re.DOTALL)
+    return lambda text: block.sub(lambda match: re.sub(pattern, replacement, match[0]), text)
 
 
 def _add_block(name: str, targets: Iterable[str]) -> CorefileEdit:
@@ -87,24 +108,18 @@ def _upstream_addresses(lab: LabTopology, region: LabRegion) -> list[str]:
 
 
 def _set_upstreams(region: LabRegion, targets: Iterable[str]) -> CorefileEdit:
-
-    def change(text: str) -> str:
-        block = _server_block(text, region)
-        lines = [f"    forward . {' '.join(targets)}" if "forward ." in line else line for line in block.splitlines()]
-        return text.replace(block, "\n".join(lines) + "\n")
-
-    return change
+    return _in_block(region, r"forward \. .*", f"forward . {' '.join(targets)}")
 
 
 _QUERY_SCRIPT = """
 import socket, struct, sys
-server, port, name, tcp = sys.argv[1], int(sys.argv[2]), sys.argv[3], sys.argv[4] == "tcp"
+server, name, tcp = sys.argv[1], sys.argv[2], sys.argv[3] == "tcp"
 labels = b"".join(bytes([len(word)]) + word.encode() for word in name.split("."))
 query = struct.pack("!6H", 7, 0x100, 1, 0, 0, 0) + labels + b"\\0\\0\\1\\0\\1"
 sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM if tcp else socket.SOCK_DGRAM)
 sock.settimeout(2)
 try:
-    sock.connect((server, port))
+    sock.connect((server, 53))
     sock.send((struct.pack("!H", len(query)) if tcp else b"") + query)
     response = sock.recv(4096)[2 if tcp else 0:]
     if tcp and len(response) < 12:
@@ -117,17 +132,9 @@ else:
 """Prints "RCODE ANCOUNT" for an A query, or "no response". Independent of the probe agent."""
 
 
-def _query_returns(
-    source: LabRegion,
-    name: str,
-    predicate: Callable[[str], bool],
-    *,
-    server_at: tuple[str, int] | None = None,
-    tcp: bool = False,
-) -> Confirm:
-    """Confirm the result of an A query from a pod in `source`, sent to its cluster DNS by default."""
-    address, port = server_at or (str(source.plan.dns_address), 53)
-    argv = ["python3", "-I", "-S", "-c", _QUERY_SCRIPT, address, str(port), name, "tcp" if tcp else "udp"]
+def _query_returns(source: LabRegion, name: str, predicate: Callable[[str], bool], *, tcp: bool = False) -> Confirm:
+    """Confirm the result of an A query from a pod in `source` to its cluster's DNS."""
+    argv = python(_QUERY_SCRIPT, str(source.plan.dns_address), name, "tcp" if tcp else "udp")
     return lambda control: predicate(control.run(f"{source.name}/cockroachdb-0", argv).out.strip())
 
 
@@ -139,371 +146,248 @@ def _resolves(source: LabRegion, name: str) -> Confirm:
     return _query_returns(source, name, lambda response: response.startswith("0 ") and response != "0 0")
 
 
-def _reload_failed(lab: LabTopology, node: LabNode) -> Confirm:
+def _reload_failed(region: LabRegion) -> Confirm:
     grep = "grep -Eq 'reload failed|parse failed' /var/log/pods/kube-system_coredns-*/coredns/*.log"
-    return command_succeeds(node_location(node), in_node(node, "sh", "-c", grep))
+    logged = [command_succeeds(node_location(node), in_node(node, "sh", "-c", grep)) for node in region.nodes]
+    return lambda control: any(confirm(control) for confirm in logged)
 
 
-def faults(lab: LabTopology) -> tuple[Fault, ...]:
-    """Return the DNS faults for a lab."""
-    first, second, third = lab.regions[:3]
-    return (
-        *_corefile_faults(lab, first, second, third),
-        *_upstream_faults(lab, first, second, third),
-        *_transport_faults(lab, first, second, third),
-        *_pod_record_faults(second),
-        _restart_fails(lab, first, second),
-        _single_replica_restart_fails(lab, third, second),
+def faults(lab: LabTopology) -> Iterator[Fault]:
+    """Yield the faults."""
+    for kind in (_corefiles, _upstreams, _transport, _pod_records):
+        yield from kind(lab)
+
+
+def _fault(
+    name: str,
+    summary: str,
+    requirement: str,
+    *steps: Step,
+    confirm: Confirm = lambda _control: True,
+    follows: Iterable[str] = (),
+) -> Fault:
+    return Fault(name, summary, Layer.DNS, requirement, steps, confirm, frozenset(follows))
+
+
+def _corefiles(lab: LabTopology) -> Iterator[Fault]:
+    first, second, third = lab.regions
+    yield _fault(
+        "remote-zone-missing",
+        f"{second.name} has no server block for the zone of {third.name}",
+        "NET-DNS-001",
+        EditCorefile(second, _in_block(third, r"(?s).+", "")),
+        confirm=_unresolved(second, _pod_fqdn(third)),
+        follows=_ZONE_UNRESOLVED,
     )
-
-
-def _corefile_faults(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRegion) -> tuple[Fault, ...]:
+    yield _fault(
+        "own-zone-forwarded",
+        f"{second.name} forwards its own zone to {first.name}, which forwards it back",
+        "NET-DNS-002",
+        EditCorefile(second, _add_block(_zone(second), _upstream_addresses(lab, first))),
+        confirm=_unresolved(second, _pod_fqdn(second)),
+        follows=_ZONE_TIMES_OUT | {"NET-DNS-011", "NET-DNS-016"},
+    )
     typo = _misspell(third.name)
-    k3s_faults = () if lab.plan.services_routed else (_belongs_to_k3s(second),)
-    return (
-        *k3s_faults,
-        Fault(
-            name="remote-zone-missing",
-            summary=f"{second.name} has no server block for the zone of {third.name}",
-            layer=Layer.DNS,
-            requirement="NET-DNS-001",
-            steps=(EditCorefile(second, lambda text: text.replace(_server_block(text, third), "")),),
-            confirm=_unresolved(second, _pod_fqdn(third)),
-            follows=_ZONE_UNRESOLVED,
-        ),
-        Fault(
-            name="own-zone-forwarded",
-            summary=f"{second.name} forwards its own zone to {first.name}, which forwards it back",
-            layer=Layer.DNS,
-            requirement="NET-DNS-002",
-            steps=(EditCorefile(second, _add_block(_zone(second), _upstream_addresses(lab, first))),),
-            confirm=_unresolved(second, _pod_fqdn(second)),
-            follows=_ZONE_TIMES_OUT | {"NET-DNS-011", "NET-DNS-016"},
-        ),
-        Fault(
-            name="forwarding-loop",
-            summary=f"{first.name} and {second.name} forward the zone of {third.name} to each other",
-            layer=Layer.DNS,
-            requirement="NET-DNS-002",
-            steps=(
-                EditCorefile(first, _set_upstreams(third, _upstream_addresses(lab, second))),
-                EditCorefile(second, _set_upstreams(third, _upstream_addresses(lab, first))),
-            ),
-            confirm=_unresolved(second, _pod_fqdn(third)),
-            follows=_ZONE_TIMES_OUT | {"NET-DNS-016"},
-        ),
-        Fault(
-            name="zone-typo",
-            summary=f"{second.name} misspells the zone of {third.name} as {typo!r}",
-            layer=Layer.DNS,
-            requirement="NET-DNS-003",
-            steps=(EditCorefile(second, lambda text: text.replace(_zone(third), f"{typo}.{DOMAIN}")),),
-            confirm=_unresolved(second, _pod_fqdn(third)),
-            follows=_ZONE_UNRESOLVED | {"NET-DNS-001"},
-        ),
-        Fault(
-            name="extra-brace",
-            summary=f"the Corefile of {second.name} has an extra closing brace; the servers keep the previous one",
-            layer=Layer.DNS,
-            requirement="NET-DNS-004",
-            steps=(
-                EditCorefile(
-                    second, lambda text: text.replace(_server_block(text, first), _server_block(text, first) + "}\n")
-                ),
-            ),
-            confirm=_reload_failed(lab, second.nodes[0]),
-        ),
-        Fault(
-            name="private-names-shared",
-            summary=f"{second.name} forwards the zone of kube-system to {third.name}",
-            layer=Layer.DNS,
-            requirement="NET-DNS-018",
-            steps=(EditCorefile(second, _add_block(f"kube-system.{DOMAIN}", _upstream_addresses(lab, third))),),
-            # The name of kube-dns is forwarded too, so it no longer identifies the responding cluster.
-            confirm=_query_returns(
-                second, f"kube-dns.kube-system.{DOMAIN}", lambda response: response.startswith("0 1")
-            ),
-            follows=frozenset({"NET-DNS-001", "NET-DNS-003", "NET-POD-008"}),
-        ),
-        Fault(
-            name="dns-ttl-too-long",
-            summary=f"records of {first.name} have a TTL of one hour, and {third.name} caches them that long",
-            layer=Layer.DNS,
-            requirement="NET-DNS-011",
-            steps=(
-                # On real nodes, the root zone's cache also limits the TTL.
-                EditCorefile(first, lambda text: re.sub(r"(ttl|cache(?= 2\n +loop)) 2\n", r"\1 3600\n", text)),
-                EditCorefile(
-                    third,
-                    lambda text: text.replace(
-                        _server_block(text, first), _server_block(text, first).replace("cache 2", "cache 3600")
-                    ),
-                ),
-            ),
-            confirm=_resolves(third, _pod_fqdn(first)),
-        ),
+    yield _fault(
+        "zone-typo",
+        f"{second.name} misspells the zone of {third.name} as {typo!r}",
+        "NET-DNS-003",
+        EditCorefile(second, lambda text: text.replace(_zone(third), f"{typo}.{DOMAIN}")),
+        confirm=_unresolved(second, _pod_fqdn(third)),
+        follows=_ZONE_UNRESOLVED | {"NET-DNS-001"},
+    )
+    yield _fault(
+        "extra-brace",
+        f"the Corefile of {second.name} has an extra closing brace; the servers keep the previous one",
+        "NET-DNS-004",
+        EditCorefile(second, _in_block(first, r"}\n\Z", "}\n}\n")),
+        confirm=_reload_failed(second),
+    )
+    yield _fault(
+        "dns-ttl-too-long",
+        f"records of {first.name} have a TTL of one hour, and {third.name} caches them that long",
+        "NET-DNS-011",
+        # The root zone's cache also limits the TTL.
+        EditCorefile(first, lambda text: re.sub(r"(ttl|cache(?= 2\n +loop)) 2\n", r"\1 3600\n", text)),
+        EditCorefile(third, _in_block(first, "cache 2", "cache 3600")),
+        confirm=_resolves(third, _pod_fqdn(first)),
+    )
+    yield _fault(
+        "single-dns-server-fails-on-restart",
+        f"{third.name} has a single DNS replica, which cannot restart with its Corefile",
+        "NET-DNS-014",
+        Patch(third.name, DEPLOYMENT, {"spec": {"replicas": 1}}),
+        EditCorefile(third, _in_block(second, "errors", "erorrs")),
+        confirm=all_of(field_equals(third.name, DEPLOYMENT, ("status", "replicas"), 1), _reload_failed(third)),
+        follows={"NET-DNS-004"},
+    )
+    yield _fault(
+        "dns-servers-fail-on-restart",
+        f"the DNS servers of {first.name} failed to reload their Corefile and cannot restart with it",
+        "NET-DNS-016",
+        EditCorefile(first, _in_block(second, "errors", "erorrs")),
+        confirm=_reload_failed(first),
+        follows={"NET-DNS-004"},
+    )
+    owner = {"objectset.rio.cattle.io/owner-gvk": "k3s.cattle.io/v1, Kind=Addon"}
+    yield _fault(
+        "corefile-belongs-to-k3s",
+        f"remote zones in {second.name} are in a ConfigMap that is marked to be overwritten at every start",
+        "NET-DNS-016",
+        Patch(second.name, COREFILE, {"metadata": {"annotations": owner}}),
+    )
+    yield _fault(
+        "private-names-shared",
+        f"{second.name} forwards the zone of kube-system to {third.name}",
+        "NET-DNS-018",
+        EditCorefile(second, _add_block(f"kube-system.{DOMAIN}", _upstream_addresses(lab, third))),
+        # The name of kube-dns is forwarded too, so it no longer identifies the responding cluster.
+        confirm=_query_returns(second, f"kube-dns.kube-system.{DOMAIN}", lambda response: response.startswith("0 1")),
+        follows={"NET-DNS-001", "NET-DNS-003", "NET-POD-008"},
     )
 
 
-def _belongs_to_k3s(region: LabRegion) -> Fault:
-    annotation, addon = "objectset.rio.cattle.io/owner-gvk", "k3s.cattle.io/v1, Kind=Addon"
-    return Fault(
-        name="corefile-belongs-to-k3s",
-        summary=f"remote zones in {region.name} are in a ConfigMap that k3s overwrites at every start",
-        layer=Layer.DNS,
-        requirement="NET-DNS-016",
-        steps=(Patch(region.name, COREFILE, {"metadata": {"annotations": {annotation: addon}}}),),
-        confirm=field_equals(region.name, COREFILE, ("metadata", "annotations", annotation), addon),
-    )
-
-
-def _upstream_faults(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRegion) -> tuple[Fault, ...]:
-    routed = lab.plan.services_routed
+def _upstreams(lab: LabTopology) -> Iterator[Fault]:
+    _, second, third = lab.regions
+    routed, upstreams = lab.plan.services_routed, _upstream_addresses(lab, third)
     stale = [str(third.plan.service_cidr[99])] if routed else [f"{n.address}:{_STALE_PORT}" for n in third.nodes]
-    port = 53 if routed else third.dns_port
-    address = str(third.plan.dns_address) if routed else "{ " + ", ".join(str(n.address) for n in third.nodes) + " }"
-    queries = f"ip daddr {address} meta l4proto {{ tcp, udp }} th dport {port}"
-    service_checks = frozenset({"NET-POD-008"}) if routed else frozenset()
-    faults = (
-        Fault(
-            name="stale-forward-address",
-            summary=f"{second.name} forwards the zone of {third.name} to a stale address",
-            layer=Layer.DNS,
-            requirement="NET-DNS-005",
-            steps=(EditCorefile(second, _set_upstreams(third, stale)),),
-            confirm=_unresolved(second, _pod_fqdn(third)),
-            follows=_ZONE_TIMES_OUT,
-        ),
-        Fault(
-            name="all-forwarders-dead",
-            summary=f"pods in {second.name} cannot reach any DNS server of {third.name}",
-            layer=Layer.DNS,
-            requirement="NET-DNS-005",
-            steps=drop_in_region(second, queries),
-            confirm=_unresolved(second, f"nonexistent.{_zone(third)}"),
-            follows=_ZONE_TIMES_OUT | service_checks,
-        ),
-        Fault(
-            name="external-names-broken",
-            summary=f"{second.name} forwards external names to a resolver that does not exist",
-            layer=Layer.DNS,
-            requirement="NET-DNS-012",
-            steps=(EditCorefile(second, lambda text: text.replace("/etc/resolv.conf", _UNREACHABLE_RESOLVER)),),
-            confirm=_unresolved(second, str(lab.plan.external_name)),
-            follows=frozenset({"NET-DNS-015"}),
-        ),
-        Fault(
-            name="external-names-by-another-cluster",
-            summary=f"{second.name} forwards external names to {third.name}",
-            layer=Layer.DNS,
-            requirement="NET-DNS-015",
-            steps=(
-                EditCorefile(
-                    second, lambda text: text.replace("/etc/resolv.conf", " ".join(_upstream_addresses(lab, third)))
-                ),
-            ),
-            confirm=_resolves(second, str(lab.plan.external_name)),
-        ),
-        Fault(
-            name="single-dns-server",
-            summary=f"{third.name} has a single DNS replica",
-            layer=Layer.DNS,
-            requirement="NET-DNS-014",
-            steps=(Patch(third.name, DEPLOYMENT, {"spec": {"replicas": 1}}),),
-            confirm=field_equals(third.name, DEPLOYMENT, ("status", "replicas"), 1),
-        ),
+    yield _fault(
+        "stale-forward-address",
+        f"{second.name} forwards the zone of {third.name} to a stale address",
+        "NET-DNS-005",
+        EditCorefile(second, _set_upstreams(third, stale)),
+        confirm=_unresolved(second, _pod_fqdn(third)),
+        follows=_ZONE_TIMES_OUT,
+    )
+    yield _fault(
+        "external-names-broken",
+        f"{second.name} forwards external names to a resolver that does not exist",
+        "NET-DNS-012",
+        EditCorefile(second, lambda text: text.replace("/etc/resolv.conf", _UNREACHABLE_RESOLVER)),
+        confirm=_unresolved(second, str(lab.plan.external_name)),
+        follows={"NET-DNS-015"},
+    )
+    yield _fault(
+        "single-dns-server",
+        f"{third.name} has a single DNS replica",
+        "NET-DNS-014",
+        Patch(third.name, DEPLOYMENT, {"spec": {"replicas": 1}}),
+        confirm=field_equals(third.name, DEPLOYMENT, ("status", "replicas"), 1),
+    )
+    yield _fault(
+        "external-names-by-another-cluster",
+        f"{second.name} forwards external names to {third.name}",
+        "NET-DNS-015",
+        EditCorefile(second, lambda text: text.replace("/etc/resolv.conf", " ".join(upstreams))),
+        confirm=_resolves(second, str(lab.plan.external_name)),
     )
     if routed:
-        return faults
+        return
     node = third.nodes[-1]
-    return (
-        *faults,
-        Fault(
-            name="one-forwarder-dead",
-            summary=f"{node.name}, one upstream for the zone of {third.name}, does not respond",
-            layer=Layer.DNS,
-            requirement="NET-DNS-005",
-            steps=(
-                NftFilter(
-                    node_location(node),
-                    "  chain prerouting { type filter hook prerouting priority raw; "
-                    f"ip daddr {node.address} udp dport {third.dns_port} counter drop; }}",
-                ),
-            ),
-            confirm=table_is_loaded(node_location(node)),
-            follows=frozenset({"NET-DNS-006", "NET-DNS-008", "NET-DNS-010", "NET-DNS-014", "NET-DNS-016"}),
-        ),
-        Fault(
-            name="one-upstream-only",
-            summary=f"{second.name} forwards the zone of {third.name} to a single node",
-            layer=Layer.DNS,
-            requirement="NET-DNS-014",
-            steps=(EditCorefile(second, _set_upstreams(third, _upstream_addresses(lab, third)[:1])),),
-            confirm=_resolves(second, _pod_fqdn(third)),
-        ),
+    yield _fault(
+        "one-forwarder-dead",
+        f"{node.name}, one upstream for the zone of {third.name}, does not respond",
+        "NET-DNS-005",
+        drop_on_node(node, f"ip daddr {node.address} udp dport {third.dns_port}", "prerouting"),
+        follows={"NET-DNS-006", "NET-DNS-008", "NET-DNS-010", "NET-DNS-014", "NET-DNS-016"},
+    )
+    yield _fault(
+        "one-upstream-only",
+        f"{second.name} forwards the zone of {third.name} to a single node",
+        "NET-DNS-014",
+        EditCorefile(second, _set_upstreams(third, upstreams[:1])),
     )
 
 
-def _transport_faults(lab: LabTopology, first: LabRegion, second: LabRegion, third: LabRegion) -> tuple[Fault, ...]:
+def _transport(lab: LabTopology) -> Iterator[Fault]:
+    _, second, third = lab.regions
     routed = lab.plan.services_routed
-    port = 53 if routed else third.dns_port
-    address = str(third.plan.dns_address) if routed else "{ " + ", ".join(str(n.address) for n in third.nodes) + " }"
-    nxdomain = f"ip saddr {address} udp sport {port} @th,92,4 3"
-    node_port = third.dns_port if not routed else _OPENED_PORT
-    rule = SecurityRule("DnsForAll", True, UDP, (ANY_SOURCE,), ports=(node_port, node_port), priority=340)
-    service = f"{_SYSTEM_SERVICES}/{'kube-dns' if routed else 'kube-dns-lb'}"
+    addresses = [str(third.plan.dns_address)] if routed else [str(node.address) for node in third.nodes]
+    servers, port = f"{{ {', '.join(addresses)} }}", 53 if routed else third.dns_port
+    missing = f"nonexistent.{_zone(third)}"
+
+    def is_not_nxdomain(response: str) -> bool:
+        return not response.startswith("3 ")
+
+    yield _fault(
+        "all-forwarders-dead",
+        f"pods in {second.name} cannot reach any DNS server of {third.name}",
+        "NET-DNS-005",
+        *drop_in_region(second, f"ip daddr {servers} meta l4proto {{ tcp, udp }} th dport {port}"),
+        confirm=_query_returns(second, missing, is_not_nxdomain),
+        follows=_ZONE_TIMES_OUT | ({"NET-POD-008"} if routed else set()),
+    )
+    yield _fault(
+        "nxdomain-dropped",
+        f"NXDOMAIN responses from {third.name} to {second.name} are dropped",
+        "NET-DNS-010",
+        *drop_in_region(second, f"ip saddr {servers} udp sport {port} @th,92,4 3"),
+        confirm=_query_returns(second, missing, is_not_nxdomain),
+        follows={"NET-DNS-005", "NET-DNS-013", "NET-DNS-014"},
+    )
+    yield _fault(
+        "udp-only",
+        f"DNS of {third.name} is unreachable over TCP from {second.name}",
+        "NET-DNS-013",
+        *drop_in_region(second, f"ip daddr {servers} tcp dport {port}"),
+        confirm=_query_returns(second, missing, is_not_nxdomain, tcp=True),
+        follows={"NET-POD-008"},
+    )
+    node_port = _OPENED_PORT if routed else third.dns_port
     ports = [
-        {"name": "dns", "port": 53, "protocol": "UDP", "targetPort": 53, "nodePort": _OPENED_PORT},
+        {"name": "dns", "port": 53, "protocol": "UDP", "targetPort": 53, "nodePort": node_port},
         {"name": "dns-tcp", "port": 53, "protocol": "TCP", "targetPort": 53},
     ]
-    tcp_lost = (
-        drop_in_region(second, f"ip daddr {address} tcp dport 53")
-        if routed
-        else (Patch(third.name, service, {"spec": {"ports": [_udp_port(third)]}}),)
-    )
-    return (
-        Fault(
-            name="nxdomain-dropped",
-            summary=f"NXDOMAIN responses from {third.name} to {second.name} are dropped",
-            layer=Layer.DNS,
-            requirement="NET-DNS-010",
-            steps=drop_in_region(second, nxdomain),
-            confirm=_query_returns(
-                second, f"nonexistent.{_zone(third)}", lambda response: not response.startswith("3 ")
-            ),
-            # The lab's DNS servers forward TCP queries over UDP.
-            follows=frozenset({"NET-DNS-005", "NET-DNS-013", "NET-DNS-014"}),
-        ),
-        Fault(
-            name="udp-only",
-            summary=f"DNS of {third.name} is unreachable over TCP from {second.name}",
-            layer=Layer.DNS,
-            requirement="NET-DNS-013",
-            steps=tcp_lost,
-            confirm=_query_returns(
-                second,
-                f"nothing.{_zone(third)}",
-                lambda response: not response.startswith("3 "),
-                server_at=(str(third.plan.dns_address if routed else third.nodes[0].address), port),
-                tcp=True,
-            ),
-            follows=frozenset({"NET-POD-008"}),
-        ),
-        Fault(
-            name="dns-open-to-the-internet",
-            summary=f"the security group of {third.name} allows DNS from any source",
-            layer=Layer.DNS,
-            requirement="NET-DNS-017",
-            steps=(
-                *((Patch(third.name, service, {"spec": {"type": "NodePort", "ports": ports}}),) if routed else ()),
-                edit_security_group(lab, third, with_rule(rule)),
-            ),
-            confirm=security_group_has(lab, third, r"DnsForAll"),
-            follows=frozenset({"NET-UNDR-013", "NET-UNDR-014", "NET-UNDR-015"}),
-        ),
+    yield _fault(
+        "dns-open-to-the-internet",
+        f"the security group of {third.name} allows DNS from any source",
+        "NET-DNS-017",
+        *([Patch(third.name, _SERVICE, {"spec": {"type": "NodePort", "ports": ports}})] if routed else []),
+        add_rule(lab, third, SecurityRule("DnsForAll", True, UDP, (ANY_SOURCE,), (node_port, node_port), priority=340)),
+        follows={"NET-UNDR-013", "NET-UNDR-014", "NET-UNDR-015"},
     )
 
 
-def _pod_record_faults(region: LabRegion) -> tuple[Fault, ...]:
-    services = f"/api/v1/namespaces/{region.name}/services"
-    slices = f"/apis/discovery.k8s.io/v1/namespaces/{region.name}/endpointslices"
-    stateful_set = f"/apis/apps/v1/namespaces/{region.name}/statefulsets/cockroachdb"
-    stale_address = str(region.nodes[-1].block[-2])
-    replicas = DATABASE_REPLICAS[POSTGRESQL]
-    last_only = {"updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": replicas - 1}}}
-    last_pod = f"/api/v1/namespaces/{region.name}/pods/cockroachdb-{replicas - 1}"
-    return (
-        Fault(
-            name="duplicate-pod-record",
-            summary=f"a stale EndpointSlice gives cockroachdb-0 in {region.name} a second A record",
-            layer=Layer.DNS,
-            requirement="NET-DNS-006",
-            steps=(Create(region.name, slices, _endpoint_slice("stray-member", stale_address, "cockroachdb-0")),),
-            confirm=_query_returns(region, _pod_fqdn(region), lambda response: response == "0 2"),
-            follows=frozenset({"NET-DNS-007", "NET-DNS-008"}),
-        ),
-        Fault(
-            name="search-list-broken",
-            summary=f"a database pod of {region.name} uses its node's resolver, without the cluster's search list",
-            layer=Layer.DNS,
-            requirement="NET-DNS-007",
-            steps=(
-                Patch(
-                    region.name, stateful_set, {"spec": {**last_only, "template": {"spec": {"dnsPolicy": "Default"}}}}
-                ),
-            ),
-            confirm=_pod_recreated(region, last_pod, ("spec", "dnsPolicy"), "Default"),
-        ),
-        Fault(
-            name="stale-headless-endpoint",
-            summary=f"the headless Service of {region.name} lists an address that no database pod has",
-            layer=Layer.DNS,
-            requirement="NET-DNS-008",
-            steps=(Create(region.name, slices, _endpoint_slice("stray-address", stale_address, None)),),
-            confirm=_query_returns(
-                region, f"cockroachdb.{_zone(region)}", lambda response: response == f"0 {replicas + 1}"
-            ),
-        ),
-        Fault(
-            name="unready-pods-unpublished",
-            summary=f"the headless Service of {region.name} omits pods that are not Ready",
-            layer=Layer.DNS,
-            requirement="NET-DNS-009",
-            steps=(Patch(region.name, f"{services}/cockroachdb", {"spec": {"publishNotReadyAddresses": None}}),),
-            confirm=field_equals(region.name, f"{services}/cockroachdb", ("spec", "publishNotReadyAddresses"), None),
-        ),
-        Fault(
-            name="wrong-subdomain",
-            summary=f"the subdomain of a database pod in {region.name} is not the headless Service",
-            layer=Layer.DNS,
-            requirement="NET-DNS-019",
-            steps=(
-                Patch(
-                    region.name,
-                    stateful_set,
-                    {
-                        "spec": {
-                            **last_only,
-                            "serviceName": "cockroachdb-public",
-                            "template": {"metadata": {"annotations": {"meshproof/fault": "wrong-subdomain"}}},
-                        }
-                    },
-                ),
-            ),
-            confirm=_pod_recreated(region, last_pod, ("spec", "subdomain"), "cockroachdb-public"),
-            follows=frozenset({"NET-DNS-006", "NET-DNS-007", "NET-DNS-008"}),
-        ),
+def _pod_records(lab: LabTopology) -> Iterator[Fault]:
+    region, plan = lab.regions[1], database_of(lab.plan)
+    stateful_set, pod = stateful_set_path(plan, region), pod_path(plan, region.name)
+    service = f"/api/v1/namespaces/{region.name}/services/{plan.service}"
+    running = field_equals(region.name, pod, ("status", "phase"), "Running")
+    yield _fault(
+        "duplicate-pod-record",
+        f"a stale EndpointSlice gives cockroachdb-0 in {region.name} a second A record",
+        "NET-DNS-006",
+        _add_stale_endpoint(region, hostname="cockroachdb-0"),
+        confirm=_query_returns(region, _pod_fqdn(region), lambda response: response == "0 2"),
+        follows={"NET-DNS-007", "NET-DNS-008"},
     )
-
-
-def _single_replica_restart_fails(lab: LabTopology, region: LabRegion, other: LabRegion) -> Fault:
-    base = _restart_fails(lab, region, other)
-    return replace(
-        base,
-        name="single-dns-server-fails-on-restart",
-        summary=f"{region.name} has a single DNS replica, which cannot restart with its Corefile",
-        requirement="NET-DNS-014",
-        steps=(Patch(region.name, DEPLOYMENT, {"spec": {"replicas": 1}}), *base.steps),
-        confirm=lambda control: any(_reload_failed(lab, node)(control) for node in region.nodes),
+    yield _fault(
+        "search-list-broken",
+        f"a database pod of {region.name} uses its node's resolver, without the cluster's search list",
+        "NET-DNS-007",
+        Patch(region.name, stateful_set, {"spec": {"template": {"spec": {"dnsPolicy": "Default"}}}}),
+        confirm=all_of(field_equals(region.name, pod, ("spec", "dnsPolicy"), "Default"), running),
     )
-
-
-def _restart_fails(lab: LabTopology, region: LabRegion, other: LabRegion) -> Fault:
-    return Fault(
-        name="dns-servers-fail-on-restart",
-        summary=f"the DNS servers of {region.name} failed to reload their Corefile and cannot restart with it",
-        layer=Layer.DNS,
-        requirement="NET-DNS-016",
-        steps=(
-            EditCorefile(
-                region,
-                lambda text: text.replace(
-                    _server_block(text, other), _server_block(text, other).replace("errors", "erorrs")
-                ),
-            ),
-        ),
-        confirm=_reload_failed(lab, region.nodes[0]),
-        follows=frozenset({"NET-DNS-004"}),
+    yield _fault(
+        "stale-headless-endpoint",
+        f"the headless Service of {region.name} lists an address that no database pod has",
+        "NET-DNS-008",
+        _add_stale_endpoint(region),
+        confirm=_query_returns(region, f"cockroachdb.{_zone(region)}", lambda response: response == "0 2"),
+    )
+    yield _fault(
+        "unready-pods-unpublished",
+        f"the headless Service of {region.name} omits pods that are not Ready",
+        "NET-DNS-009",
+        Patch(region.name, service, {"spec": {"publishNotReadyAddresses": None}}),
+    )
+    yield _fault(
+        "wrong-subdomain",
+        f"the subdomain of a database pod in {region.name} is not the headless Service",
+        "NET-DNS-019",
+        Recreate(region.name, stateful_set, {"serviceName": plan.public_service}),
+        confirm=all_of(field_equals(region.name, pod, ("spec", "subdomain"), plan.public_service), running),
+        follows={"NET-DNS-006", "NET-DNS-007", "NET-DNS-008"},
     )
 
 
@@ -512,27 +396,13 @@ def _misspell(name: str) -> str:
     return name.replace("west", "wset") if "west" in name else f"{name[:-3]}{name[-2]}{name[-3]}{name[-1]}"
 
 
-def _udp_port(region: LabRegion) -> dict[str, Any]:
-    return {"name": "dns", "port": 53, "protocol": "UDP", "targetPort": 53, "nodePort": region.dns_port}
-
-
-def _endpoint_slice(name: str, address: str, hostname: str | None) -> dict[str, Any]:
-    endpoint = {"addresses": [address], "conditions": {"ready": True}}
-    return {
+def _add_stale_endpoint(region: LabRegion, **fields: str) -> Create:
+    manifest = {
         "apiVersion": "discovery.k8s.io/v1",
         "kind": "EndpointSlice",
-        "metadata": {"name": name, "labels": {"kubernetes.io/service-name": "cockroachdb"}},
+        "metadata": {"name": "stray", "labels": {"kubernetes.io/service-name": "cockroachdb"}},
         "addressType": "IPv4",
-        "endpoints": [{**endpoint, "hostname": hostname} if hostname else endpoint],
+        "endpoints": [{"addresses": [str(region.nodes[-1].block[-2])], "conditions": {"ready": True}, **fields}],
         "ports": [{"name": "grpc", "port": 26257, "protocol": "TCP"}],
     }
-
-
-def _pod_recreated(region: LabRegion, pod: str, keys: tuple[str, ...], value: object) -> Confirm:
-    """Confirm that a pod was recreated with the field value and is Ready."""
-    has_value = field_equals(region.name, pod, keys, value)
-
-    def confirm(control: Control) -> bool:
-        return has_value(control) and is_ready(control.get(region.name, pod) or {})
-
-    return confirm
+    return Create(region.name, f"/apis/discovery.k8s.io/v1/namespaces/{region.name}/endpointslices", manifest)

@@ -5,6 +5,12 @@ An id that a profile does not check has no effect there.
 
 from __future__ import annotations
 
+
+def ids(area: str, *numbers: int) -> frozenset[str]:
+    """Return requirement ids of one area: `ids("NET-POD", 1, 12)` are NET-POD-001 and NET-POD-012."""
+    return frozenset(f"{area}-{number:03}" for number in numbers)
+
+
 CROSS_REGION_FLOWS = frozenset({"NET-POL-005", "NET-POL-006"})
 """Allowed flows between database pods of different regions."""
 
@@ -96,10 +102,10 @@ UNDERLAY_DOWN = (
 )
 """Affected when all packets between two regions are dropped, including endpoint updates for policy."""
 
-FORMATION_QUERIES = frozenset(f"DB-FORM-{number:03}" for number in (1, 2, 3, 8, 9, 10, 11, 12, 13, 14, 18, 19, 22))
+FORMATION_QUERIES = ids("DB-FORM", 1, 2, 3, 8, 9, 10, 11, 12, 13, 14, 18, 19, 22)
 """Formation requirements that query every database node."""
 
-TLS_PROBES = frozenset(f"SEC-TLS-{number:03}" for number in (1, 2, 5, 6, 13, 14, 15))
+TLS_PROBES = ids("SEC-TLS", 1, 2, 5, 6, 13, 14, 15)
 """TLS requirements that connect to every database pod."""
 
 SQL_WRITES = frozenset({"DB-SURV-012", "NET-MTU-010"})
@@ -198,7 +204,7 @@ REMOTE_STATE_LOST = (
 )
 """Affected when a Cilium agent starts without access to the remote kvstores."""
 
-PATH_QUALITY = frozenset(f"NET-POD-{number:03}" for number in (15, 16, 17, 18, 19, 20, 22))
+PATH_QUALITY = ids("NET-POD", 15, 16, 17, 18, 19, 20, 22)
 """Measured over TCP between the pods of every node: inconclusive without connectivity, violated if it is poor."""
 
 SAME_PATHS = (

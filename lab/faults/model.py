@@ -1,4 +1,4 @@
-"""The fault injection model: a fault is a sequence of reversible steps and a condition that confirms its effect.
+"""The fault injection model: a fault is a sequence of reversible steps, and may wait for their effect.
 
 Each fault names the requirement that it must violate and those that may fail as a consequence. Any other failing
 requirement is a false alarm. See docs/internals/fault-injection.md.
@@ -36,8 +36,8 @@ class Control(Protocol):
     """Administrative access to a lab's nodes and Kubernetes APIs.
 
     A location is "REGION/NAME", as in `meshproof lab exec`: a node, a pod, or "REGION/vpc" for the VPC router. Commands
-    run in its network namespace, with the host's programs and files. A path is an API path such as
-    "/api/v1/nodes/NAME". Failures raise `FaultError`.
+    run in its network namespace, with the host's programs and files (see `steps.node.in_node`).
+    A path is an API path such as "/api/v1/nodes/NAME". Failures raise `FaultError`.
     """
 
     @property
@@ -79,7 +79,7 @@ class Step(Protocol):
     """One reversible change to a lab."""
 
     def apply(self, control: Control) -> Any:
-        """Make the change and return the state that `heal` needs."""
+        """Make the change and return the state that `heal` needs. Raises `FaultError` if the change is rejected."""
         ...
 
     def heal(self, control: Control, saved: Any) -> None:
@@ -89,7 +89,7 @@ class Step(Protocol):
 
 @dataclass(frozen=True)
 class Patch:
-    """Merge-patch an API object."""
+    """Merge-patch an API object, and verify that the API server kept every field of the patch."""
 
     region: str
     path: str
@@ -101,11 +101,22 @@ class Patch:
         if before is None:
             raise FaultError(f"{self.region}: cannot patch {self.path}: not found")
         control.patch(self.region, self.path, self.patch)
+        if not _contains(control.get(self.region, self.path), self.patch):
+            raise FaultError(f"{self.region}: {self.path} does not reflect the patch {self.patch}")
         return before
 
     def heal(self, control: Control, saved: dict[str, Any]) -> None:
         """Restore the object."""
         control.replace(self.region, self.path, saved)
+
+
+def _contains(value: Any, patch: Any) -> bool:
+    """Return whether a value has all fields of a patch. The API server may have added defaults."""
+    if isinstance(patch, dict):
+        return all(_contains((value or {}).get(key), part) for key, part in patch.items())
+    if isinstance(patch, list):
+        return len(value or ()) == len(patch) and all(map(_contains, value or (), patch))
+    return bool(value == patch)
 
 
 @dataclass(frozen=True)
@@ -199,12 +210,11 @@ class Fault:
         layer: the layer that root cause analysis should report.
         requirement: id of the requirement that must be violated.
         steps: applied in order, healed in reverse.
-        confirm: polled until the fault has taken effect.
+        confirm: polled until the fault has taken effect; not needed if it does so as soon as its steps succeed.
         follows: ids that may be violated or inconclusive as a consequence.
         database: whether the fault needs a running database.
         place: if set, the requirement must name this node, link or direction, and no other.
         options: additional options for the run.
-        nodes: the nodes per region that the steps assume; set by the catalogue.
     """
 
     name: str
@@ -212,12 +222,11 @@ class Fault:
     layer: Layer
     requirement: str
     steps: tuple[Step, ...]
-    confirm: Confirm
+    confirm: Confirm = lambda _control: True
     follows: frozenset[str] = field(default_factory=frozenset)
     database: bool = False
     place: str = ""
     options: tuple[str, ...] = ()
-    nodes: int = 0
 
 
 class PlantedFault:

@@ -9,8 +9,6 @@ import json
 import shutil
 import socket
 import subprocess
-from copy import copy
-from datetime import timedelta
 from ipaddress import IPv4Address
 from pathlib import Path, PurePosixPath
 from types import SimpleNamespace
@@ -29,19 +27,10 @@ from lab.cilium.connection import (
 from lab.cilium.dbg.commandline import parse
 from lab.cilium.dbg.kvstore import run_kvstore
 from lab.cilium.etcd import EtcdClient, KeyValue
-from lab.cilium.names import ADMIN_SECRET, REMOTE_USER, kvstore_host
+from lab.cilium.names import ADMIN_SECRET, kvstore_host
 from lab.cilium.remote import ClusterIds, KvstoreAccess, RemoteClusterSync
 from lab.cilium.settings import EtcdSettings
 from lab.cilium.state import NodeSource
-from lab.faults.control import wait_for
-from lab.faults.model import CommandOutput
-from lab.faults.steps.cilium.components import (
-    MIRROR_PORT,
-    GrantKvstoreWrite,
-    MirrorKvstore,
-    RetainStaleBackends,
-    run_etcdctl,
-)
 from lab.runtime.host import LabUnavailableError, etcd_program
 from tests.unit.lab.cilium.sample_state import EAST, WEST, node
 
@@ -335,85 +324,6 @@ def test_duplicate_cluster_id_never_becomes_ready(etcd):
             assert not west.state.ready
             assert west.state.nodes == 0
             assert "cluster id 2" in west.state.last_error
-
-    asyncio.run(scenario())
-
-
-class LoopbackControl:
-    """A lab control that runs commands on this host."""
-
-    def __init__(self, etcd: EtcdServer) -> None:
-        self.pki = etcd.mesh.ca.certificate.parents[1]
-
-    def run(self, _location, argv, *, text=None, check=True) -> CommandOutput:
-        result = subprocess.run(argv, input=text or "", capture_output=True, text=True, check=check)
-        return CommandOutput(result.returncode, result.stdout, result.stderr)
-
-
-def region_of(etcd: EtcdServer) -> SimpleNamespace:
-    """Return a fake LabRegion for the loopback etcd."""
-    first = SimpleNamespace(region="westus", alias="node1", address=LOOPBACK)
-    return SimpleNamespace(
-        name="westus", nodes=[first], kvstore_port=etcd.port, plan=SimpleNamespace(cluster_name=WEST)
-    )
-
-
-def test_write_permission_fault_applies_and_heals(etcd):
-    fault, control = GrantKvstoreWrite(region_of(etcd), REMOTE_USER, "cilium/"), LoopbackControl(etcd)
-
-    async def bootstrap() -> None:
-        (await etcd.bootstrap()).close()
-
-    async def write() -> None:
-        async with await etcd.connect(remote(etcd)) as client:
-            await client.put("cilium/x", b"1")
-
-    asyncio.run(bootstrap())
-    assert not fault.is_active(control)
-    fault.apply(control)
-    assert fault.is_active(control)
-    asyncio.run(write())
-    fault.heal(control, None)
-    assert not fault.is_active(control)
-    with pytest.raises(PermissionDeniedError):
-        asyncio.run(write())
-
-
-def test_stale_backends_fault_applies_and_heals(etcd):
-    fault, control = RetainStaleBackends(region_of(etcd)), LoopbackControl(etcd)
-
-    async def bootstrap() -> None:
-        (await etcd.bootstrap()).close()
-
-    asyncio.run(bootstrap())
-    assert not fault.is_active(control)
-    assert not fault.is_active(control), "the fault is not applied yet"
-    saved = fault.apply(control)
-    try:
-        wait_for(lambda: fault.is_active(control), timedelta(seconds=TIMEOUT_S), "a backend that comes back")
-    finally:
-        fault.heal(control, saved)
-    assert not run_etcdctl(control, region_of(etcd), "get", "--prefix", keys.SERVICES)
-
-
-def test_kvstore_copy_fault_omits_one_key(etcd):
-    region, control = region_of(etcd), LoopbackControl(etcd)
-    fault = MirrorKvstore(region.nodes[0], region, node_entry(1)[0])
-    copied = copy(etcd)
-    copied.port = MIRROR_PORT
-
-    async def scenario() -> None:
-        async with await etcd.bootstrap() as admin:
-            await admin.write([CONFIG, node_entry(1), node_entry(2), *SYNC_MARKERS])
-            saved = await asyncio.to_thread(fault.apply, control)
-            try:
-                async with remote_cluster(copied) as west:
-                    await until(lambda: west.state.synced)
-                    assert list(west.cache.nodes) == [node_entry(2)[0]]
-                    await admin.write([node_entry(3)])
-                    await until(lambda: list(west.cache.nodes) == [node_entry(2)[0], node_entry(3)[0]])
-            finally:
-                fault.heal(control, saved)
 
     asyncio.run(scenario())
 

@@ -27,7 +27,7 @@ from lab.faults import CATALOGUES
 from lab.faults.control import wait_for
 from lab.faults.model import Fault, FaultError, PlantedFault
 from provision.lab_options import MESH_PROFILES
-from tools.prove import CONFIRM_TIMEOUT, REPORTS, TrialLab
+from tools.prove import CONFIRM_TIMEOUT, REPORTS, TrialLab, temporary_lab
 from tools.sweep.recording import FILE, SweepRecording
 from tools.sweep.replay import sweep
 
@@ -41,10 +41,8 @@ def record(profile: str, folders: dict[str, Path], options: argparse.Namespace) 
     faults = [catalogue[name] for name in options.fault or FAULTS if name in catalogue]
     selection = [f"--requirement={name}" for name in options.requirement]
     selection += (f"--family={name}" for name in options.family or ())
-    with (
-        tempfile.TemporaryDirectory() as scratch,
-        TrialLab((profile, options.database), 0, Path(scratch), REPORTS) as lab,
-    ):
+    with tempfile.TemporaryDirectory() as scratch, temporary_lab((profile, options.database)) as name:
+        lab = TrialLab(name, Path(scratch))
         for state, folder in folders.items():
             for fault in faults if state == "broken" else ():
                 _plant(fault, lab)

@@ -24,10 +24,8 @@
 - undeclared-peer
 - second-plugin
 - kvstore-foreign-entries
-- remote-role-may-write
+- remote-may-write
 - health-port-blocked
-- kvstore-on-etcd-port
-- etcd-member-not-voting
 - global-service-of-one-cluster
 - federated-service-without-backends
 - policy-extra-port

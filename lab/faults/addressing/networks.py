@@ -2,88 +2,85 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import timedelta
 
 from analysis.core.layer import Layer
-from analysis.core.plan import Cni
-from lab.faults.expectations import MESH_PATHS
-from lab.faults.model import Create, Fault, Patch, RunCommand
-from lab.faults.steps.objects import SERVICES, field_equals, object_exists
+from lab.faults.control import wait_for
+from lab.faults.expectations import MESH_PATHS, ids
+from lab.faults.model import Control, Create, Fault, RunCommand
+from lab.faults.steps.cloud import router_location
+from lab.faults.steps.node import ip_add
+from lab.faults.steps.objects import create_service
 from lab.network.cloud import SUBNET_BRIDGE
-from lab.topology import LabNode, LabRegion, LabTopology
+from lab.topology import LabRegion, LabTopology
 
-_NODE_UNOBSERVED = MESH_PATHS | {
-    "NET-UNDR-007",
-    "NET-MTU-006",
-    "NET-MTU-007",
-    "NET-MTU-005",
-    "NET-MTU-008",
-    "NET-MTU-009",
-    "NET-MTU-011",
-    "NET-UNDR-010",
-    "NET-UNDR-014",
-    "NET-POD-006",
-    "NET-POD-009",
-    "NET-ROUTE-002",
-    "NET-ROUTE-004",
-    "NET-ROUTE-008",
-    "NET-ROUTE-009",
-    "NET-ROUTE-010",
-    "NET-ROUTE-011",
-    "NET-ROUTE-012",
-    "NET-ROUTE-014",
-    "NET-ROUTE-015",
-    "NET-ROUTE-016",
-    "NET-ROUTE-018",
-    "NET-ROUTE-019",
-    "NET-ROUTE-020",
-    "MESH-CP-001",
-    "MESH-CP-002",
-    "MESH-CP-012",
-    "MESH-CP-014",
-    "MESH-CP-015",
-    "MESH-CP-016",
-    "MESH-CP-017",
-}
-"""Affected by a node that runs neither a probe pod nor a CNI agent."""
+_NODE_ABSENT = (
+    MESH_PATHS
+    | ids("NET-UNDR", 6, 7, 10, 11, 14, 17, 18, 19, 20)
+    | ids("NET-ROUTE", 2, 4, 5, 6, 8, 9, 10, 11, 12, 14, 15, 16, 18, 19, 20)
+    | ids("NET-MTU", 5, 6, 7, 8, 9, 11)
+    | ids("NET-POD", 6, 9, 21)
+    | ids("MESH-CP", 1, 2, 12, 14, 15, 16, 17)
+    | {"NET-ADDR-013"}
+)
+"""Affected by a Node object that has no machine, and so neither a probe pod nor a CNI agent."""
 
-NODE_ABSENT = _NODE_UNOBSERVED | {
-    "NET-ROUTE-005",
-    "NET-ROUTE-006",
-    "NET-UNDR-006",
-    "NET-UNDR-011",
-    "NET-UNDR-017",
-    "NET-UNDR-018",
-    "NET-UNDR-019",
-    "NET-UNDR-020",
-    "NET-POD-021",
-}
-"""Affected by a Node object that has no machine."""
-
-_STRAY_SUBNET = "10.99.1.1/24"
-STRAY_NODE = "10.99.1.12"
+_SERVICE_CIDRS = "/apis/networking.k8s.io/v1/servicecidrs"
+_TIMEOUT = timedelta(seconds=20)
 
 
-def faults(lab: LabTopology) -> tuple[Fault, ...]:
-    """Return the CNI-independent addressing faults."""
-    first, second, third = lab.regions[:3]
-    if lab.cni is Cni.CALICO_BGP:
-        overlapped, node, follows = first, first.nodes[-2], {"NET-ROUTE-005", "NET-ROUTE-011", "MESH-CP-016"}
-    else:
-        overlapped, node, follows = third, first.nodes[1], {"NET-ROUTE-007", "NET-ROUTE-019", "MESH-CP-012"}
-    return (
-        _vpcs_overlap(second, overlapped),
-        _subnet_outside_vpc(third),
-        _cluster_ip_outside_cidr(first),
-        _node_address_outside_subnet(node, frozenset({"NET-ROUTE-009", "NET-POD-005", "NET-POD-009", *follows})),
-        _node_name_used_twice(second, first.nodes[1]),
-        _unplanned_node(third),
+def faults(lab: LabTopology) -> Iterator[Fault]:
+    """Yield the faults."""
+    first, second, third = lab.regions
+    planned = second.plan.network
+    assert planned is not None, "every lab region has a VPC CIDR"
+    doubled = planned.supernet()
+    yield Fault(
+        name="vpcs-overlap",
+        summary=f"the VPC CIDR of {second.name} is {doubled}, which contains that of another region",
+        layer=Layer.ADDRESSING,
+        requirement="NET-ADDR-001",
+        steps=(
+            RunCommand(
+                router_location(second),
+                ("sh", "-c", f"ip route add blackhole {doubled} && ip route del blackhole {planned}"),
+                ("sh", "-c", f"ip route add blackhole {planned} && ip route del blackhole {doubled}"),
+            ),
+        ),
+        follows=frozenset({"NET-ADDR-002"}),
     )
+    yield Fault(
+        name="subnet-outside-vpc",
+        summary=f"the router of {third.name} serves a subnet outside the VPC CIDR",
+        layer=Layer.ADDRESSING,
+        requirement="NET-ADDR-002",
+        steps=(ip_add(router_location(third), "address", f"10.99.1.1/24 dev {SUBNET_BRIDGE}"),),
+    )
+    yield Fault(
+        name="cluster-ip-outside-service-cidr",
+        summary=f"a Service in {first.name} has a ClusterIP outside all planned service CIDRs",
+        layer=Layer.ADDRESSING,
+        requirement="NET-ADDR-007",
+        steps=(
+            AddServiceCidr(first.name, "10.96.0.0/24"),
+            create_service(first.name, "stray", {}, clusterIP="10.96.0.50"),
+        ),
+    )
+    # A kubelet overwrites the status of its own Node, so these faults add a Node.
+    twin = first.nodes[1].name
+    for name, requirement, region, node, address, description in (
+        ("node-address-outside-subnet", "NET-ADDR-008", first, "stray", "10.99.1.12", "outside all node subnets"),
+        ("node-name-used-twice", "NET-ADDR-012", second, twin, second.plan.node_cidr[99], f"named {twin}"),
+        ("unplanned-node", "NET-ADDR-013", third, "unplanned", third.plan.node_cidr[99], "that is NotReady"),
+    ):
+        summary, step = f"{region.name} has a further node {description}", _create_node(region, node, address)
+        yield Fault(name, summary, Layer.ADDRESSING, requirement, (step,), follows=_NODE_ABSENT)
 
 
-def not_ready_node(name: str, address: object) -> dict[str, Any]:
-    """Return a Node that has no machine."""
-    return {
+def _create_node(region: LabRegion, name: str, address: object) -> Create:
+    manifest = {
         "apiVersion": "v1",
         "kind": "Node",
         "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}},
@@ -92,114 +89,24 @@ def not_ready_node(name: str, address: object) -> dict[str, Any]:
             "conditions": [{"type": "Ready", "status": "False", "reason": "KubeletNotReady"}],
         },
     }
+    return Create(region.name, "/api/v1/nodes", manifest)
 
 
-def _vpcs_overlap(region: LabRegion, other: LabRegion) -> Fault:
-    """Double the VPC CIDR of `region`. The CIDR of `other` must be the adjacent one."""
-    router, planned = f"{region.name}/vpc", region.plan.network
-    assert planned is not None, "every lab region has a VPC CIDR"
-    supernet = planned.supernet()
-    return Fault(
-        name="vpcs-overlap",
-        summary=f"the VPC CIDR of {region.name} contains that of {other.name}",
-        layer=Layer.ADDRESSING,
-        requirement="NET-ADDR-001",
-        steps=(
-            RunCommand(
-                router,
-                ("sh", "-c", f"ip route add blackhole {supernet} && ip route del blackhole {planned}"),
-                ("sh", "-c", f"ip route add blackhole {planned} && ip route del blackhole {supernet}"),
-            ),
-        ),
-        confirm=lambda control: str(supernet) in control.run(router, ["ip", "route"]).out,
-        follows=frozenset({"NET-ADDR-002"}),
-    )
+@dataclass(frozen=True)
+class AddServiceCidr:
+    """Extend a cluster's service range, without which the API server refuses a ClusterIP in `cidr`."""
 
+    region: str
+    cidr: str
 
-def _subnet_outside_vpc(region: LabRegion) -> Fault:
-    router = f"{region.name}/vpc"
-    return Fault(
-        name="subnet-outside-vpc",
-        summary=f"the router of {region.name} serves a subnet outside the VPC CIDR",
-        layer=Layer.ADDRESSING,
-        requirement="NET-ADDR-002",
-        steps=(
-            RunCommand(
-                router,
-                ("ip", "address", "add", _STRAY_SUBNET, "dev", SUBNET_BRIDGE),
-                ("ip", "address", "del", _STRAY_SUBNET, "dev", SUBNET_BRIDGE),
-            ),
-        ),
-        confirm=lambda control: _STRAY_SUBNET in control.run(router, ["ip", "address"]).out,
-    )
+    def apply(self, control: Control) -> None:
+        """Create the ServiceCIDR and wait until it is ready."""
+        manifest = {"kind": "ServiceCIDR", "metadata": {"name": "stray"}, "spec": {"cidrs": [self.cidr]}}
+        control.create(self.region, _SERVICE_CIDRS, manifest)
+        wait_for(
+            lambda: bool((control.get(self.region, f"{_SERVICE_CIDRS}/stray") or {})["status"]), _TIMEOUT, self.cidr
+        )
 
-
-def _cluster_ip_outside_cidr(region: LabRegion) -> Fault:
-    return Fault(
-        name="cluster-ip-outside-service-cidr",
-        summary=f"a Service in {region.name} has a ClusterIP outside all service CIDRs",
-        layer=Layer.ADDRESSING,
-        requirement="NET-ADDR-007",
-        steps=(
-            Create(
-                region.name,
-                SERVICES,
-                {
-                    "apiVersion": "v1",
-                    "kind": "Service",
-                    "metadata": {"name": "stray"},
-                    "spec": {"clusterIP": "10.96.0.50", "ports": [{"port": 80}]},
-                },
-            ),
-        ),
-        confirm=object_exists(region.name, f"{SERVICES}/stray"),
-    )
-
-
-def _node_address_outside_subnet(node: LabNode, follows: frozenset[str]) -> Fault:
-    addresses = [{"type": "InternalIP", "address": STRAY_NODE}, {"type": "Hostname", "address": "127.0.0.1"}]
-    return Fault(
-        name="node-address-outside-subnet",
-        summary=f"{node.name} reports an InternalIP outside all node subnets",
-        layer=Layer.ADDRESSING,
-        requirement="NET-ADDR-008",
-        steps=(Patch(node.region, f"/api/v1/nodes/{node.name}/status", {"status": {"addresses": addresses}}),),
-        confirm=field_equals(node.region, f"/api/v1/nodes/{node.name}", ("status", "addresses"), addresses),
-        # Port probes and packet captures use the reported address.
-        follows=follows
-        | {
-            "NET-UNDR-006",
-            "NET-UNDR-010",
-            "NET-UNDR-011",
-            "NET-UNDR-018",
-            "NET-MTU-004",
-            "NET-MTU-009",
-            "NET-DNS-005",
-            "NET-DNS-017",
-        },
-    )
-
-
-def _node_name_used_twice(region: LabRegion, node: LabNode) -> Fault:
-    return Fault(
-        name="node-name-used-twice",
-        summary=f"{region.name} also has a node named {node.name}",
-        layer=Layer.ADDRESSING,
-        requirement="NET-ADDR-012",
-        steps=(Create(region.name, "/api/v1/nodes", not_ready_node(node.name, region.plan.node_cidr[99])),),
-        confirm=object_exists(region.name, f"/api/v1/nodes/{node.name}"),
-        follows=NODE_ABSENT | {"NET-ADDR-013"},
-    )
-
-
-def _unplanned_node(region: LabRegion) -> Fault:
-    name = f"{region.name}-node-9"
-    return Fault(
-        name="unplanned-node",
-        summary=f"{region.name} has an unplanned node that is NotReady",
-        layer=Layer.ADDRESSING,
-        requirement="NET-ADDR-013",
-        steps=(Create(region.name, "/api/v1/nodes", not_ready_node(name, region.plan.node_cidr[99])),),
-        confirm=object_exists(region.name, f"/api/v1/nodes/{name}"),
-        follows=NODE_ABSENT,
-    )
+    def heal(self, control: Control, saved: None) -> None:
+        """Delete the ServiceCIDR."""
+        control.delete(self.region, f"{_SERVICE_CIDRS}/stray")

@@ -2,341 +2,218 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Iterator
 
 from analysis.core.layer import Layer
 from lab.cilium.keys import NODES, config_key
-from lab.cilium.names import ADMIN_SECRET, CLUSTERMESH_SECRET, REMOTE_SECRET, REMOTE_USER, SERVER_SECRET
-from lab.cilium.settings import FOLDER
-from lab.faults.expectations import KVSTORE_UNREACHABLE, REMOTE_STATE_LOST
-from lab.faults.model import Create, Fault, NftFilter, Patch
-from lab.faults.steps.cilium.components import (
-    AGENT,
-    KVSTORE,
-    GrantKvstoreWrite,
-    PutKvstoreKey,
-    RetainStaleBackends,
-    WithRestart,
-    key_removal_commands,
-    kvstore_presents,
+from lab.cilium.names import ADMIN_SECRET, CLUSTERMESH_SECRET, REMOTE_SECRET, SERVER_SECRET
+from lab.faults.expectations import KVSTORE_UNREACHABLE, REMOTE_STATE_LOST, ids
+from lab.faults.model import Confirm, Control, Fault, NftFilter, Patch
+from lab.faults.steps.cilium import DEPLOYMENTS, SYSTEM
+from lab.faults.steps.cilium.components import KVSTORE, WithRestart, reconfigure_agents
+from lab.faults.steps.cilium.kvstore import PutKvstoreKey, is_restoring, remove_key, restore_deleted
+from lab.faults.steps.node import (
+    SYN,
+    cannot_connect,
+    chain,
+    command_succeeds,
+    drop_on_node,
+    filter_region,
+    node_location,
+    pings,
+    python,
+    while_down,
 )
-from lab.faults.steps.cilium.topology import CONFIG, DEPLOYMENTS, EASTUS, EUROPE, SYSTEM, WESTUS
-from lab.faults.steps.node import WhileRefused, command_succeeds, filter_region, node_location, table_is_loaded
-from lab.faults.steps.objects import (
-    PODS,
-    SERVICES,
-    EditSecret,
-    field_equals,
-    object_exists,
-    pause_pod,
-    read_secret,
-    remove_options,
-    secret_contains,
-)
-from lab.faults.steps.untrusted_ca import is_untrusted, untrusted_ca_pem, untrusted_certificate
+from lab.faults.steps.objects import EditSecret, SecretData, create_service, read_secret, remove_options
+from lab.faults.steps.untrusted_ca import untrusted_ca_pem, untrusted_certificate
+from lab.topology import LabRegion, LabTopology
 
 _SECRETS = f"{SYSTEM}/secrets"
-_WEST = str(WESTUS.plan.cluster_name)
 _MISSPELT = "crdb-cilium-wetsus"
-_OPERATOR = f"{DEPLOYMENTS}/cilium-operator"
-_KVSTORE_DEPLOYMENT = f"{DEPLOYMENTS}/{KVSTORE}"
-_A, _B = EASTUS.nodes[0], EASTUS.nodes[1]
-_UNHEALTHY_NODE = EUROPE.nodes[1]
-_FOREIGN_ENTRY = PutKvstoreKey(WESTUS, f"{NODES}/crdb-cilium-test/node1", "{}")
-_STALE_BACKENDS = RetainStaleBackends(EUROPE)
-_CASCADING_OUTAGE = WhileRefused(
-    WESTUS.nodes[0], EUROPE.nodes[0].address, EUROPE.kvstore_port, key_removal_commands(WESTUS, config_key(_WEST))
-)
-_WRITE_PERMISSION = GrantKvstoreWrite(WESTUS, REMOTE_USER, "cilium/")
-_KVSTORE_DOWN = KVSTORE_UNREACHABLE | {
-    "MESH-CP-001",
-    "MESH-CP-010",
-    "MESH-CP-011",
-    "NET-ROUTE-004",
-    "NET-ROUTE-017",
-    "NET-ROUTE-021",
-}
+_KVSTORE_DOWN = KVSTORE_UNREACHABLE | ids("MESH-CP", 1, 10, 11) | ids("NET-ROUTE", 4, 17, 21)
 
 
-def _tunnel_protocol(protocol: str) -> Patch:
-    return Patch(WESTUS.name, CONFIG, {"data": {"tunnel-protocol": protocol}})
-
-
-def _host_port(pod: dict[str, Any], port: int) -> dict[str, Any]:
-    pod["spec"]["containers"][0]["ports"] = [{"containerPort": port, "hostPort": port, "protocol": "TCP"}]
-    return pod
-
-
-FAULTS: tuple[Fault, ...] = (
-    Fault(
+def faults(lab: LabTopology) -> Iterator[Fault]:
+    """Yield the faults."""
+    first, second, third = lab.regions
+    yield from _access_faults(first, second)
+    node, unhealthy = first.nodes[0], third.nodes[-1]
+    yield Fault(
         name="component-without-replicas",
-        summary=f"cilium-operator in {EUROPE.name} is scaled to zero",
+        summary=f"cilium-operator in {third.name} is scaled to zero",
         layer=Layer.CONTROL,
         requirement="MESH-CP-001",
-        steps=(Patch(EUROPE.name, _OPERATOR, {"spec": {"replicas": 0}}),),
-        confirm=field_equals(EUROPE.name, _OPERATOR, ("spec", "replicas"), 0),
-    ),
-    Fault(
+        steps=(Patch(third.name, f"{DEPLOYMENTS}/cilium-operator", {"spec": {"replicas": 0}}),),
+    )
+    yield Fault(
         name="kvstore-down",
-        summary=f"the kvstore of {EUROPE.name} is down; the data plane keeps forwarding",
+        summary=f"the kvstore of {third.name} is down; the data plane keeps forwarding",
         layer=Layer.CONTROL,
         requirement="MESH-CP-002",
-        steps=(Patch(EUROPE.name, _KVSTORE_DEPLOYMENT, {"spec": {"replicas": 0}}),),
-        confirm=command_succeeds(
-            node_location(_A),
-            ("timeout", "1", "bash", "-c", f": < /dev/tcp/{EUROPE.nodes[0].address}/{EUROPE.kvstore_port}"),
-            succeeds=False,
-        ),
+        steps=(Patch(third.name, f"{DEPLOYMENTS}/{KVSTORE}", {"spec": {"replicas": 0}}),),
+        confirm=cannot_connect(node, third.nodes[0].address, third.kvstore_port),
         follows=_KVSTORE_DOWN,
-    ),
-    Fault(
+    )
+    yield Fault(
         name="kvstore-foreign-entries",
-        summary=f"the kvstore of {WESTUS.name} has a node of a cluster outside the mesh",
+        summary=f"the kvstore of {second.name} has a node of a cluster outside the mesh",
         layer=Layer.RIB,
         requirement="MESH-CP-003",
-        steps=(_FOREIGN_ENTRY,),
-        confirm=_FOREIGN_ENTRY.is_active,
+        steps=(PutKvstoreKey(second, f"{NODES}/crdb-cilium-test/node1", "{}"),),
         follows=frozenset({"NET-ROUTE-019"}),
-    ),
-    Fault(
-        name="remote-may-write",
-        summary=f"{EASTUS.name} uses the admin certificate for the kvstore of {WESTUS.name}",
-        layer=Layer.CONTROL,
-        requirement="MESH-CP-004",
-        steps=(
-            EditSecret(
-                EASTUS.name,
-                f"{_SECRETS}/{CLUSTERMESH_SECRET}",
-                lambda values, control: {
-                    "admin.crt": read_secret(control, WESTUS.name, f"{_SECRETS}/{ADMIN_SECRET}")["tls.crt"],
-                    "admin.key": read_secret(control, WESTUS.name, f"{_SECRETS}/{ADMIN_SECRET}")["tls.key"],
-                    _WEST: values[_WEST]
-                    .replace(b"common-etcd-client.crt", b"admin.crt")
-                    .replace(b"common-etcd-client.key", b"admin.key"),
-                },
-            ),
-        ),
-        confirm=secret_contains(EASTUS.name, f"{_SECRETS}/{CLUSTERMESH_SECRET}", _WEST, f"{FOLDER}/admin.key".encode()),
-    ),
-    Fault(
-        name="remote-role-may-write",
-        summary=f"the role for remote clusters has write permission in the kvstore of {WESTUS.name}",
-        layer=Layer.CONTROL,
-        requirement="MESH-CP-004",
-        steps=(_WRITE_PERMISSION,),
-        confirm=_WRITE_PERMISSION.is_active,
-    ),
-    Fault(
-        name="kvstore-without-mtls",
-        summary=f"the kvstore of {WESTUS.name} does not require client certificates",
-        layer=Layer.CONTROL,
-        requirement="MESH-CP-005",
-        steps=(remove_options(WESTUS.name, _KVSTORE_DEPLOYMENT, "etcd", "--client-cert-auth", "--trusted-ca-file"),),
-        confirm=command_succeeds(
-            node_location(_A),
-            (
-                *("curl", "--silent", "--insecure", "--max-time", "2", "--output", "/dev/null"),
-                f"https://{WESTUS.nodes[0].address}:{WESTUS.kvstore_port}/version",
-            ),
-        ),
-        follows=_KVSTORE_DOWN | REMOTE_STATE_LOST,
-    ),
-    Fault(
-        name="kvstore-certificate-untrusted",
-        summary=f"the kvstore of {WESTUS.name} presents a certificate from an untrusted CA",
-        layer=Layer.CONTROL,
-        requirement="MESH-CP-006",
-        steps=(
-            WithRestart(
-                EditSecret(
-                    WESTUS.name,
-                    f"{_SECRETS}/{SERVER_SECRET}",
-                    lambda _values, _control: dict(
-                        zip(("tls.crt", "tls.key"), untrusted_certificate([WESTUS.kvstore_host]), strict=True)
-                    ),
-                ),
-                WESTUS.name,
-                (KVSTORE,),
-            ),
-        ),
-        confirm=kvstore_presents(WESTUS, is_untrusted),
-        follows=_KVSTORE_DOWN,
-    ),
-    Fault(
-        name="ca-not-shared",
-        summary=f"{EASTUS.name} trusts only a CA that the other clusters do not share",
-        layer=Layer.CONTROL,
-        requirement="MESH-CP-007",
-        steps=(
-            EditSecret(
-                EASTUS.name,
-                f"{_SECRETS}/{REMOTE_SECRET}",
-                lambda _values, _control: {"ca.crt": untrusted_ca_pem()},
-            ),
-        ),
-        confirm=secret_contains(EASTUS.name, f"{_SECRETS}/{REMOTE_SECRET}", "ca.crt", untrusted_ca_pem()),
-        follows=_KVSTORE_DOWN,
-    ),
-    Fault(
-        name="remote-name-misspelt",
-        summary=f"{EASTUS.name} is configured for {_MISSPELT} instead of {_WEST}",
-        layer=Layer.CONTROL,
-        requirement="MESH-CP-008",
-        steps=(
-            EditSecret(
-                EASTUS.name,
-                f"{_SECRETS}/{CLUSTERMESH_SECRET}",
-                lambda values, _: {_MISSPELT: values[_WEST], _WEST: None},
-            ),
-        ),
-        confirm=secret_contains(EASTUS.name, f"{_SECRETS}/{CLUSTERMESH_SECRET}", _MISSPELT, b"endpoints"),
-        follows=REMOTE_STATE_LOST | {"MESH-CP-007", "MESH-CP-009"},
-    ),
-    Fault(
-        name="client-key-missing",
-        summary=f"{EASTUS.name} has a client certificate for remote kvstores but no private key",
-        layer=Layer.CONTROL,
-        requirement="MESH-CP-009",
-        steps=(EditSecret(EASTUS.name, f"{_SECRETS}/{REMOTE_SECRET}", lambda _values, _control: {"tls.key": b""}),),
-        confirm=lambda control: not read_secret(control, EASTUS.name, f"{_SECRETS}/{REMOTE_SECRET}")["tls.key"],
-        follows=_KVSTORE_DOWN,
-    ),
-    Fault(
+    )
+    withdraw = remove_key(second, config_key(str(second.plan.cluster_name)))
+    yield Fault(
+        name="kvstore-outage-cascades",
+        summary=f"{second.name} removes its cluster config from its kvstore while that of {third.name} is down",
+        layer=Layer.SERVICE,
+        requirement="MESH-CP-010",
+        steps=(while_down(second.nodes[0], third.nodes[:1], third.kvstore_port, withdraw),),
+        follows=frozenset({"MESH-CP-011"}),
+    )
+    yield Fault(
+        name="kvstore-cannot-resync",
+        summary=f"the kvstore admin certificate in {third.name} is untrusted; the established connection persists",
+        layer=Layer.SERVICE,
+        requirement="MESH-CP-011",
+        steps=(_replace_certificate(third, ADMIN_SECRET, "admin"),),
+        follows=frozenset({"MESH-CP-010"}),
+    )
+    yield Fault(
         name="kvstore-blocked-from-one-node",
-        summary=f"{_A.name} drops new connections to the kvstore of {WESTUS.name}; established ones persist",
+        summary=f"{node.name} drops new connections to the kvstore of {second.name}; established ones persist",
         layer=Layer.UNDERLAY,
         requirement="MESH-CP-012",
-        steps=(
-            NftFilter(
-                node_location(_A),
-                "  chain output { type filter hook output priority -10; "
-                f"tcp dport {WESTUS.kvstore_port} tcp flags & (syn | ack) == syn counter drop; }}",
-            ),
-        ),
-        confirm=table_is_loaded(node_location(_A)),
-        follows=KVSTORE_UNREACHABLE - {"MESH-CP-012"} | {"NET-UNDR-011"},
-    ),
-    Fault(
-        name="kvstore-on-etcd-port",
-        summary=f"a load balancer pod claims host port 2379 on {_B.name}, which the cluster's etcd uses",
-        layer=Layer.CONTROL,
-        requirement="MESH-CP-013",
-        steps=(Create(EASTUS.name, PODS, _host_port(pause_pod(_B, "svclb-clustermesh-apiserver"), 2379)),),
-        confirm=field_equals(EASTUS.name, f"{PODS}/svclb-clustermesh-apiserver", ("status", "phase"), "Running"),
-    ),
-    Fault(
+        steps=(drop_on_node(node, f"tcp dport {second.kvstore_port} {SYN}", "output"),),
+        follows=KVSTORE_UNREACHABLE | {"NET-UNDR-011"},
+    )
+    yield Fault(
         name="tunnel-protocols-differ",
-        summary=f"{WESTUS.name} uses Geneve; the other clusters use VXLAN",
+        summary=f"{second.name} uses Geneve; the other clusters use VXLAN",
         layer=Layer.ENCAPSULATION,
         requirement="MESH-CP-014",
-        steps=(WithRestart(_tunnel_protocol("geneve"), WESTUS.name, (AGENT,)),),
-        confirm=field_equals(WESTUS.name, CONFIG, ("data", "tunnel-protocol"), "geneve"),
+        steps=(reconfigure_agents(second, "tunnel-protocol", "geneve"),),
         follows=REMOTE_STATE_LOST | {"NET-ROUTE-010", "NET-POD-006", "NET-ROUTE-009", "NET-MTU-006"},
-    ),
-    Fault(
+    )
+    yield Fault(
         name="health-port-blocked",
-        summary=f"{_UNHEALTHY_NODE.name} drops cilium-health probes",
+        summary=f"{unhealthy.name} drops cilium-health probes",
         layer=Layer.UNDERLAY,
         requirement="MESH-CP-015",
         steps=(
-            NftFilter(
-                node_location(_UNHEALTHY_NODE),
-                "  chain input { type filter hook input priority -10; "
-                "tcp dport 4240 counter drop; icmp type echo-request counter drop; }",
-            ),
+            NftFilter(node_location(unhealthy), chain("input", "tcp dport 4240 drop; icmp type echo-request drop")),
         ),
-        confirm=command_succeeds(
-            node_location(_A), ("ping", "-c", "1", "-W", "1", str(_UNHEALTHY_NODE.address)), succeeds=False
-        ),
+        confirm=pings(node, unhealthy.address, succeeds=False),
         follows=frozenset({"NET-POD-012", "NET-UNDR-006", "NET-UNDR-018"}),
-    ),
-    Fault(
-        name="kvstore-outage-cascades",
-        summary=f"{WESTUS.name} removes its cluster config from its kvstore while that of {EUROPE.name} is down",
-        layer=Layer.SERVICE,
-        requirement="MESH-CP-010",
-        steps=(_CASCADING_OUTAGE,),
-        confirm=_CASCADING_OUTAGE.is_active,
-        follows=frozenset({"MESH-CP-011"}),
-    ),
-    Fault(
-        name="kvstore-cannot-resync",
-        summary=f"the kvstore admin certificate in {EUROPE.name} is untrusted; the established connection persists",
-        layer=Layer.SERVICE,
-        requirement="MESH-CP-011",
-        steps=(
-            EditSecret(
-                EUROPE.name,
-                f"{_SECRETS}/{ADMIN_SECRET}",
-                lambda _values, _control: dict(
-                    zip(("tls.crt", "tls.key"), untrusted_certificate(["admin"]), strict=True)
-                ),
-            ),
-        ),
-        confirm=lambda control: is_untrusted(
-            read_secret(control, EUROPE.name, f"{_SECRETS}/{ADMIN_SECRET}")["tls.crt"]
-        ),
-        follows=frozenset({"MESH-CP-010"}),
-    ),
-    Fault(
+    )
+    yield Fault(
         name="global-service-of-one-cluster",
-        summary=f"a global Service in {EASTUS.name} exists in no other cluster",
+        summary=f"a global Service in {first.name} exists in no other cluster",
         layer=Layer.SERVICE,
         requirement="MESH-CP-018",
         steps=(
-            Create(
-                EASTUS.name,
-                SERVICES,
-                {
-                    "apiVersion": "v1",
-                    "kind": "Service",
-                    "metadata": {"name": "no-backends", "annotations": {"service.cilium.io/global": "true"}},
-                    "spec": {"ports": [{"port": 80}], "selector": {"app": "nonexistent"}},
-                },
-            ),
+            create_service(first.name, "no-backends", {"service.cilium.io/global": "true"}, selector={"app": "none"}),
         ),
-        confirm=object_exists(EASTUS.name, f"{SERVICES}/no-backends"),
-    ),
-    Fault(
+    )
+    remote_backend = f"ct original ip daddr {first.plan.service_cidr} ip daddr != {first.plan.pod_cidr}"
+    yield Fault(
         name="global-services-local-only",
-        summary=f"nodes in {EASTUS.name} reject Service traffic to remote backends",
+        summary=f"nodes in {first.name} reject Service traffic to remote backends",
         layer=Layer.SERVICE,
         requirement="MESH-CP-018",
+        # The backend of the Service `kubernetes` is a node.
         steps=filter_region(
-            EASTUS,
-            "  chain forward { type filter hook forward priority -10; "
-            f"ct original ip daddr {EASTUS.plan.service_cidr} ip daddr != {EASTUS.plan.pod_cidr} "
-            "meta l4proto tcp reject with tcp reset; }",
-        ),
-        confirm=table_is_loaded(node_location(_A)),
-    ),
-    Fault(
-        name="stale-backends",
-        summary=f"a script restores deleted Service backends in the kvstore of {EUROPE.name}",
-        layer=Layer.SERVICE,
-        requirement="MESH-CP-018",
-        steps=(_STALE_BACKENDS,),
-        confirm=_STALE_BACKENDS.is_active,
-    ),
-    Fault(
-        name="etcd-member-not-voting",
-        summary=f"the etcd member on {_B.name} is a non-voting learner",
-        layer=Layer.CONTROL,
-        requirement="MESH-CP-019",
-        steps=(
-            Patch(
-                EASTUS.name,
-                f"/api/v1/nodes/{_B.name}/status",
-                {
-                    "status": {
-                        "conditions": [
-                            {"type": "Ready", "status": "True", "reason": "KubeletReady"},
-                            {"type": "EtcdIsVoter", "status": "False", "reason": "MemberIsLearner"},
-                        ]
-                    }
-                },
+            first,
+            chain(
+                "forward", f"{remote_backend} ip daddr != {first.plan.node_cidr} meta l4proto tcp reject with tcp reset"
             ),
         ),
-        confirm=lambda control: "MemberIsLearner" in str(control.get(EASTUS.name, f"/api/v1/nodes/{_B.name}")),
-    ),
-)
+    )
+    yield Fault(
+        name="stale-backends",
+        summary=f"a script restores deleted Service backends in the kvstore of {third.name}",
+        layer=Layer.SERVICE,
+        requirement="MESH-CP-018",
+        steps=(restore_deleted(third, "backends"),),
+        confirm=is_restoring(third),
+    )
+
+
+def _access_faults(region: LabRegion, remote: LabRegion) -> Iterator[Fault]:
+    """Yield the faults in the access of `region` to the kvstore of `remote`."""
+    cluster, settings = str(remote.plan.cluster_name), f"{_SECRETS}/{CLUSTERMESH_SECRET}"
+
+    def use_admin(values: SecretData, control: Control) -> SecretData:
+        admin = read_secret(control, remote.name, f"{_SECRETS}/{ADMIN_SECRET}")
+        edited = values[cluster].replace(b"common-etcd-client.", b"admin.")
+        return {"admin.crt": admin["tls.crt"], "admin.key": admin["tls.key"], cluster: edited}
+
+    yield Fault(
+        name="remote-may-write",
+        summary=f"{region.name} uses the admin certificate for the kvstore of {remote.name}",
+        layer=Layer.CONTROL,
+        requirement="MESH-CP-004",
+        steps=(EditSecret(region.name, settings, use_admin),),
+    )
+    yield Fault(
+        name="kvstore-without-mtls",
+        summary=f"the kvstore of {remote.name} does not require client certificates",
+        layer=Layer.CONTROL,
+        requirement="MESH-CP-005",
+        steps=(
+            remove_options(remote.name, f"{DEPLOYMENTS}/{KVSTORE}", "etcd", "--client-cert-auth", "--trusted-ca-file"),
+        ),
+        confirm=_serves_anyone(remote),
+        follows=_KVSTORE_DOWN | REMOTE_STATE_LOST,
+    )
+    yield Fault(
+        name="kvstore-certificate-untrusted",
+        summary=f"the kvstore of {remote.name} presents a certificate from an untrusted CA",
+        layer=Layer.CONTROL,
+        requirement="MESH-CP-006",
+        steps=(WithRestart(_replace_certificate(remote, SERVER_SECRET, remote.kvstore_host), remote.name, KVSTORE),),
+        follows=_KVSTORE_DOWN,
+    )
+    yield Fault(
+        name="ca-not-shared",
+        summary=f"{region.name} trusts only a CA that the other clusters do not share",
+        layer=Layer.CONTROL,
+        requirement="MESH-CP-007",
+        steps=(EditSecret(region.name, f"{_SECRETS}/{REMOTE_SECRET}", lambda *_: {"ca.crt": untrusted_ca_pem()}),),
+        follows=_KVSTORE_DOWN,
+    )
+    yield Fault(
+        name="remote-name-misspelt",
+        summary=f"{region.name} is configured for {_MISSPELT} instead of {cluster}",
+        layer=Layer.CONTROL,
+        requirement="MESH-CP-008",
+        steps=(EditSecret(region.name, settings, lambda values, _: {_MISSPELT: values[cluster], cluster: None}),),
+        follows=REMOTE_STATE_LOST,
+    )
+    yield Fault(
+        name="client-key-missing",
+        summary=f"{region.name} has a client certificate for remote kvstores but no private key",
+        layer=Layer.CONTROL,
+        requirement="MESH-CP-009",
+        steps=(EditSecret(region.name, f"{_SECRETS}/{REMOTE_SECRET}", lambda *_: {"tls.key": b""}),),
+        follows=_KVSTORE_DOWN,
+    )
+
+
+def _replace_certificate(region: LabRegion, secret: str, name: str) -> EditSecret:
+    """Put a certificate for `name` from the untrusted CA in a TLS Secret."""
+
+    def change(*_: object) -> SecretData:
+        return dict(zip(("tls.crt", "tls.key"), untrusted_certificate([name]), strict=True))
+
+    return EditSecret(region.name, f"{_SECRETS}/{secret}", change)
+
+
+def _serves_anyone(region: LabRegion) -> Confirm:
+    """Confirm that a kvstore responds to a client without a certificate."""
+    node = region.nodes[0]
+    url = f"https://{node.address}:{region.kvstore_port}/version"
+    program = (
+        f"import ssl, urllib.request as r; r.urlopen({url!r}, timeout=2, context=ssl._create_unverified_context())"
+    )
+    return command_succeeds(node_location(node), ("env", "no_proxy=*", *python(program)))

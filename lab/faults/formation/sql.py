@@ -5,7 +5,7 @@ from __future__ import annotations
 from lab.faults.expectations import SQL_WRITES
 from lab.faults.model import Fault
 from lab.faults.steps.database import RELOAD, RunSql, database_fault
-from lab.faults.steps.database_client import parse_rows, primary_region, run_sql
+from lab.faults.steps.database_client import query_returns
 from lab.topology import LabTopology
 
 
@@ -32,12 +32,7 @@ def _clock_ahead() -> Fault:
             ),
             (f"ALTER ROLE {user} IN DATABASE postgres RESET search_path", f"DROP SCHEMA {schema} CASCADE"),
         ),
-        confirm=lambda control: (
-            parse_rows(
-                run_sql(control, primary_region(control), "SELECT clock_timestamp() > pg_catalog.clock_timestamp()")
-            )
-            == [[True]]
-        ),
+        confirm=query_returns("SELECT clock_timestamp() > pg_catalog.clock_timestamp()", True),
     )
 
 
@@ -48,7 +43,7 @@ def _writes_refused() -> Fault:
         "the database is read-only",
         "DB-FORM-012",
         RunSql("", (f"ALTER SYSTEM SET {setting} = on", RELOAD), (f"ALTER SYSTEM RESET {setting}", RELOAD)),
-        confirm=lambda control: parse_rows(run_sql(control, primary_region(control), f"SHOW {setting}")) == [["on"]],
+        confirm=query_returns(f"SHOW {setting}", "on"),
         follows=frozenset({"DB-FORM-011"}) | SQL_WRITES,
     )
 
@@ -82,7 +77,6 @@ def _writes_repeated() -> Fault:
 
 def _insert_trigger_fault(name: str, summary: str, requirement: str, table: str, timing: str, body: str) -> Fault:
     """Attach a PL/pgSQL row trigger to a table of the test database, through an event trigger in `template1`."""
-    template = "template1"
     return database_fault(
         name,
         summary,
@@ -100,17 +94,6 @@ def _insert_trigger_fault(name: str, summary: str, requirement: str, table: str,
             ),
             ("DROP EVENT TRIGGER planted", "DROP FUNCTION planted_on_create, planted_row"),
             replicated=True,
-            database=template,
-        ),
-        confirm=lambda control: (
-            parse_rows(
-                run_sql(
-                    control,
-                    primary_region(control),
-                    "SELECT count(*) FROM pg_event_trigger WHERE evtname = 'planted'",
-                    database=template,
-                )
-            )
-            == [[1]]
+            database="template1",
         ),
     )

@@ -2,77 +2,71 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from analysis.core.layer import Layer
 from lab.cilium.datapath import MTU_SETTING, ROUTE_MTU, VXLAN_OVERHEAD
-from lab.faults.model import Fault, Patch
+from lab.faults.model import Confirm, Fault, Patch, Step
 from lab.faults.mtu import path_mtu
-from lab.faults.steps.cilium.components import AGENT, SetTunnelMapEntry, WithRestart, tunnel_map_has, tunnel_route
-from lab.faults.steps.cilium.topology import CONFIG, EASTUS, EUROPE, LAB, WESTUS
-from lab.faults.steps.objects import field_equals
-from lab.faults.steps.tun_relay import TunRelay, relay_is_active
+from lab.faults.mtu.path_mtu import LOW_MTU, LOW_TUNNEL_MTU
+from lab.faults.steps.cilium import CONFIG
+from lab.faults.steps.cilium.components import SetTunnelMapEntry, reconfigure_agents, tunnel_map_has, tunnel_route
+from lab.faults.steps.node import add_link
+from lab.faults.steps.tun_relay import TunRelay
 from lab.faults.steps.tunnel import tunnel_of
-from lab.topology import UNDERLAY_MTU, LabRegion
-
-_KVSTORE_QUERIES = frozenset({f"MESH-CP-{number:03}" for number in (2, 3, 4, 5, 6, 7, 9, 18)})
-"""Requirements that query remote kvstores, whose certificates and responses exceed the reduced PMTU."""
+from lab.topology import UNDERLAY_MTU, LabRegion, LabTopology
 
 
-def _restart_with(region: LabRegion, setting: str, value: str) -> WithRestart:
-    return WithRestart(Patch(region.name, CONFIG, {"data": {setting: value}}), region.name, (AGENT,))
+def faults(lab: LabTopology) -> Iterator[Fault]:
+    """Yield the faults."""
+    first, second, third = lab.regions
 
+    def configure_mtu(region: LabRegion, mtu: int) -> tuple[Step, Confirm]:
+        applied = tunnel_map_has(region.nodes[-1], first.nodes[-1].block, f"mtu {mtu - VXLAN_OVERHEAD}")
+        return reconfigure_agents(region, MTU_SETTING, mtu), applied
 
-def _set_tunnel_mtu(region: LabRegion, mtu: int) -> list[SetTunnelMapEntry]:
-    """Set the MTU of all cross-region tunnel map entries on a region's nodes."""
-    return [
-        SetTunnelMapEntry(node, other.block, tunnel_route(node, other).replace(f"mtu {ROUTE_MTU}", f"mtu {mtu}"))
-        for node in region.nodes
-        for target in (EASTUS, WESTUS, EUROPE)
-        if target is not region
-        for other in target.nodes
+    lowered = [
+        SetTunnelMapEntry(
+            node, other.block, tunnel_route(node, other).replace(f"mtu {ROUTE_MTU}", f"mtu {LOW_TUNNEL_MTU}")
+        )
+        for node in first.nodes
+        for other in (*second.nodes, *third.nodes)
     ]
-
-
-FAULTS: tuple[Fault, ...] = (
-    path_mtu.frag_needed_filtered(EASTUS, WESTUS, _KVSTORE_QUERIES),
-    path_mtu.outer_df_set(
-        WESTUS,
-        EUROPE,
-        # A VXLAN device in external mode takes DF from the route's tunnel metadata, where `ip route` cannot set it.
-        [TunRelay(node, tunnel_of(LAB).selector_to(EUROPE), set_df=True) for node in WESTUS.nodes],
-        relay_is_active(WESTUS.nodes[-1]),
-    ),
-    path_mtu.tunnel_mtu_too_small(
-        EASTUS.nodes,
-        _set_tunnel_mtu(EASTUS, path_mtu.LOW_MTU - VXLAN_OVERHEAD),
-        tunnel_map_has(EASTUS.nodes[-1], EUROPE.nodes[-1].block, f"mtu {path_mtu.LOW_MTU - VXLAN_OVERHEAD}"),
-    ),
-    path_mtu.pod_mtu_too_large(
-        EUROPE,
-        [_restart_with(EUROPE, MTU_SETTING, str(UNDERLAY_MTU + VXLAN_OVERHEAD))],
-        tunnel_map_has(EUROPE.nodes[-1], EASTUS.nodes[-1].block, f"mtu {UNDERLAY_MTU}"),
-    ),
-    path_mtu.pod_mtu_unequal(
-        WESTUS,
-        [_restart_with(WESTUS, MTU_SETTING, str(path_mtu.LOW_MTU))],
-        tunnel_map_has(WESTUS.nodes[-1], EASTUS.nodes[-1].block, f"mtu {path_mtu.LOW_MTU - VXLAN_OVERHEAD}"),
-    ),
-    Fault(
+    yield path_mtu.tunnel_mtu_too_small(first, lowered)
+    yield path_mtu.pod_mtu_too_large(third, *configure_mtu(third, UNDERLAY_MTU + VXLAN_OVERHEAD))
+    yield path_mtu.pod_mtu_unequal(second, *configure_mtu(second, LOW_MTU))
+    # A VXLAN device in external mode takes DF from the route's tunnel metadata, where `ip route` cannot set it.
+    set_df = (TunRelay(node, tunnel_of(lab).selector_to(third), set_df=True) for node in second.nodes)
+    yield Fault(
+        name="outer-packets-not-fragmented",
+        summary=f"nodes in {second.name} set DF on tunnel packets that exceed the MTU of the peering to {third.name}",
+        layer=Layer.MTU,
+        requirement="NET-MTU-002",
+        steps=(*path_mtu.lower_peering_mtu(second, third), *set_df),
+        confirm=path_mtu.pmtu_is_reduced(second, third),
+        follows=path_mtu.PERFORMANCE | {"NET-MTU-001", "NET-MTU-003"},
+    )
+    yield Fault(
         name="encapsulation-differs",
-        summary=f"agents in {EUROPE.name} use Geneve; the other clusters use VXLAN",
+        summary=f"agents in {third.name} use Geneve; the other clusters use VXLAN",
         layer=Layer.ENCAPSULATION,
         requirement="NET-MTU-006",
-        steps=(_restart_with(EUROPE, "tunnel-protocol", "geneve"),),
-        confirm=field_equals(EUROPE.name, CONFIG, ("data", "tunnel-protocol"), "geneve"),
+        steps=(reconfigure_agents(third, "tunnel-protocol", "geneve"),),
         follows=frozenset({"MESH-CP-014"}),
-    ),
-    Fault(
+    )
+    yield Fault(
         name="ipip-on-azure",
-        summary=f"{WESTUS.name} is configured for IP-in-IP, which Azure drops",
+        summary=f"{second.name} is configured for IP-in-IP, which Azure drops",
         layer=Layer.ENCAPSULATION,
         requirement="NET-MTU-007",
-        steps=(Patch(WESTUS.name, CONFIG, {"data": {"tunnel-protocol": "ipip"}}),),
-        confirm=field_equals(WESTUS.name, CONFIG, ("data", "tunnel-protocol"), "ipip"),
+        steps=(Patch(second.name, CONFIG, {"data": {"tunnel-protocol": "ipip"}}),),
         follows=frozenset({"NET-MTU-006"}),
-    ),
-    path_mtu.flannel_left_behind(EASTUS.nodes[1]),
-)
+    )
+    yield Fault(
+        name="flannel-left-behind",
+        summary=f"{first.nodes[-1].name} still has the bridge of Flannel",
+        layer=Layer.CONTROL,
+        requirement="NET-MTU-011",
+        steps=(add_link(first.nodes[-1], "cni0", "type bridge"),),
+        follows=frozenset({"MESH-CP-017"}),
+    )

@@ -2,59 +2,49 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from analysis.core.layer import Layer
 from lab.cilium.datapath import HOST_DEVICE
 from lab.faults.model import Fault, NftFilter
-from lab.faults.steps.cilium.topology import EASTUS, EUROPE, WESTUS
-from lab.faults.steps.node import command_succeeds, filter_region, node_location, table_is_loaded
-from lab.topology import EGRESS
+from lab.faults.steps.node import chain, filter_region, node_location, pings
+from lab.topology import EGRESS, LabTopology
 
-_A, _, _LAST = EASTUS.nodes
 
-FAULTS: tuple[Fault, ...] = (
-    Fault(
+def faults(lab: LabTopology) -> Iterator[Fault]:
+    """Yield the faults."""
+    first, second, third = lab.regions
+    queries = f"ip daddr {first.plan.dns_address} meta l4proto {{ tcp, udp }} th dport 53"
+    yield Fault(
         name="service-of-another-cluster",
-        summary=f"traffic to kube-dns in {EASTUS.name} is redirected to DNS in {WESTUS.name}",
+        summary=f"traffic to kube-dns in {first.name} is redirected to DNS in {second.name}",
         layer=Layer.SERVICE,
         requirement="NET-POD-008",
-        steps=filter_region(
-            EASTUS,
-            "  chain services { type nat hook prerouting priority dstnat - 10; "
-            f"ip daddr {EASTUS.plan.dns_address} meta l4proto {{ tcp, udp }} th dport 53 "
-            f"dnat ip to {WESTUS.nodes[0].address}:{WESTUS.dns_port}; }}",
-        ),
-        confirm=table_is_loaded(node_location(EASTUS.nodes[-1])),
+        steps=filter_region(first, _dnat(queries, f"{second.nodes[0].address}:{second.dns_port}")),
         # The wrong cluster answers queries for local names.
         follows=frozenset({"NET-DNS-007", "NET-DNS-018"}),
-    ),
-    Fault(
+    )
+    untracked = f"ip saddr {third.plan.pod_cidr} ip daddr {EGRESS.address} notrack"
+    yield Fault(
         name="egress-not-masqueraded",
-        summary=f"internet egress from pods in {EUROPE.name} has no SNAT",
+        summary=f"internet egress from pods in {third.name} has no SNAT",
         layer=Layer.POLICY,
         requirement="NET-POD-009",
-        steps=tuple(
-            # NAT does not apply to untracked packets.
-            NftFilter(
-                node_location(node),
-                "  chain egress { type filter hook prerouting priority raw; "
-                f"ip saddr {node.block} ip daddr {EGRESS.address} notrack; }}",
-            )
-            for node in EUROPE.nodes
-        ),
-        confirm=table_is_loaded(node_location(EUROPE.nodes[-1])),
-    ),
-    Fault(
+        # NAT does not apply to untracked packets.
+        steps=filter_region(third, chain("prerouting", untracked, priority=-300)),
+    )
+    node = first.nodes[-1]
+    unallocated = f'ip daddr {node.block} fib daddr oifname "{HOST_DEVICE}"'
+    yield Fault(
         name="freed-addresses-answer",
-        summary=f"{_LAST.name} responds on every unallocated address of its block",
+        summary=f"{node.name} responds on every unallocated address of its block",
         layer=Layer.FIB,
         requirement="NET-POD-011",
-        steps=(
-            NftFilter(
-                node_location(_LAST),
-                "  chain freed { type nat hook prerouting priority dstnat - 10; "
-                f'ip daddr {_LAST.block} fib daddr oifname "{HOST_DEVICE}" dnat ip to {_LAST.tunnel_address}; }}',
-            ),
-        ),
-        confirm=command_succeeds(node_location(_A), ("ping", "-c", "1", "-W", "1", str(_LAST.block[-2]))),
-    ),
-)
+        steps=(NftFilter(node_location(node), _dnat(unallocated, node.tunnel_address)),),
+        confirm=pings(first.nodes[0], node.block[-2]),
+    )
+
+
+def _dnat(match: str, target: object) -> str:
+    """Return a DNAT chain that precedes kube-proxy's."""
+    return chain("prerouting", f"{match} dnat ip to {target}", kind="nat", priority=-110)

@@ -3,34 +3,38 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import timedelta
 
 from analysis.core.formatting import qualify_name
 from analysis.core.layer import Layer
 from analysis.formation.members import database_of
-from lab.faults.expectations import DATABASE_POD_DOWN, MESH_PATHS, OVERLAY_DOWN, PATH_QUALITY
-from lab.faults.model import Control, Fault, FaultError, NftFilter, RunCommand, Step
+from lab.faults.expectations import DATABASE_POD_DOWN, MESH_PATHS, OVERLAY_DOWN, PATH_QUALITY, ids
+from lab.faults.model import Control, Fault, NftFilter
+from lab.faults.steps.cloud import drop_in_vpc, router_location
+from lab.faults.steps.database_client import pod_address
 from lab.faults.steps.node import (
+    chain,
     command_succeeds,
     drop_in_region,
     drop_on_node,
+    ip_add,
+    limit_rate,
     match_pod_traffic,
     node_location,
-    table_is_loaded,
+    python,
 )
-from lab.faults.steps.tun_relay import TunRelay, relay_is_active
+from lab.faults.steps.tun_relay import TunRelay
 from lab.faults.steps.tunnel import tunnel_of
-from lab.topology import LabNode, LabRegion, LabTopology
+from lab.topology import LabNode, LabTopology
 
 _THROUGHPUT = frozenset({"NET-POD-013", "NET-POD-019", "NET-MTU-003"})
 _RANDOM_LOSS = MESH_PATHS | _THROUGHPUT | {"NET-POD-006", "NET-POD-008", "NET-POD-022", "NET-MTU-005", "NET-MTU-009"}
 """Checks that send a few packets on a lossy path fail now and then."""
 
-_LOSSY_UNDERLAY = _RANDOM_LOSS | {f"NET-UNDR-{number:03}" for number in (6, 7, 8, 9, 10, 11, 14)}
+_LOSSY_UNDERLAY = _RANDOM_LOSS | ids("NET-UNDR", 6, 7, 8, 9, 10, 11, 14)
 
 _CONNTRACK = "/proc/sys/net/netfilter/nf_conntrack_"
-_DROP_INVALID = "  chain forward { type filter hook forward priority -10; ct state invalid counter drop; }"
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
@@ -41,14 +45,6 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 
 def _name(node: LabNode) -> str:
     return qualify_name((node.region, node.name))
-
-
-def _router(region: LabRegion) -> str:
-    return f"{region.name}/vpc"
-
-
-def _drop(location: str, match: str, hook: str = "forward") -> NftFilter:
-    return NftFilter(location, f"  chain {hook} {{ type filter hook {hook} priority -10; {match} counter drop; }}")
 
 
 def _percent(share: int) -> str:
@@ -62,11 +58,11 @@ def _link(a: object, b: object) -> str:
 def _filtered(
     name: str, summary: str, requirement: str, layer: Layer, place: str, *steps: NftFilter, follows: frozenset[str]
 ) -> Fault:
-    return Fault(name, summary, layer, requirement, steps, table_is_loaded(steps[-1].location), follows, place=place)
+    return Fault(name, summary, layer, requirement, steps, follows=follows, place=place)
 
 
 def _loss(lab: LabTopology) -> Iterator[Fault]:
-    first, second, third = lab.regions[:3]
+    first, second, third = lab.regions
     a, b, control_plane = first.nodes[1], third.nodes[1], second.nodes[0]
     yield _filtered(
         "loss-between-regions",
@@ -74,7 +70,7 @@ def _loss(lab: LabTopology) -> Iterator[Fault]:
         "NET-POD-015",
         Layer.UNDERLAY,
         f"{first.name} -> {second.name}",
-        _drop(_router(first), f"ip daddr {second.plan.network} {_percent(3)}"),
+        drop_in_vpc(first, f"ip daddr {second.plan.network} {_percent(3)}"),
         follows=_LOSSY_UNDERLAY,
     )
     yield _filtered(
@@ -116,8 +112,8 @@ def _loss(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _ecmp(lab: LabTopology) -> Iterator[Fault]:
-    first, second, third = lab.regions[:3]
-    a, b = second.nodes[1], first.nodes[-2]
+    first, second, third = lab.regions
+    a, b = second.nodes[1], first.nodes[0]
     bad_path = "meta l4proto tcp jhash ip saddr . ip daddr . tcp sport . tcp dport mod 16 seed 7 == 3"
     follows = OVERLAY_DOWN | PATH_QUALITY
     yield _filtered(
@@ -141,7 +137,7 @@ def _ecmp(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _delay(lab: LabTopology) -> Iterator[Fault]:
-    first, second, third = lab.regions[:3]
+    first, second, third = lab.regions
     tunnel = tunnel_of(lab)
     slow, jittery = second.nodes[1], third.nodes[0]
     yield Fault(
@@ -150,7 +146,6 @@ def _delay(lab: LabTopology) -> Iterator[Fault]:
         layer=Layer.ENCAPSULATION,
         requirement="NET-POD-017",
         steps=(TunRelay(slow, f"iif lo {tunnel.selector}", delay=timedelta(milliseconds=12)),),
-        confirm=relay_is_active(slow),
         follows=frozenset({"NET-POD-018", "NET-POD-019"}),
         place=_name(slow),
     )
@@ -163,7 +158,6 @@ def _delay(lab: LabTopology) -> Iterator[Fault]:
             TunRelay(node, f"iif lo to {third.plan.node_cidr}", delay=timedelta(milliseconds=40))
             for node in first.nodes
         ),
-        confirm=relay_is_active(first.nodes[-1]),
         follows=_THROUGHPUT | {"NET-POD-012", "NET-POD-018", "NET-UNDR-009", "NET-UNDR-011"},
         place=_link(first.name, third.name),
     )
@@ -173,38 +167,35 @@ def _delay(lab: LabTopology) -> Iterator[Fault]:
         layer=Layer.ENCAPSULATION,
         requirement="NET-POD-018",
         steps=(TunRelay(jittery, tunnel.selector_to(second), jitter=timedelta(milliseconds=40)),),
-        confirm=relay_is_active(jittery),
         follows=frozenset({"NET-POD-015", "NET-POD-017", "NET-POD-019"}),
         place=f"{_name(jittery)} <-> {second.name}",
     )
 
 
 def _shaping(lab: LabTopology) -> Iterator[Fault]:
-    first, second, third = lab.regions[:3]
+    first, second, third = lab.regions
     worker, control_plane = first.nodes[1], third.nodes[0]
     for name, location, device, rate, place in (
         ("uplink-shaped", node_location(worker), "eth0", "1mbit", f"{_name(worker)} -> any node"),
         # Above the budget: only the comparison with its peers finds it.
-        ("downlink-shaped", _router(third), control_plane.alias, "20mbit", f"any node -> {_name(control_plane)}"),
+        (
+            "downlink-shaped",
+            router_location(third),
+            control_plane.alias,
+            "20mbit",
+            f"any node -> {_name(control_plane)}",
+        ),
     ):
-        shaper = ("tbf", "rate", rate, "burst", "16kb", "latency", "400ms")
         yield Fault(
             name=name,
             summary=f"{place} is limited to {rate.removesuffix('mbit')} Mbit/s",
             layer=Layer.UNDERLAY,
             requirement="NET-POD-019",
-            steps=(
-                RunCommand(
-                    location,
-                    ("tc", "qdisc", "add", "dev", device, "root", *shaper),
-                    ("tc", "qdisc", "del", "dev", device, "root"),
-                ),
-            ),
-            confirm=command_succeeds(location, ("sh", "-c", f"tc qdisc show dev {device} | grep tbf")),
+            steps=(limit_rate(location, device, rate),),
             follows=PATH_QUALITY if rate == "1mbit" else frozenset({"NET-POD-017", "NET-POD-018"}),
             place=place,
         )
-    node = second.nodes[-2]
+    node = second.nodes[0]
     yield _filtered(
         "large-tcp-segments-dropped",
         f"{_name(node)} drops TCP packets over 1200 bytes to its pods; large pings and datagrams pass",
@@ -244,11 +235,11 @@ class FillConntrack:
 
     def apply(self, control: Control) -> None:
         """Send one datagram for each entry."""
-        control.run(self.location, ["python3", "-I", "-S", "-c", _FILL_SCRIPT])
+        control.run(self.location, python(_FILL_SCRIPT))
 
     def heal(self, control: Control, saved: None) -> None:
         """Delete the marked entries."""
-        control.run(self.location, ["python3", "-I", "-S", "-c", _FLUSH_SCRIPT])
+        control.run(self.location, python(_FLUSH_SCRIPT))
 
 
 _MARK = 99
@@ -269,7 +260,7 @@ raise SystemExit(struct.unpack_from("=i", sock.recv(4096), 16)[0])
 
 
 def _state_tables(lab: LabTopology) -> Iterator[Fault]:
-    first, second, third = lab.regions[:3]
+    first, second, third = lab.regions
 
     def forget(location: str, seconds: int) -> SetConntrack:
         return SetConntrack(location, (("tcp_timeout_established", seconds), ("tcp_loose", 0)))
@@ -281,11 +272,10 @@ def _state_tables(lab: LabTopology) -> Iterator[Fault]:
         layer=Layer.UNDERLAY,
         requirement="NET-POD-021",
         steps=(forget(node_location(node), 20),),
-        confirm=command_succeeds(node_location(node), ("grep", "-x", "20", f"{_CONNTRACK}tcp_timeout_established")),
         follows=frozenset({"NET-POD-020"}),
         place=_name(node),
     )
-    node = third.nodes[-2]
+    node = third.nodes[0]
     location, mark = node_location(node), f"udp dport 9 ip daddr 127.0.0.0/8 ct mark set {_MARK}"
     yield Fault(
         name="conntrack-table-nearly-full",
@@ -294,7 +284,7 @@ def _state_tables(lab: LabTopology) -> Iterator[Fault]:
         requirement="NET-POD-021",
         steps=(
             SetConntrack(location, (("udp_timeout", 600),)),
-            NftFilter(location, f"  chain output {{ type filter hook output priority 0; {mark}; }}"),
+            NftFilter(location, chain("output", mark, priority=0)),
             FillConntrack(location),
         ),
         confirm=command_succeeds(
@@ -308,8 +298,7 @@ def _state_tables(lab: LabTopology) -> Iterator[Fault]:
         summary=f"{_name(node)} drops pod connections that were idle for 3 s",
         layer=Layer.UNDERLAY,
         requirement="NET-POD-020",
-        steps=(forget(node_location(node), 3), NftFilter(node_location(node), _DROP_INVALID)),
-        confirm=table_is_loaded(node_location(node)),
+        steps=(forget(node_location(node), 3), drop_on_node(node, "ct state invalid")),
         follows=frozenset({"NET-POD-021"}),
         place=_name(node),
         options=("--soak", "5s"),
@@ -320,29 +309,24 @@ def _state_tables(lab: LabTopology) -> Iterator[Fault]:
     middlebox = (
         f"  set flows {{ typeof {flow}; flags dynamic, timeout; timeout 3s; size 65536; }}\n"
         f"  chain inspect {{ tcp flags & syn == 0 {flow} != @flows counter drop; update @flows {{ {flow} }}; }}\n"
-        f"  chain forward {{ type filter hook forward priority -10; {match} jump inspect; }}"
+        + chain("forward", f"{match} jump inspect")
     )
     yield Fault(
         name="stateful-middlebox",
         summary=f"a firewall between {second.name} and {third.name} drops connections that were idle for 3 s",
         layer=Layer.UNDERLAY,
         requirement="NET-POD-020",
-        steps=(NftFilter(_router(second), middlebox),),
-        confirm=table_is_loaded(_router(second)),
+        steps=(NftFilter(router_location(second), middlebox),),
         place=_link(second.name, third.name),
         options=("--soak", "5s"),
     )
 
 
-def _database_node(region: LabRegion) -> LabNode:
-    return next((node for node in region.nodes if not node.is_control_plane), region.nodes[0])
-
-
 def _database_ports(lab: LabTopology) -> Iterator[Fault]:
-    first, second, third = lab.regions[:3]
+    first, second, third = lab.regions
     database = database_of(lab.plan)
     sql, http = database.sql_port, database.console_port
-    a, b, client = _database_node(second), _database_node(third), first.nodes[-1]
+    a, b, client = second.nodes[1], third.nodes[1], first.nodes[0]  # a region's first worker runs its database
     for name, node, match, layer, place, summary in (
         (
             "large-packets-to-sql-port",
@@ -377,17 +361,16 @@ def _database_ports(lab: LabTopology) -> Iterator[Fault]:
             f"its pods' packets to port {sql}",
         ),
     ):
-        follows = DATABASE_POD_DOWN | MESH_PATHS - {"NET-POD-001", "NET-POD-002", "NET-POD-003"}
-        fault = _filtered(
-            name,
-            f"{_name(node)} drops {summary}",
-            "NET-POD-022",
-            layer,
-            place,
-            drop_on_node(node, match),
-            follows=follows,
+        yield Fault(
+            name=name,
+            summary=f"{_name(node)} drops {summary}",
+            layer=layer,
+            requirement="NET-POD-022",
+            steps=(drop_on_node(node, match),),
+            follows=DATABASE_POD_DOWN | MESH_PATHS - ids("NET-POD", 1, 2, 3),
+            database=True,
+            place=place,
         )
-        yield replace(fault, database=True)
     tunnel = tunnel_of(lab).device
     yield Fault(
         name="delay-on-sql-port",
@@ -395,7 +378,6 @@ def _database_ports(lab: LabTopology) -> Iterator[Fault]:
         layer=Layer.POLICY,
         requirement="NET-POD-022",
         steps=(TunRelay(b, f"iif {tunnel} ipproto tcp dport {sql}", delay=timedelta(milliseconds=15)),),
-        confirm=relay_is_active(b),
         database=True,
         place=_name(b),
     )
@@ -411,11 +393,7 @@ class RuleForDatabasePod:
 
     def apply(self, control: Control) -> None:
         """Add the rule, before those of the CNI."""
-        database = database_of(control.plan)
-        path = f"/api/v1/namespaces/{database.namespace(self.region)}/pods/{database.service}-0"
-        if not (pod := control.get(self.region, path)):
-            raise FaultError(f"{self.region}: {path} not found")
-        rule = self.rule.format(pod["status"]["podIP"]).split()
+        rule = self.rule.format(pod_address(control, self.region)).split()
         control.run(node_location(self.node), ["ip", "rule", "add", "preference", "1", *rule])
 
     def heal(self, control: Control, saved: None) -> None:
@@ -424,11 +402,10 @@ class RuleForDatabasePod:
 
 
 def _database_routes(lab: LabTopology) -> Iterator[Fault]:
-    first, second, third = lab.regions[:3]
+    first, second, third = lab.regions
     database = database_of(lab.plan)
-    a, b, c = _database_node(second), _database_node(third), first.nodes[0]
-    route = ("default", "via", str(first.subnet_of(c)[1]), "table", str(_MARK))
-    detour: Step = RunCommand(node_location(c), ("ip", "route", "add", *route), ("ip", "route", "del", *route))
+    a, b, c = second.nodes[1], third.nodes[1], first.nodes[0]
+    detour = ip_add(node_location(c), "route", f"default via {first.gateway} table {_MARK}")
     for name, node, region, rule, target in (
         ("rule-blackholes-database-pod", a, first, "to {} blackhole", first),
         ("rule-prohibits-database-source", b, third, f"from {{}} to {second.plan.pod_cidr} prohibit", second),
@@ -440,7 +417,6 @@ def _database_routes(lab: LabTopology) -> Iterator[Fault]:
             layer=Layer.FIB,
             requirement="NET-POD-023",
             steps=(*([detour] if "lookup" in rule else []), RuleForDatabasePod(node, region.name, rule)),
-            confirm=command_succeeds(node_location(node), ("sh", "-c", "ip rule | grep ^1:")),
             follows=DATABASE_POD_DOWN | {"NET-POD-022", "NET-ROUTE-008"},
             database=True,
             place=f"{_name(node)} -> {target.name}/{database.service}-0",

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from analysis.facts import SecurityRule
-from lab.faults.model import Confirm, Control
-from lab.faults.steps.node import kernel_routes
+from lab.faults.model import Control, FaultError, NftFilter
+from lab.faults.steps.node import chain, kernel_routes
 from lab.network.cloud import TABLE, rule_text, security_group
-from lab.topology import LabRegion, LabTopology
+from lab.topology import AZURE, LabRegion, LabTopology
 
 ChainEdit = Callable[[str], str]
 """Transforms the `nft list chain` output of a chain."""
@@ -27,8 +27,11 @@ class EditRouterChain:
 
     def apply(self, control: Control) -> str:
         """Edit the chain and return its previous listing."""
-        before = list_chain(control, self.region, self.family, self.chain)
-        self._load(control, self.change(before))
+        listing = ["nft", "-n", "list", "chain", self.family, TABLE, self.chain]
+        before = control.run(router_location(self.region), listing).out
+        if (after := self.change(before)) == before:
+            raise FaultError(f"{router_location(self.region)}: the edit does not change the chain {self.chain}")
+        self._load(control, after)
         return before
 
     def heal(self, control: Control, saved: str) -> None:
@@ -88,9 +91,9 @@ def router_location(region: LabRegion) -> str:
     return f"{region.name}/vpc"
 
 
-def list_chain(control: Control, region: LabRegion, family: str, chain: str) -> str:
-    """Return the `nft` listing of a chain on a VPC router."""
-    return control.run(router_location(region), ["nft", "-n", "list", "chain", family, TABLE, chain]).out
+def drop_in_vpc(region: LabRegion, *matches: str) -> NftFilter:
+    """Return a step that drops matching packets on a VPC router, in a table separate from the cloud's rules."""
+    return NftFilter(router_location(region), chain("forward", "; ".join(f"{match} counter drop" for match in matches)))
 
 
 def with_rule(rule: SecurityRule) -> ChainEdit:
@@ -121,10 +124,9 @@ def edit_security_group(lab: LabTopology, region: LabRegion, change: ChainEdit) 
     return EditRouterChain(region, "bridge", security_group(lab, region).name, change)
 
 
-def security_group_has(lab: LabTopology, region: LabRegion, pattern: str, *, present: bool = True) -> Confirm:
-    """Confirm that a regular expression matches, or does not match, the listing of a region's security group."""
-    group = security_group(lab, region).name
-    return lambda control: bool(re.search(pattern, list_chain(control, region, "bridge", group))) is present
+def add_rule(lab: LabTopology, region: LabRegion, rule: SecurityRule) -> EditRouterChain:
+    """Return a step that adds a rule to the security group of a region's nodes. Only Azure keeps its priority."""
+    return edit_security_group(lab, region, with_rule(rule if lab.cloud == AZURE else replace(rule, priority=None)))
 
 
 def is_rule(line: str, name: str) -> bool:

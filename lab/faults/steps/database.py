@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -23,13 +22,16 @@ from lab.faults.model import Confirm, Control, Fault, FaultError, NftFilter, Ste
 from lab.faults.steps.database_client import (
     call_patroni,
     parse_rows,
+    pod_address,
     pod_location,
+    pod_path,
     primary_region,
     run_sql,
     standby_regions,
 )
+from lab.faults.steps.node import SYN, RunProcess, chain, drop_in_region, python
 from lab.kube.objects import is_ready
-from lab.topology import LabRegion
+from lab.topology import LabRegion, LabTopology
 
 PEM = serialization.Encoding.PEM
 RELOAD = "SELECT pg_reload_conf()"
@@ -82,7 +84,6 @@ class WriteMemberFile:
     region: str
     path: str
     change: Callable[[Control, str | None], str]
-    mode: int = 0o600
 
     def apply(self, control: Control) -> str | None:
         """Write the file and return its previous content."""
@@ -102,9 +103,7 @@ class WriteMemberFile:
 
     def _write(self, control: Control, text: str) -> None:
         lines = "$line$" + "$line$, $line$".join(text.splitlines()) + "$line$"
-        statement = (
-            f"COPY (SELECT unnest(ARRAY[{lines}])) TO PROGRAM 'cat > {self.path}; chmod {self.mode:o} {self.path}'"
-        )
+        statement = f"COPY (SELECT unnest(ARRAY[{lines}])) TO PROGRAM 'cat > {self.path}; chmod 600 {self.path}'"
         run_sql(control, self.region, statement, RELOAD)
 
 
@@ -119,11 +118,6 @@ def has_hba_rule(region: str, kind: str, method: str) -> Confirm:
     return lambda control: parse_rows(run_sql(control, region, query, check=False)) not in ([], [[0]])
 
 
-def run_in_container(region: str, inject: str, revert: str) -> RunSql:
-    """Return a step that runs shell commands in a member's container as the server's user."""
-    return RunSql(region, (_copy_to_program(inject),), (_copy_to_program(revert),))
-
-
 def succeeds_in_container(region: str, command: str) -> Confirm:
     """Confirm that a shell command exits with 0 in a member's container."""
     return lambda control: run_sql(control, region, _copy_to_program(command), check=False).code == 0
@@ -133,38 +127,15 @@ def _copy_to_program(command: str) -> str:
     return f"COPY (SELECT 1) TO PROGRAM '{command}'"
 
 
-@dataclass(frozen=True)
-class ServePlaintextConsole:
-    """Serve plain HTTP on a member's console port to clients in `cidrs`, like a TLS-terminating proxy."""
-
-    region: str
-    cidrs: tuple[str, ...]
-
-    def apply(self, control: Control) -> str:
-        """Start an HTTP server in the pod, redirect the clients to it, and return its PID."""
-        plan = database_of(control.plan)
-        location = pod_location(plan, self.region)
-        launcher = 'setsid "$0" -I -S -c "$1" < /dev/null > /dev/null 2>&1 & echo $!'
-        pid = control.run(location, ["sh", "-c", launcher, sys.executable, _PLAIN_SERVER]).out.strip()
-        sources = ", ".join(self.cidrs)
-        rule = f"ip saddr {{ {sources} }} tcp dport {plan.console_port} redirect to :{_PLAIN_PORT}"
-        chain = f"chain in {{ type nat hook prerouting priority dstnat; {rule}; }}"
-        control.run(location, ["nft", "-f", "-"], text=f"table ip {_PLAIN_TABLE} {{\n{chain}\n}}\n")
-        return pid
-
-    def heal(self, control: Control, saved: str) -> None:
-        """Remove the redirect and stop the server."""
-        location = pod_location(database_of(control.plan), self.region)
-        control.run(location, ["nft", "delete", "table", "ip", _PLAIN_TABLE], check=False)
-        control.run(location, ["kill", saved], check=False)
-
-    def is_active(self, control: Control) -> bool:
-        """Confirm that the redirect is loaded."""
-        location = pod_location(database_of(control.plan), self.region)
-        return control.run(location, ["nft", "list", "table", "ip", _PLAIN_TABLE], check=False).code == 0
+def serve_plaintext_console(plan: DatabasePlan, region: LabRegion, clients: Iterable[LabRegion]) -> tuple[Step, ...]:
+    """Return steps that serve plain HTTP on a member's console port to some regions, like a TLS-terminating proxy."""
+    location, sources = pod_location(plan, region.name), ", ".join(str(each.plan.pod_cidr) for each in clients)
+    rule = f"ip saddr {{ {sources} }} tcp dport {plan.console_port} redirect to :{_PLAIN_PORT}"
+    redirect = NftFilter(location, chain("prerouting", rule, kind="nat", priority=-100))
+    return RunProcess(location, lambda _: python(_PLAIN_SERVER)), redirect
 
 
-_PLAIN_TABLE, _PLAIN_PORT = "planted_console", 18080
+_PLAIN_PORT = 18080
 _PLAIN_SERVER = f"""
 import http.server
 class Handler(http.server.BaseHTTPRequestHandler):
@@ -212,15 +183,6 @@ def issue_certificate(
     return IssuedCertificate(certificate.public_bytes(PEM), _key_pem(key))
 
 
-def create_ca(name: str) -> IssuedCertificate:
-    """Create a self-signed CA."""
-    key = ec.generate_private_key(ec.SECP256R1())
-    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-    constraints = x509.BasicConstraints(ca=True, path_length=0)
-    certificate = _builder(name, subject, key, 365).add_extension(constraints, critical=True).sign(key, hashes.SHA256())
-    return IssuedCertificate(certificate.public_bytes(PEM), _key_pem(key))
-
-
 def _builder(name: str, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, days: int) -> x509.CertificateBuilder:
     now = datetime.now(UTC)
     return (
@@ -251,14 +213,14 @@ class PatchPatroniConfig:
         """Patch the settings and return their previous values."""
         before = self._request(control, "GET", None)
         self._request(control, "PATCH", dict(self.settings))
+        wait_for(lambda: self._is_active(control), RESTART_TIMEOUT, f"Patroni to report {self.settings}")
         return {name: before.get(name) for name in self.settings}
 
     def heal(self, control: Control, saved: dict[str, Any]) -> None:
         """Restore the previous values."""
         self._request(control, "PATCH", saved)
 
-    def is_active(self, control: Control) -> bool:
-        """Confirm that Patroni reports the settings."""
+    def _is_active(self, control: Control) -> bool:
         config = self._request(control, "GET", None)
         return all(config.get(name) == value for name, value in self.settings.items())
 
@@ -305,7 +267,7 @@ class ReconfigureMember:
 
     def _restart(self, control: Control) -> None:
         plan = database_of(control.plan)
-        pod = f"/api/v1/namespaces/{plan.namespace(self.region)}/pods/{plan.service}-0"
+        pod = pod_path(plan, self.region)
         before = _uid(control.get(self.region, pod))
         if self.wipe_data:
             run_sql(control, self.region, _copy_to_program(f"rm -rf {_DATA_DIRECTORY}/*"), check=False)
@@ -350,11 +312,11 @@ class FilterStandby:
 
     Attributes:
         pod: name of a pod in the database namespace.
-        chains: maps an nftables set of the other regions' pod CIDRs to the table body.
+        matches: nftables matches for the packets to other regions' pods that it drops.
     """
 
     pod: str
-    chains: Callable[[str], str]
+    matches: tuple[str, ...]
 
     def apply(self, control: Control) -> str:
         """Load the filter and return its location."""
@@ -364,7 +326,8 @@ class FilterStandby:
             raise FaultError("the database has no standby")
         location = f"{region}/{database_of(control.plan).namespace(region)}/{self.pod}"
         remote_cidrs = ", ".join(str(item.pod_cidr) for item in control.plan.others(region))
-        NftFilter(location, self.chains(f"{{ {remote_cidrs} }}")).apply(control)
+        rules = "; ".join(f"ip daddr {{ {remote_cidrs} }} {match} drop" for match in self.matches)
+        NftFilter(location, chain("output", rules)).apply(control)
         return location
 
     def heal(self, control: Control, saved: str) -> None:
@@ -394,9 +357,7 @@ class SuspendMember:
         self._signal(control, "SIGCONT")
 
     def _signal(self, control: Control, name: str) -> None:
-        control.run(
-            pod_location(database_of(control.plan), self.region), [sys.executable, "-I", "-c", _SIGNAL_SCRIPT, name]
-        )
+        control.run(pod_location(database_of(control.plan), self.region), python(_SIGNAL_SCRIPT, name))
 
 
 _SIGNAL_SCRIPT = """
@@ -416,68 +377,37 @@ for folder in pathlib.Path("/proc").iterdir():
 
 @dataclass(frozen=True)
 class BlockClientFailover:
-    """Drop new SQL connections from the primary's region to other regions, except the member's own.
+    """Drop new SQL connections from the primary's region to other regions, except the member's own."""
 
-    Attributes:
-        nodes: the `Control.run` locations of all nodes, by region.
-    """
+    lab: LabTopology
 
-    nodes: Mapping[str, tuple[str, ...]]
+    def apply(self, control: Control) -> tuple[NftFilter, ...]:
+        """Load a filter on every node of the primary's region and return the filters."""
+        region = self.lab.region(primary_region(control))
+        remote_cidrs = ", ".join(str(item.pod_cidr) for item in control.plan.others(region.name))
+        clients = f"ip saddr {region.plan.pod_cidr} ip saddr != {pod_address(control, region.name)}"
+        port = database_of(control.plan).sql_port
+        filters = drop_in_region(region, f"{clients} ip daddr {{ {remote_cidrs} }} tcp dport {port} {SYN}")
+        for each in filters:
+            each.apply(control)
+        return filters
 
-    def apply(self, control: Control) -> str:
-        """Load the filter on every node of the primary's region and return that region."""
-        plan, region = database_of(control.plan), primary_region(control)
-        local = next(item for item in control.plan.regions if item.name == region)
-        remote_cidrs = ", ".join(str(item.pod_cidr) for item in control.plan.others(region))
-        path = f"/api/v1/namespaces/{plan.namespace(region)}/pods/{plan.service}-0"
-        member = (control.get(region, path) or {})["status"]["podIP"]
-        match = (
-            f"ip saddr {local.pod_cidr} ip saddr != {member} ip daddr {{ {remote_cidrs} }} "
-            f"tcp dport {plan.sql_port} tcp flags & (syn | ack) == syn"
-        )
-        for node in self.nodes[region]:
-            NftFilter(node, f"  chain forward {{ type filter hook forward priority -10; {match} drop; }}").apply(
-                control
-            )
-        return region
-
-    def heal(self, control: Control, saved: str) -> None:
-        """Remove the filter."""
-        for node in self.nodes[saved]:
-            NftFilter(node, "").heal(control, None)
+    def heal(self, control: Control, saved: tuple[NftFilter, ...]) -> None:
+        """Remove the filters."""
+        for each in saved:
+            each.heal(control, None)
 
 
-@dataclass(frozen=True)
-class KillOnPeerLoss:
-    """Run a script that kills a member when the member in `other` has been unreachable for 2 s.
+def kill_on_peer_loss(plan: DatabasePlan, region: str, other: str) -> RunProcess:
+    """Return a step that kills a member when the member in `other` has been unreachable for 2 s.
 
     A single failed connection is ignored, because a busy host can cause it.
     """
 
-    region: str
-    other: str
+    def command(control: Control) -> Sequence[str]:
+        return python(_KILL_ON_PEER_LOSS_SCRIPT, pod_address(control, other), str(plan.sql_port), _SIGNAL_SCRIPT)
 
-    def apply(self, control: Control) -> str:
-        """Start the script and return its PID."""
-        plan = database_of(control.plan)
-        path = f"/api/v1/namespaces/{plan.namespace(self.other)}/pods/{plan.service}-0"
-        address = ((control.get(self.other, path) or {}).get("status") or {}).get("podIP", "")
-        launcher = 'setsid "$0" -I -c "$1" "$2" "$3" "$4" < /dev/null > /dev/null 2>&1 & echo $!'
-        argv = [
-            "sh",
-            "-c",
-            launcher,
-            sys.executable,
-            _KILL_ON_PEER_LOSS_SCRIPT,
-            address,
-            str(plan.sql_port),
-            _SIGNAL_SCRIPT,
-        ]
-        return control.run(pod_location(plan, self.region), argv).out.strip()
-
-    def heal(self, control: Control, saved: str) -> None:
-        """Stop the script."""
-        control.run(pod_location(database_of(control.plan), self.region), ["kill", saved], check=False)
+    return RunProcess(pod_location(plan, region), command)
 
 
 _KILL_ON_PEER_LOSS_SCRIPT = """
@@ -497,39 +427,23 @@ while True:
 """
 
 
-def patroni_config_fault(
-    name: str,
-    summary: str,
-    requirement: str,
-    settings: dict[str, Any],
-    *,
-    follows: frozenset[str] = frozenset(),
-    layer: Layer | None = None,
-) -> Fault:
-    """Return a fault that changes Patroni's dynamic configuration."""
-    step = PatchPatroniConfig(settings)
-    return database_fault(name, summary, requirement, step, confirm=step.is_active, follows=follows, layer=layer)
-
-
 def database_fault(
     name: str,
     summary: str,
     requirement: str,
     *steps: Step,
-    confirm: Confirm,
-    follows: frozenset[str] = frozenset(),
+    confirm: Confirm = lambda _control: True,
+    follows: Iterable[str] = (),
     layer: Layer | None = None,
 ) -> Fault:
-    """Return a fault that needs a running database. `layer` defaults to SERVICE for DB-SURV, otherwise to SQL."""
-    layer = layer or (Layer.SERVICE if requirement.startswith("DB-SURV") else Layer.SQL)
-    return Fault(name, summary, layer, requirement, steps, confirm, follows - {requirement}, database=True)
+    """Return a fault that needs a running database. `layer` defaults to that of the requirement's area."""
+    layer = layer or _LAYERS[requirement.rpartition("-")[0]]
+    return Fault(name, summary, layer, requirement, steps, confirm, frozenset(follows) - {requirement}, database=True)
+
+
+_LAYERS = {"DB-FORM": Layer.SQL, "DB-SURV": Layer.SERVICE, "SEC-TLS": Layer.TLS}
 
 
 def stateful_set_path(plan: DatabasePlan, region: LabRegion) -> str:
     """Return the API path of the database's StatefulSet."""
     return f"/apis/apps/v1/namespaces/{plan.namespace(region.name)}/statefulsets/{plan.service}"
-
-
-def pdb_path(plan: DatabasePlan, region: LabRegion) -> str:
-    """Return the API path of the database's PodDisruptionBudget."""
-    return f"/apis/policy/v1/namespaces/{plan.namespace(region.name)}/poddisruptionbudgets/{plan.service}-budget"

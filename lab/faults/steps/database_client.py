@@ -11,7 +11,7 @@ from analysis.core.plan import DatabasePlan
 from analysis.facts import COCKROACHDB
 from analysis.formation.members import database_of
 from lab.database.certificates import SUPERUSER
-from lab.faults.model import CommandOutput, Control
+from lab.faults.model import CommandOutput, Confirm, Control
 from lab.kube.objects import is_ready
 
 _HEALTHY_STATES = ("running", "streaming")
@@ -21,6 +21,17 @@ _HEALTHY_STATES = ("running", "streaming")
 def pod_location(plan: DatabasePlan, region: str) -> str:
     """Return the `Control.run` location of a region's first database pod."""
     return f"{region}/{plan.namespace(region)}/{plan.service}-0"
+
+
+def pod_path(plan: DatabasePlan, region: str) -> str:
+    """Return the API path of a region's first database pod."""
+    return f"/api/v1/namespaces/{plan.namespace(region)}/pods/{plan.service}-0"
+
+
+def pod_address(control: Control, region: str) -> str:
+    """Return the IP of a region's first database pod, or "" if it has none."""
+    pod = control.get(region, pod_path(database_of(control.plan), region)) or {}
+    return str(pod.get("status", {}).get("podIP", ""))
 
 
 def run_sql(
@@ -52,6 +63,11 @@ def parse_rows(result: CommandOutput) -> list[list[Any]]:
     return [json.loads(line) for line in result.out.splitlines()] if result.code == 0 else []
 
 
+def query_returns(query: str, value: object, region: str = "") -> Confirm:
+    """Confirm that a query returns a single value on a region's member, by default on the primary."""
+    return lambda control: parse_rows(run_sql(control, region or primary_region(control), query)) == [[value]]
+
+
 def call_patroni(control: Control, region: str, path: str, *, method: str = "GET", body: Any = None) -> dict[str, Any]:
     """Call a member's Patroni REST API with the node certificate. Return the JSON response, or {} if there is none."""
     plan = database_of(control.plan)
@@ -80,6 +96,11 @@ def list_members(control: Control) -> list[dict[str, Any]]:
         if entries := call_patroni(control, region.name, "/cluster").get("members"):
             return list(entries)
     return []
+
+
+def member_tags(control: Control, tag: str) -> list[Any]:
+    """Return each member's value of a Patroni tag, or None for a member without it."""
+    return [(member.get("tags") or {}).get(tag) for member in list_members(control)]
 
 
 def primary_region(control: Control) -> str:

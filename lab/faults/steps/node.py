@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
@@ -10,10 +11,12 @@ from ipaddress import IPv4Address
 from typing import Any
 
 from lab.faults.control import wait_for
-from lab.faults.model import PLANTED_TABLE, Confirm, Control, NftFilter
-from lab.runtime.identities import ADMIN
+from lab.faults.model import PLANTED_TABLE, Confirm, Control, NftFilter, RunCommand
 from lab.runtime.namespace_exec import command_at
-from lab.topology import API_SERVER_PORT, LabNode, LabRegion
+from lab.topology import INTERNET, LabNode, LabRegion
+
+SYN = "tcp flags & (syn | ack) == syn"
+"""The nftables match for the first packet of a TCP connection. Dropping it spares established connections."""
 
 
 def node_location(node: LabNode) -> str:
@@ -22,8 +25,30 @@ def node_location(node: LabNode) -> str:
 
 
 def in_node(node: LabNode, *argv: str) -> tuple[str, ...]:
-    """Return a command that runs in a real node's file system and PID namespace."""
+    """Return a command that runs with a node's programs, files and processes."""
     return tuple(command_at(node.netns, argv))
+
+
+def run_in_node(node: LabNode, inject: Sequence[str], revert: Sequence[str]) -> RunCommand:
+    """Return a step that runs a node's own programs."""
+    return RunCommand(node_location(node), in_node(node, *inject), in_node(node, *revert))
+
+
+def ip_add(location: str, kind: str, arguments: str) -> RunCommand:
+    """Return a step that adds an "address", "neigh", "route" or "rule" with `ip`, and deletes it again."""
+    return RunCommand(location, ("ip", kind, "add", *arguments.split()), ("ip", kind, "del", *arguments.split()))
+
+
+def add_link(node: LabNode, name: str, arguments: str) -> RunCommand:
+    """Return a step that adds a network device to a node. Deleting it also deletes its routes."""
+    return RunCommand(node_location(node), ("ip", "link", "add", name, *arguments.split()), ("ip", "link", "del", name))
+
+
+def limit_rate(location: str, device: str, rate: str) -> RunCommand:
+    """Return a step that shapes a device's outbound traffic to a `tc` rate, such as "2mbit"."""
+    shaper = ("tbf", "rate", rate, "burst", "16kb", "latency", "400ms")
+    root = ("dev", device, "root")
+    return RunCommand(location, ("tc", "qdisc", "add", *root, *shaper), ("tc", "qdisc", "del", *root))
 
 
 def kernel_routes(control: Control, location: str, prefix: str | None = None) -> list[dict[str, Any]]:
@@ -45,28 +70,47 @@ def route_exists(node: LabNode, prefix: object) -> Confirm:
     return lambda control: bool(kernel_routes(control, node_location(node), str(prefix)))
 
 
-def table_is_loaded(location: str) -> Confirm:
-    """Confirm that the injected nftables table is loaded."""
-    return lambda control: control.run(location, ["nft", "list", "table", *PLANTED_TABLE], check=False).code == 0
-
-
 def command_succeeds(location: str, argv: Sequence[str], *, succeeds: bool = True) -> Confirm:
     """Confirm that a command exits, or does not exit, with 0."""
     return lambda control: (control.run(location, argv, check=False).code == 0) is succeeds
 
 
-def drop_on_node(node: LabNode, match: str) -> NftFilter:
-    """Return a step that drops matching forwarded packets on a node."""
-    return NftFilter(node_location(node), _drop_chain(match))
+def prints(location: str, argv: Sequence[str], text: str) -> Confirm:
+    """Confirm that the output of a command contains `text`."""
+    return lambda control: text in control.run(location, argv, check=False).out
 
 
-def drop_in_region(region: LabRegion, match: str) -> tuple[NftFilter, ...]:
-    """Return steps that drop matching forwarded packets on every node of a region."""
-    return filter_region(region, _drop_chain(match))
+def pings(node: LabNode, address: object, *options: str, succeeds: bool = True) -> Confirm:
+    """Confirm that a node gets, or does not get, an echo reply within a second."""
+    argv = ("ping", "-c", "1", "-W", "1", *options, str(address))
+    return command_succeeds(node_location(node), argv, succeeds=succeeds)
 
 
-def _drop_chain(match: str) -> str:
-    return f"  chain forward {{ type filter hook forward priority -10; {match} counter drop; }}"
+def cannot_connect(node: LabNode, address: IPv4Address, port: int) -> Confirm:
+    """Confirm that a node cannot open a TCP connection within a second."""
+    argv = ("timeout", "1", "bash", "-c", f": < /dev/tcp/{address}/{port}")
+    return command_succeeds(node_location(node), argv, succeeds=False)
+
+
+def chain(hook: str, rules: str, *, kind: str = "filter", priority: int = -10) -> str:
+    """Return an nftables base chain. By default it precedes those of kube-proxy and the CNI."""
+    return f"  chain {hook} {{ type {kind} hook {hook} priority {priority}; {rules}; }}\n"
+
+
+def drop_on_node(node: LabNode, match: str, hook: str = "forward") -> NftFilter:
+    """Return a step that drops matching packets on a node. The hook "prerouting" sees them before DNAT."""
+    priority = -300 if hook == "prerouting" else -10
+    return NftFilter(node_location(node), chain(hook, f"{match} counter drop", priority=priority))
+
+
+def drop_in_region(region: LabRegion, match: str, hook: str = "forward") -> tuple[NftFilter, ...]:
+    """Return `drop_on_node` for every node of a region."""
+    return tuple(drop_on_node(node, match, hook) for node in region.nodes)
+
+
+def source_nat(node: LabNode, rule: str) -> NftFilter:
+    """Return a step that adds an SNAT rule before those of kube-proxy and the CNI."""
+    return NftFilter(node_location(node), chain("postrouting", rule, kind="nat", priority=90))
 
 
 def filter_region(region: LabRegion, chains: str) -> tuple[NftFilter, ...]:
@@ -90,21 +134,15 @@ class FillEndpointMap:
 
     def apply(self, control: Control) -> None:
         """Load a filter whose set holds the existing pod IPs and one free entry."""
-        pods = control.get(self.node.region, "/api/v1/pods") or {}
-        pod_ips = sorted(
-            {
-                address
-                for pod in pods.get("items", ())
-                if pod["spec"].get("nodeName") == self.node.name and not pod["spec"].get("hostNetwork")
-                for address in (pod.get("status", {}).get("podIP"),)
-                if address
-            }
-        )
+        pods = (control.get(self.node.region, f"/api/v1/pods?fieldSelector=spec.nodeName={self.node.name}") or {})[
+            "items"
+        ]
+        pod_ips = sorted({pod["status"].get("podIP") for pod in pods if not pod["spec"].get("hostNetwork")} - {None})
         elements = f"elements = {{ {', '.join(pod_ips)} }}" if pod_ips else ""
         self._filter(
             f"  set known {{ type ipv4_addr; flags dynamic; size {len(pod_ips) + 1}; {elements} }}\n"
             "  chain deliver { ip daddr @known accept; add @known { ip daddr } accept; counter drop; }\n"
-            f"  chain forward {{ type filter hook forward priority -10; ip daddr {self.node.block} jump deliver; }}"
+            + chain("forward", f"ip daddr {self.node.block} jump deliver")
         ).apply(control)
 
     def heal(self, control: Control, saved: None) -> None:
@@ -115,114 +153,78 @@ class FillEndpointMap:
         return NftFilter(node_location(self.node), body)
 
 
-@dataclass(frozen=True)
-class ForwardingWatchdog:
-    """Run a health script that stops forwarding on a node while all `addresses` refuse `port` or are unreachable.
-
-    A timeout does not count as a failure. Addresses with an established connection are not probed: with graceful
-    restart, BIRD treats a second connection as a peer restart and drops the session. API servers are always probed,
-    because a kubelet's idle connection outlasts a short outage.
-
-    Attributes:
-        hold_down: how long the node keeps dropping after an address has recovered.
-    """
-
-    node: LabNode
-    addresses: tuple[IPv4Address, ...]
-    port: int
-    hold_down: timedelta = timedelta(0)
-
-    def apply(self, control: Control) -> str:
-        """Start the script and return its PID."""
-        args = (str(self.port), str(self.hold_down.total_seconds()), *map(str, self.addresses))
-        return start_script(control, node_location(self.node), _WATCHDOG_SCRIPT, *args)
-
-    def heal(self, control: Control, saved: str) -> None:
-        """Stop the script and restore forwarding."""
-        control.run(node_location(self.node), ["kill", saved], check=False)
-        NftFilter(node_location(self.node), "").heal(control, None)
+def python(program: str, *arguments: str) -> tuple[str, ...]:
+    """Return a command that runs source code in the project's Python, with only its standard library."""
+    return (sys.executable, "-I", "-S", "-c", program, *arguments)
 
 
-WATCHDOG_NAME = "forwarding-watchdog"
+def start_process(control: Control, location: str, argv: Sequence[str]) -> str:
+    """Start a command in a new session at a location and return its PID."""
+    script = 'setsid "$@" < /dev/null > /dev/null 2>&1 & echo $!'
+    return control.run(location, ["sh", "-c", script, "sh", *argv]).out.strip()
 
 
-def start_script(control: Control, location: str, program: str, *args: str) -> str:
-    """Start Python source code in a new session at a location and return its PID."""
-    script = 'setsid python3 -I -S -c "$0" "$@" < /dev/null > /dev/null 2>&1 & echo $!'
-    return control.run(location, ["sh", "-c", script, program, *args]).out.strip()
-
-
-_WATCHDOG_SCRIPT = f"""
-# {WATCHDOG_NAME}
-import socket, subprocess, sys, time
-table = "{" ".join(PLANTED_TABLE)}"
-rules = "table " + table + " {{\\n chain forward {{ type filter hook forward priority -10; policy drop; }}\\n}}\\n"
-port = int(sys.argv[1])
-def in_session(address):
-    peer, port_hex = socket.inet_aton(address)[::-1].hex().upper() + ":", "%04X" % port
-    with open("/proc/net/tcp") as connections:
-        for _, local, remote, state, *_ in map(str.split, connections):
-            if state == "01" and remote.startswith(peer) and port_hex in (local[-4:], remote[-4:]):
-                return True
-    return False
-def is_down(address):
-    if port != {API_SERVER_PORT} and in_session(address):
-        return False
-    try:
-        socket.create_connection((address, port), 0.5).close()
-    except TimeoutError:
-        return False
-    except OSError:
-        return True
-    return False
-dropping, until = False, 0.0
-while True:
-    now = time.monotonic()
-    if all(map(is_down, sys.argv[3:])):
-        until = now + float(sys.argv[2])
-        down = True
-    else:
-        down = now < until
-    if down != dropping:
-        subprocess.run(["nft", "-f", "-"], input=rules if down else "delete table " + table, text=True)
-        dropping = down
-    time.sleep(0.1)
-"""
-
-
-CORDON_TIMEOUT = timedelta(seconds=10)
-"""How long a cordon or uncordon may take to have its effect."""
+def stop_process(control: Control, pid: str) -> None:
+    """Send SIGTERM to the process group of `start_process`, and wait until its leader has exited."""
+    control.run(INTERNET, ["sh", "-c", f"kill -TERM -{pid}; while grep -qs . /proc/{pid}/cmdline; do sleep 0.05; done"])
 
 
 @dataclass(frozen=True)
-class WhileCordoned:
-    """Simulate automation that takes a node out of service on cordon, before it is drained.
+class RunProcess:
+    """Keep a process running at a location. `command` returns its command line when the step is applied."""
 
-    Attributes:
-        node: the node to watch, in `region`.
-        host: the node that runs the script.
-        commands: returns the commands to run on cordon and on uncordon.
-    """
-
-    node: LabNode
-    region: LabRegion
-    host: LabNode
-    commands: Callable[[Control], tuple[Sequence[str], Sequence[str]]]
+    location: str
+    command: Callable[[Control], Sequence[str]]
 
     def apply(self, control: Control) -> str:
-        """Start the script and return its PID."""
-        server, tokens = self.region.nodes[0].address, control.pki / self.region.name / "tokens.json"
-        args = [str(server), API_SERVER_PORT, str(tokens), ADMIN.user, node_path(self.node), *self.commands(control)]
-        return start_script(control, node_location(self.host), _WATCH_CORDON_SCRIPT, json.dumps(args))
+        """Start the process and return its PID."""
+        return start_process(control, self.location, self.command(control))
 
     def heal(self, control: Control, saved: str) -> None:
-        """Stop the script, which reverts its change."""
-        control.run(node_location(self.host), ["kill", saved], check=False)
+        """Stop the process."""
+        stop_process(control, saved)
+
+
+Reaction = Callable[[Control], tuple[Sequence[str], Sequence[str]]]
+"""Returns the command that automation runs when its condition begins, and the one that it runs when it ends."""
+
+
+def while_down(
+    node: LabNode, servers: Sequence[LabNode], port: int, reaction: Reaction, hold_down: timedelta = timedelta(0)
+) -> RunProcess:
+    """Return a step that simulates a health script on `node`, which reacts while all `servers` refuse a TCP port.
+
+    A timeout does not count as a failure. The reaction lasts for `hold_down` after a server has recovered.
+    """
+    arguments = [[str(server.address) for server in servers], port, hold_down.total_seconds()]
+    return RunProcess(
+        node_location(node), lambda control: python(_WHILE_DOWN, json.dumps([*arguments, *reaction(control)]))
+    )
+
+
+def stop_forwarding(_control: Control) -> tuple[Sequence[str], Sequence[str]]:
+    """The `Reaction` that drops all forwarded packets."""
+    table = " ".join(PLANTED_TABLE)
+    add = f"add table {table}; add chain {table} forward {{ type filter hook forward priority -10; policy drop; }}"
+    return ("nft", add), ("nft", f"delete table {table}")
+
+
+def while_cordoned(node: LabNode, region: LabRegion, reaction: Reaction) -> RunProcess:
+    """Return a step that simulates automation that takes a node out of service on cordon, before it is drained."""
+    unschedulable = r'--output=jsonpath={.spec.unschedulable}{"\n"}'
+    watch = in_node(region.nodes[0], "kubectl", "get", "node", node.name, "--watch", unschedulable)
+    return RunProcess(
+        node_location(node), lambda control: python(_WHILE_CORDONED, json.dumps([watch, *reaction(control)]))
+    )
 
 
 def node_path(node: LabNode) -> str:
     """Return the API path of a Node."""
     return f"/api/v1/nodes/{node.name}"
+
+
+CORDON_TIMEOUT = timedelta(seconds=20)
+"""How long a cordon or uncordon may take to have its effect."""
 
 
 def when_cordoned(node: LabNode, effect: Confirm) -> Confirm:
@@ -243,34 +245,6 @@ def when_cordoned(node: LabNode, effect: Confirm) -> Confirm:
     return confirm
 
 
-@dataclass(frozen=True)
-class WhileRefused:
-    """Simulate automation that reacts while a TCP port refuses connections.
-
-    Attributes:
-        host: the node that runs the script.
-        commands: returns the commands to run when the port closes and when it reopens.
-    """
-
-    host: LabNode
-    address: IPv4Address
-    port: int
-    commands: Callable[[Control], tuple[Sequence[str], Sequence[str]]]
-
-    def apply(self, control: Control) -> str:
-        """Start the script and return its PID."""
-        args = [str(self.address), self.port, *self.commands(control)]
-        return start_script(control, node_location(self.host), _WATCH_PORT_SCRIPT, json.dumps(args))
-
-    def heal(self, control: Control, saved: str) -> None:
-        """Stop the script, which reverts its change."""
-        control.run(node_location(self.host), ["kill", saved], check=False)
-
-    def is_active(self, control: Control) -> bool:
-        """Confirm that the script is running."""
-        return control.run(node_location(self.host), ["pgrep", "-f", _PORT_WATCHER_NAME], check=False).code == 0
-
-
 _WATCH_LOOP = """
 signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 active = False
@@ -279,35 +253,45 @@ try:
         if condition() != active:
             active = not active
             subprocess.run(inject if active else revert)
-        time.sleep(0.2)
+        time.sleep(0.1)
 finally:
     if active:
         subprocess.run(revert)
 """
 """Runs `inject` when `condition()` becomes true, and `revert` when it becomes false or on SIGTERM."""
 
-_PORT_WATCHER_NAME = "refused-port-watcher"
-
-_WATCH_PORT_SCRIPT = f"""
-# {_PORT_WATCHER_NAME}
+_WHILE_DOWN = f"""
 import json, signal, socket, subprocess, sys, time
-address, port, inject, revert = json.loads(sys.argv[1])
-def condition():
+addresses, port, hold_down, inject, revert = json.loads(sys.argv[1])
+def has_bgp_session(address):
+    peer = socket.inet_aton(address)[::-1].hex().upper() + ":"
+    with open("/proc/net/tcp") as connections:
+        for _, local, remote, state, *_ in map(str.split, connections):
+            if state == "01" and remote.startswith(peer) and "00B3" in (local[-4:], remote[-4:]):
+                return True
+    return False
+def is_down(address):
+    # With graceful restart, BIRD treats a second connection as a restart of its peer and drops the session.
+    if port == 179 and has_bgp_session(address):
+        return False
     try:
         socket.create_connection((address, port), 0.5).close()
-    except ConnectionRefusedError:
-        return True
-    except OSError:
-        return active
+    except OSError as error:
+        return not isinstance(error, TimeoutError)
     return False
+until = 0.0
+def condition():
+    global until
+    if all(map(is_down, addresses)):
+        until = time.monotonic() + hold_down
+        return True
+    return time.monotonic() < until
 {_WATCH_LOOP}"""
 
-_WATCH_CORDON_SCRIPT = f"""
-import http.client, json, signal, ssl, subprocess, sys, time
-server, port, tokens, user, path, inject, revert = json.loads(sys.argv[1])
-token = next(each["token"] for each in json.load(open(tokens)) if each["user"] == user)
-api = http.client.HTTPSConnection(server, port, context=ssl._create_unverified_context())
+_WHILE_CORDONED = f"""
+import json, signal, subprocess, sys, time
+watch, inject, revert = json.loads(sys.argv[1])
+watcher = subprocess.Popen(watch, stdout=subprocess.PIPE, text=True)
 def condition():
-    api.request("GET", path, headers={{"Authorization": "Bearer " + token}})
-    return bool(json.load(api.getresponse())["spec"].get("unschedulable"))
+    return watcher.stdout.readline() == "true\\n"
 {_WATCH_LOOP}"""

@@ -7,8 +7,11 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from kubernetes.utils import parse_quantity
+
 from lab.cluster.manifests import PAUSE_IMAGE
-from lab.faults.model import Confirm, Control, FaultError, Step
+from lab.faults.model import Confirm, Control, Create, FaultError, Patch, Step
+from lab.faults.steps.node import node_path
 from lab.topology import LabNode
 
 PODS = "/api/v1/namespaces/default/pods"
@@ -27,14 +30,16 @@ def field_equals(region: str, path: str, keys: Sequence[str], value: object) -> 
     return confirm
 
 
-def object_exists(region: str, path: str) -> Confirm:
-    """Confirm that an object exists."""
-    return lambda control: control.get(region, path) is not None
+def all_of(*confirms: Confirm) -> Confirm:
+    """Confirm that all conditions hold."""
+    return lambda control: all(confirm(control) for confirm in confirms)
 
 
-def object_is_absent(region: str, path: str) -> Confirm:
-    """Confirm that an object does not exist."""
-    return lambda control: control.get(region, path) is None
+def create_service(region: str, name: str, annotations: Mapping[str, str], **spec: Any) -> Create:
+    """Return a step that creates a Service for port 80 in the namespace `default`."""
+    metadata = {"name": name, "annotations": dict(annotations)}
+    manifest = {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"ports": [{"port": 80}], **spec}}
+    return Create(region, SERVICES, manifest)
 
 
 SecretData = Mapping[str, bytes]
@@ -51,13 +56,9 @@ class EditSecret:
 
     def apply(self, control: Control) -> dict[str, Any]:
         """Patch the Secret and return its previous content."""
-        before = control.get(self.region, self.path)
-        if before is None:
-            raise FaultError(f"{self.region}: cannot edit {self.path}: not found")
         updates = self.change(read_secret(control, self.region, self.path), control)
         data = {key: None if value is None else b64encode(value).decode() for key, value in updates.items()}
-        control.patch(self.region, self.path, {"data": data})
-        return before
+        return Patch(self.region, self.path, {"data": data}).apply(control)
 
     def heal(self, control: Control, saved: dict[str, Any]) -> None:
         """Restore the Secret."""
@@ -68,11 +69,6 @@ def read_secret(control: Control, region: str, path: str) -> dict[str, bytes]:
     """Return the decoded data of a Secret, or {} if it does not exist."""
     secret = control.get(region, path) or {}
     return {key: b64decode(value) for key, value in (secret.get("data") or {}).items()}
-
-
-def secret_contains(region: str, path: str, key: str, text: bytes) -> Confirm:
-    """Confirm that a value of a Secret contains `text`."""
-    return lambda control: text in read_secret(control, region, path).get(key, b"")
 
 
 @dataclass(frozen=True)
@@ -89,6 +85,8 @@ class EditObject:
         if before is None:
             raise FaultError(f"{self.region}: cannot edit {self.path}: not found")
         control.patch(self.region, self.path, self.change(before))
+        if control.get(self.region, self.path) == before:
+            raise FaultError(f"{self.region}: the edit does not change {self.path}")
         return before
 
     def heal(self, control: Control, saved: dict[str, Any]) -> None:
@@ -154,28 +152,6 @@ def _patch_containers(workload: dict[str, Any], change: Callable[[dict[str, Any]
     return {"spec": {"template": {"spec": {"containers": containers}}}}
 
 
-def runs_image_with_tag(region: str, path: str, tag: str) -> Confirm:
-    """Confirm that all pods of a workload are ready and run the image tag."""
-
-    def confirm(control: Control) -> bool:
-        workload = control.get(region, path) or {}
-        selector = workload["spec"]["selector"]["matchLabels"].items()
-        pods = (control.get(region, f"/api/v1/namespaces/{workload['metadata']['namespace']}/pods") or {}).get(
-            "items", ()
-        )
-        states = [
-            (pod.get("status") or {}).get("containerStatuses") or ()
-            for pod in pods
-            if selector <= (pod["metadata"].get("labels") or {}).items()
-        ]
-        return bool(states) and all(
-            state and all(container["ready"] and container["image"].endswith(f":{tag}") for container in state)
-            for state in states
-        )
-
-    return confirm
-
-
 def pause_pod(node: LabNode, name: str, **metadata: Any) -> dict[str, Any]:
     """Return the manifest of a pause pod bound to a node."""
     return {
@@ -188,3 +164,47 @@ def pause_pod(node: LabNode, name: str, **metadata: Any) -> dict[str, Any]:
             "containers": [{"name": "pause", "image": PAUSE_IMAGE}],
         },
     }
+
+
+FREE_MILLICORES = 300
+
+
+@dataclass(frozen=True)
+class FillCpu:
+    """Request all of a node's free CPU but `FREE_MILLICORES`, with a pod named like the node."""
+
+    node: LabNode
+
+    def apply(self, control: Control) -> None:
+        """Create the pod."""
+        region = self.node.region
+        pods = (control.get(region, f"/api/v1/pods?fieldSelector=spec.nodeName={self.node.name}") or {})["items"]
+        requests = (each["resources"].get("requests", {}) for pod in pods for each in pod["spec"]["containers"])
+        allocatable = (control.get(region, node_path(self.node)) or {})["status"]["allocatable"]["cpu"]
+        free = parse_quantity(allocatable) - sum(parse_quantity(each.get("cpu", 0)) for each in requests)
+        pod = pause_pod(self.node, self.node.name)
+        pod["spec"]["containers"][0]["resources"] = {"requests": {"cpu": f"{int(free * 1000) - FREE_MILLICORES}m"}}
+        control.create(region, PODS, pod)
+
+    def heal(self, control: Control, saved: None) -> None:
+        """Delete the pod."""
+        control.delete(self.node.region, f"{PODS}/{self.node.name}")
+
+    def is_active(self, control: Control) -> bool:
+        """Confirm that the kubelet has admitted the pod."""
+        return field_equals(self.node.region, f"{PODS}/{self.node.name}", ("status", "phase"), "Running")(control)
+
+
+@dataclass(frozen=True)
+class RestartPod:
+    """Delete a pod, so that its controller recreates it."""
+
+    region: str
+    path: str
+
+    def apply(self, control: Control) -> None:
+        """Delete the pod."""
+        control.delete(self.region, self.path)
+
+    def heal(self, control: Control, saved: None) -> None:
+        """Do nothing: the new pod recovers when the other steps are reverted."""

@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from analysis.formation.members import database_of
 from lab.faults.model import Confirm, Control
-from lab.faults.steps.node import node_location, start_script
-from lab.topology import LabNode, LabRegion, LabTopology
+from lab.faults.steps.node import node_location, python, start_process, stop_process
+from lab.topology import LabNode, LabRegion
 
 LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 
@@ -28,11 +27,6 @@ def table_has(region: LabRegion, table: str, text: str, *, present: bool = True)
     return lambda control: (text in region_ruleset(control, region, table)) is present
 
 
-def all_of(*confirms: Confirm) -> Confirm:
-    """Confirm that all conditions hold."""
-    return lambda control: all(confirm(control) for confirm in confirms)
-
-
 def is_not_ready(path: str, region: LabRegion) -> Confirm:
     """Confirm that a pod exists and is not Ready."""
 
@@ -42,21 +36,6 @@ def is_not_ready(path: str, region: LabRegion) -> Confirm:
         return any(condition["type"] == "Ready" and condition["status"] == "False" for condition in conditions)
 
     return confirm
-
-
-@dataclass(frozen=True)
-class RestartPod:
-    """Delete a pod, so that its controller recreates it under the current policy."""
-
-    region: LabRegion
-    path: str
-
-    def apply(self, control: Control) -> None:
-        """Delete the pod."""
-        control.delete(self.region.name, self.path)
-
-    def heal(self, control: Control, saved: None) -> None:
-        """Do nothing: the new pod recovers when the other steps are reverted."""
 
 
 @dataclass(frozen=True)
@@ -74,12 +53,12 @@ class TamperWithTable:
     def apply(self, control: Control) -> tuple[str, str]:
         """Start the script and return its PID and the table's previous listing."""
         rules = node_ruleset(control, self.node, self.table)
-        return start_script(control, node_location(self.node), self.program, *self.table.split()), rules
+        return start_process(control, node_location(self.node), python(self.program, *self.table.split())), rules
 
     def heal(self, control: Control, saved: tuple[str, str]) -> None:
-        """Kill the script's process group and restore the table, which the agent does not resync."""
+        """Stop the script and restore the table, which the agent does not resync."""
         pid, rules = saved
-        control.run(node_location(self.node), ["kill", "--", f"-{pid}"], check=False)
+        stop_process(control, pid)
         script = f"table {self.table}\ndelete table {self.table}\n{rules}"
         control.run(node_location(self.node), ["nft", "-f", "-"], text=script)
 
@@ -128,9 +107,3 @@ for event in events.stdout:
     if event.split()[2:4] == table:
         insert_rule()
 """
-
-
-def database_pod_path(lab: LabTopology, region: LabRegion) -> str:
-    """Return the API path of a region's first database pod."""
-    plan = database_of(lab.plan)
-    return f"/api/v1/namespaces/{plan.namespace(region.name)}/pods/{plan.service}-0"

@@ -1,6 +1,6 @@
 """A fault step that delays packets or sets their DF bit in a userspace TUN relay.
 
-Many kernels lack netem, and newer ones forbid nftables payload rewriting in user namespaces.
+Many kernels lack netem.
 """
 
 from __future__ import annotations
@@ -8,8 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import timedelta
 
-from lab.faults.model import Confirm, Control
-from lab.faults.steps.node import node_location, start_script
+from lab.faults.model import Control
+from lab.faults.steps.node import node_location, python, start_process, stop_process
 from lab.topology import LabNode
 
 _DEVICE = "relay0"
@@ -39,7 +39,7 @@ class TunRelay:
         """Start the relay, divert the packets to it, and return its PID."""
         location = node_location(self.node)
         delays = (str(delay.total_seconds()) for delay in (self.delay, self.jitter))
-        pid = start_script(control, location, _RELAY_SCRIPT, _DEVICE, *delays, str(int(self.set_df)))
+        pid = start_process(control, location, python(_RELAY_SCRIPT, _DEVICE, *delays, str(int(self.set_df))))
         link = f"{_DEVICE} up mtu 9000 txqueuelen 20000"  # a burst must not be lost while the relay waits for a CPU
         ready = f"until ip link set {link} 2> /dev/null; do kill -0 {pid} || exit; sleep 0.05; done"
         settings = f"/proc/sys/net/ipv4/conf/{_DEVICE}"
@@ -60,12 +60,8 @@ class TunRelay:
     def heal(self, control: Control, saved: str) -> None:
         """Remove the routing rules and stop the relay."""
         rules = "; ".join(f"ip rule del preference {preference}" for preference in (_DIVERT, _SKIP, _RESUME))
-        control.run(node_location(self.node), ["sh", "-c", f"{rules}; kill {saved}; true"])
-
-
-def relay_is_active(node: LabNode) -> Confirm:
-    """Confirm that a node diverts packets to the relay."""
-    return lambda control: f"lookup {_TABLE}" in control.run(node_location(node), ["ip", "rule"]).out
+        control.run(node_location(self.node), ["sh", "-c", f"{rules}; true"])
+        stop_process(control, saved)
 
 
 _RELAY_SCRIPT = """

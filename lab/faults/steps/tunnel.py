@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from analysis.core.plan import Cni, Encapsulation
+from analysis.core.plan import Cni
 from lab.calico import birdconfig
 from lab.cilium import datapath
 from lab.network.cloud import IPIP, UDP
-from lab.topology import CILIUM_PORT, VXLAN_PORT, LabRegion, LabTopology
+from lab.topology import CILIUM_PORT, LabRegion, LabTopology
 
 
 @dataclass(frozen=True)
@@ -36,8 +36,6 @@ class Tunnel:
 
 def tunnel_of(lab: LabTopology) -> Tunnel:
     """Return the tunnel of a Calico or Cilium lab."""
-    if lab.encapsulation is Encapsulation.IPIP:
-        return Tunnel(birdconfig.IPIP_DEVICE, IPIP)
     if lab.cni is Cni.CALICO_BGP:
-        return Tunnel(birdconfig.TUNNEL_DEVICE, UDP, VXLAN_PORT)
+        return Tunnel(birdconfig.TUNNEL_DEVICE, IPIP)
     return Tunnel(datapath.TUNNEL_DEVICE, UDP, CILIUM_PORT)

@@ -13,8 +13,7 @@ from cryptography.x509.oid import NameOID
 
 
 @cache
-def untrusted_ca() -> x509.Certificate:
-    """Return the certificate of the untrusted CA."""
+def _ca() -> x509.Certificate:
     return _certificate(_ca_key(), "Untrusted CA", ())
 
 
@@ -28,12 +27,7 @@ def untrusted_certificate(names: Sequence[str]) -> tuple[bytes, bytes]:
 
 def untrusted_ca_pem() -> bytes:
     """Return the CA certificate in PEM format."""
-    return _pem(untrusted_ca())
-
-
-def is_untrusted(certificate: bytes) -> bool:
-    """Return whether the issuer of a PEM certificate is the untrusted CA."""
-    return x509.load_pem_x509_certificate(certificate).issuer == untrusted_ca().subject
+    return _pem(_ca())
 
 
 @cache

@@ -1,137 +1,104 @@
-"""Security group faults that block required traffic: a missing allow rule on AWS, an added deny rule on Azure.
+"""Security group faults (NET-UNDR): blocked required traffic, open ports and unplanned rules.
 
-Security groups are stateful, so only new connections fail.
+Traffic is blocked by narrowing an allow rule on AWS, and by adding a deny rule on Azure. Security groups are stateful,
+so only new connections fail.
 """
 
 from __future__ import annotations
 
-import re
-from dataclasses import dataclass
+from collections.abc import Iterator
+from ipaddress import IPv4Network
 
 from analysis.core.layer import Layer
 from analysis.facts import SecurityRule
+from lab.faults.expectations import OVERLAY_DOWN, ids
 from lab.faults.model import Fault
-from lab.faults.steps.cloud import edit_security_group, security_group_has, with_rule, with_sources, without_rule
-from lab.network.cloud import ICMP, TCP
-from lab.topology import ADMIN_ADDRESS, API_SERVER_PORT, AZURE, LabRegion, LabTopology
-
-_KUBELET_PORT = 10250
-_PRIORITY = 400
+from lab.faults.steps.cloud import EditRouterChain, add_rule, edit_security_group, with_sources, without_rule
+from lab.network.cloud import ANY_SOURCE, ICMP, TCP, UDP
+from lab.topology import ADMIN_ADDRESS, AZURE, CILIUM_PORT, LabRegion, LabTopology
 
 
-@dataclass(frozen=True)
-class _BlockedTraffic:
-    """Traffic that a region's security group blocks.
-
-    Attributes:
-        aws_rule: name of the allow rule to remove or restrict on AWS.
-        sources: the rule's remaining sources in nftables syntax; "" removes the rule.
-        protocol, ports, icmp: the match of the deny rule on Azure.
-    """
-
-    name: str
-    description: str
-    requirement: str
-    aws_rule: str
-    protocol: int
-    sources: str = ""
-    ports: tuple[int, int] | None = None
-    icmp: tuple[int, int | None] | None = None
-    follows: frozenset[str] = frozenset()
-
-
-def faults(lab: LabTopology) -> tuple[Fault, ...]:
-    """Return one fault for each kind of required traffic."""
-    first, second, third = lab.regions[:3]
-    mesh_port = second.kvstore_port if lab.cloud == AZURE else API_SERVER_PORT
-    return (
-        _block(
-            lab,
-            third,
-            _BlockedTraffic(
-                "security-group-blocks-ping",
-                "ICMP echo requests",
-                "NET-UNDR-006",
-                "ping",
-                protocol=ICMP,
-                icmp=(8, None),
-                # Path tracing, the peering independence check and cilium-health all use ping.
-                follows=frozenset({"NET-UNDR-007", "NET-UNDR-008", "MESH-CP-015"}),
-            ),
-        ),
-        _block(
-            lab,
-            second,
-            _BlockedTraffic(
-                "security-group-blocks-control-plane",
-                "remote clusters from its mesh control plane",
-                "NET-UNDR-011",
-                "kubernetes-api",
-                protocol=TCP,
-                sources=f"{{ {second.plan.node_cidr}, {ADMIN_ADDRESS} }}",
-                ports=(mesh_port, mesh_port),
-                # The suite's own queries from remote nodes are blocked too.
-                follows=frozenset(
-                    {
-                        "MESH-CP-003",
-                        "MESH-CP-004",
-                        "MESH-CP-005",
-                        "MESH-CP-006",
-                        "MESH-CP-009",
-                        "MESH-CP-012",
-                        "MESH-CP-018",
-                    }
-                ),
-            ),
-        ),
-        _block(
-            lab,
-            first,
-            _BlockedTraffic(
-                "security-group-blocks-kubelet",
-                "the kubelet port",
-                "NET-UNDR-018",
-                "kubelet",
-                protocol=TCP,
-                ports=(_KUBELET_PORT, _KUBELET_PORT),
-            ),
-        ),
-        _block(
-            lab,
-            third,
-            _BlockedTraffic(
-                "security-group-blocks-pmtud",
-                "ICMP Fragmentation Needed",
-                "NET-MTU-002",
-                "path-mtu",
-                protocol=ICMP,
-                icmp=(3, 4),
-            ),
-        ),
+def faults(lab: LabTopology) -> Iterator[Fault]:
+    """Yield the faults that apply to the lab's cloud provider."""
+    first, second, third = lab.regions
+    etcd = SecurityRule("etcd-debug", True, TCP, (ANY_SOURCE,), ports=(2379, 2379), priority=360)
+    yield _fault(
+        "etcd-open-to-the-world",
+        "opens etcd to any source",
+        "NET-UNDR-014",
+        add_rule(lab, third, etcd),
+        ids("NET-UNDR", 13),
+    )
+    yield _fault(
+        "ssh-open-to-the-world",
+        "opens SSH to any source",
+        "NET-UNDR-015",
+        edit_security_group(lab, second, with_sources("NsgRuleSSH" if lab.cloud == AZURE else "ssh", "")),
+        ids("NET-UNDR", 13),
+    )
+    steps = _deny_rules(lab) if lab.cloud == AZURE else _narrowed_rules(lab)
+    for name, traffic, requirement, follows in _REQUIRED_TRAFFIC:
+        yield _fault(f"security-group-blocks-{name}", f"blocks {traffic}", requirement, steps[name], follows)
+    if lab.cloud != AZURE:
+        step = edit_security_group(lab, third, with_sources("bgp", str(third.plan.node_cidr)))
+        description = "opens the BGP port to its own nodes only"
+        yield _fault("bgp-closed-between-regions", description, "NET-UNDR-009", step, ids("NET-ROUTE", 6, 21))
+        return
+    debug = SecurityRule("NsgRuleDebug", True, TCP, lab.plan.underlay.administrators, ports=(8080, 8080), priority=350)
+    yield _fault("unplanned-rule", "has a leftover debugging rule", "NET-UNDR-013", add_rule(lab, first, debug))
+    yield _fault(
+        "planned-rule-missing",
+        "does not open SSH to administrators",
+        "NET-UNDR-013",
+        edit_security_group(lab, third, without_rule("NsgRuleSSH")),
+        frozenset({"NET-UNDR-012", "NET-UNDR-014", "NET-MTU-009", "NET-DNS-017"}),
     )
 
 
-def _block(lab: LabTopology, region: LabRegion, traffic: _BlockedTraffic) -> Fault:
-    if lab.cloud == AZURE:
-        vpc_cidrs = tuple(other.plan.network for other in lab.regions if other.plan.network)
-        rule = SecurityRule(
-            f"Deny-{traffic.aws_rule}", False, traffic.protocol, vpc_cidrs, traffic.ports, traffic.icmp, _PRIORITY
-        )
-        change, confirm = with_rule(rule), security_group_has(lab, region, rule.name)
-    elif traffic.sources:
-        change = with_sources(traffic.aws_rule, traffic.sources)
-        confirm = security_group_has(lab, region, rf'{re.escape(traffic.sources)} .*"{traffic.aws_rule}"')
-    else:
-        change, confirm = (
-            without_rule(traffic.aws_rule),
-            security_group_has(lab, region, f'"{traffic.aws_rule}"', present=False),
-        )
-    return Fault(
-        name=traffic.name,
-        summary=f"the security group of {region.name} blocks {traffic.description}",
-        layer=Layer.UNDERLAY,
-        requirement=traffic.requirement,
-        steps=(edit_security_group(lab, region, change),),
-        confirm=confirm,
-        follows=traffic.follows,
-    )
+_REQUIRED_TRAFFIC = (
+    # Path tracing, the peering independence check and cilium-health all use ping.
+    ("ping", "ICMP echo requests", "NET-UNDR-006", ids("NET-UNDR", 7, 8) | {"MESH-CP-015"}),
+    ("tunnel", "tunnel traffic from one region", "NET-UNDR-010", OVERLAY_DOWN),
+    ("control-plane", "the mesh control plane port", "NET-UNDR-011", ids("MESH-CP", 3, 4, 5, 6, 9, 12, 18)),
+    ("kubelet", "the kubelet port, except for the API server", "NET-UNDR-018", frozenset[str]()),
+    ("pmtud", "ICMP Fragmentation Needed", "NET-MTU-002", frozenset[str]()),
+)
+"""(name, description, requirement, follows)."""
+
+
+def _narrowed_rules(lab: LabTopology) -> dict[str, EditRouterChain]:
+    """Return the step that blocks each kind of `_REQUIRED_TRAFFIC` on AWS."""
+    first, second, third = lab.regions
+    edits = {
+        "ping": (third, without_rule("ping")),
+        "tunnel": (second, with_sources("ipip", f"{{ {first.plan.node_cidr}, {second.plan.node_cidr} }}")),
+        "control-plane": (second, with_sources("kubernetes-api", f"{{ {second.plan.node_cidr}, {ADMIN_ADDRESS} }}")),
+        "kubelet": (first, with_sources("kubelet", str(first.nodes[0].address))),
+        "pmtud": (third, without_rule("path-mtu")),
+    }
+    return {name: edit_security_group(lab, region, edit) for name, (region, edit) in edits.items()}
+
+
+def _deny_rules(lab: LabTopology) -> dict[str, EditRouterChain]:
+    """Return the step that blocks each kind of `_REQUIRED_TRAFFIC` on Azure."""
+    first, second, third = lab.regions
+    vnets = tuple(region.plan.network for region in lab.regions if region.plan.network)
+    workers = tuple(IPv4Network(node.address) for node in first.nodes[1:])
+
+    def deny(region: LabRegion, protocol: int, sources: tuple[IPv4Network, ...], port: int) -> EditRouterChain:
+        return add_rule(lab, region, SecurityRule("Deny", False, protocol, sources, (port, port), priority=400))
+
+    return {
+        "ping": add_rule(lab, third, SecurityRule("Deny", False, ICMP, vnets, icmp=(8, None), priority=400)),
+        "tunnel": deny(second, UDP, (third.plan.node_cidr,), CILIUM_PORT),
+        "control-plane": deny(second, TCP, vnets, second.kvstore_port),
+        "kubelet": deny(first, TCP, workers, 10250),
+        "pmtud": add_rule(lab, third, SecurityRule("Deny", False, ICMP, vnets, icmp=(3, 4), priority=400)),
+    }
+
+
+def _fault(
+    name: str, description: str, requirement: str, step: EditRouterChain, follows: frozenset[str] = frozenset()
+) -> Fault:
+    summary = f"the security group of {step.region.name} {description}"
+    return Fault(name, summary, Layer.UNDERLAY, requirement, (step,), follows=follows)

@@ -1,20 +1,21 @@
-"""Fault steps that reconfigure or suspend BIRD on a node, and conditions on its BGP sessions."""
+"""Fault steps that reconfigure BIRD on a node, and conditions on its BGP sessions."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
 from lab.calico.bird import BIRD_CONFIG, BIRD_SOCKET
-from lab.faults.model import Confirm, Control, FaultError
-from lab.faults.steps.node import node_location, route_exists
+from lab.faults.model import Confirm, Control, FaultError, RunCommand
+from lab.faults.steps.node import in_node, node_location, prints, route_exists, run_in_node
 from lab.topology import LabNode
 
 BIRDCL = ("birdcl", "-s", BIRD_SOCKET)
+"""Needs the node's programs; see `in_node`."""
 
 
-def birdcl(control: Control, node: LabNode, *args: str, check: bool = True) -> str:
+def birdcl(control: Control, node: LabNode, *args: str) -> str:
     """Run a `birdcl` command on a node and return its output."""
-    return control.run(node_location(node), [*BIRDCL, *args], check=check).out
+    return control.run(node_location(node), in_node(node, *BIRDCL, *args)).out
 
 
 def session_name(peer: LabNode) -> str:
@@ -22,21 +23,14 @@ def session_name(peer: LabNode) -> str:
     return f"Node_{str(peer.address).replace('.', '_')}"
 
 
-@dataclass(frozen=True)
-class RunBirdcl:
-    """Run one `birdcl` command to inject a fault and another to revert it."""
+def disable_session(node: LabNode, peer: LabNode) -> RunCommand:
+    """Return a step that shuts down a node's BGP session. The peer withdraws its routes at once."""
+    return run_in_node(node, (*BIRDCL, "disable", session_name(peer)), (*BIRDCL, "enable", session_name(peer)))
 
-    node: LabNode
-    inject: tuple[str, ...]
-    revert: tuple[str, ...]
 
-    def apply(self, control: Control) -> None:
-        """Run `inject`."""
-        birdcl(control, self.node, *self.inject)
-
-    def heal(self, control: Control, saved: None) -> None:
-        """Run `revert`, ignoring its exit code."""
-        birdcl(control, self.node, *self.revert, check=False)
+def bird_shows(node: LabNode, command: str, text: str) -> Confirm:
+    """Confirm that the output of a `show` command contains `text`."""
+    return prints(node_location(node), in_node(node, *BIRDCL, "show", *command.split()), text)
 
 
 @dataclass(frozen=True)
@@ -56,7 +50,7 @@ class EditBirdConfig:
 
     def apply(self, control: Control) -> str:
         """Edit the file and return its previous content."""
-        before = control.run(node_location(self.node), ["cat", BIRD_CONFIG]).out
+        before = control.run(node_location(self.node), in_node(self.node, "cat", BIRD_CONFIG)).out
         text = before
         for old, new in self.replace:
             if old not in text:
@@ -73,7 +67,7 @@ class EditBirdConfig:
         self._load(control)
 
     def _write(self, control: Control, text: str) -> None:
-        control.run(node_location(self.node), ["tee", BIRD_CONFIG], text=text)
+        control.run(node_location(self.node), in_node(self.node, "tee", BIRD_CONFIG), text=text)
 
     def _load(self, control: Control) -> None:
         output = birdcl(control, self.node, "configure")
@@ -90,43 +84,20 @@ def rejects_after_restart(node: LabNode, prefix: object) -> Confirm:
     """Confirm that bird.cfg is valid and rejects a prefix that is still in the FIB."""
 
     def confirm(control: Control) -> bool:
-        is_valid = control.run(node_location(node), ["bird", "-p", "-c", BIRD_CONFIG], check=False).code == 0
-        rejects = reject_statement(prefix) in control.run(node_location(node), ["cat", BIRD_CONFIG]).out
+        is_valid = (
+            control.run(node_location(node), in_node(node, "bird", "-p", "-c", BIRD_CONFIG), check=False).code == 0
+        )
+        rejects = reject_statement(prefix) in control.run(node_location(node), in_node(node, "cat", BIRD_CONFIG)).out
         return is_valid and rejects and route_exists(node, prefix)(control)
 
     return confirm
 
 
-@dataclass(frozen=True)
-class SuspendBird:
-    """Suspend BIRD on a node without closing its connections."""
-
-    node: LabNode
-
-    def apply(self, control: Control) -> None:
-        """Send SIGSTOP."""
-        self._send(control, "STOP")
-
-    def heal(self, control: Control, saved: None) -> None:
-        """Send SIGCONT."""
-        self._send(control, "CONT")
-
-    def _send(self, control: Control, name: str) -> None:
-        # The PID is unknown here, so find the process by name in the node's network namespace.
-        script = f'for pid in $(ip netns pids {self.node.netns}); do [ "$(cat /proc/$pid/comm)" = bird ] && '
-        control.run(node_location(self.node), ["sh", "-c", script + f"kill -{name} $pid; done; true"])
-
-
-def session_is(node: LabNode, name: str, *, up: bool) -> Confirm:
-    """Confirm that a BGP session exists and is, or is not, Established."""
+def session_is_down(node: LabNode, peer: LabNode) -> Confirm:
+    """Confirm that a node has no Established BGP session to a peer."""
 
     def confirm(control: Control) -> bool:
-        rows = [line for line in birdcl(control, node, "show", "protocols").splitlines() if line.startswith(f"{name} ")]
-        return bool(rows) and all(("Established" in row) == up for row in rows)
+        rows = birdcl(control, node, "show", "protocols").splitlines()
+        return not any(row.startswith(f"{session_name(peer)} ") and "Established" in row for row in rows)
 
     return confirm
-
-
-def session_is_absent(node: LabNode, name: str) -> Confirm:
-    """Confirm that BIRD has no protocol of this name."""
-    return lambda control: f"{name} " not in birdcl(control, node, "show", "protocols")

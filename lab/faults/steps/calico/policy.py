@@ -10,8 +10,10 @@ from typing import Any
 from analysis.core.plan import DATABASE as DATABASE_ROLE
 from analysis.core.plan import PolicyPlan
 from lab.calico.policy.seed import NAME
-from lab.faults.model import Control
-from lab.faults.steps.calico.topology import CALICO, EAST, OHIO
+from lab.calico.resources import cluster_object
+from lab.faults.model import Confirm, Control, Create
+from lab.faults.steps.calico import CALICO
+from lab.faults.steps.database_client import pod_address
 from lab.faults.steps.objects import EditObject
 from lab.faults.steps.policy import LAST_APPLIED
 from lab.topology import LabRegion
@@ -20,7 +22,7 @@ POLICIES = f"{CALICO}/globalnetworkpolicies"
 POLICY = f"{POLICIES}/{NAME}"
 """The database isolation policy."""
 
-_SETS = f"{CALICO}/globalnetworksets"
+_SETS, _SET = f"{CALICO}/globalnetworksets", "remote-database"
 DATABASE = 'app == "cockroachdb"'
 
 Rules = list[dict[str, Any]]
@@ -67,38 +69,27 @@ def without_dns(protocol: str) -> Callable[[Rules], Rules]:
     return lambda rules: [rule for rule in rules if not is_dns_rule(rule)]
 
 
-def global_policy(name: str, **spec: Any) -> dict[str, Any]:
-    """Return a GlobalNetworkPolicy manifest."""
-    return {
-        "apiVersion": "crd.projectcalico.org/v1",
-        "kind": "GlobalNetworkPolicy",
-        "metadata": {"name": name},
-        "spec": spec,
-    }
+def create_policy(region: LabRegion, name: str, **spec: Any) -> Create:
+    """Return a step that creates a GlobalNetworkPolicy."""
+    return Create(region.name, POLICIES, cluster_object("GlobalNetworkPolicy", name, spec))
 
 
-def deny_policy(direction: str, peer_field: str, region: LabRegion, port: int) -> dict[str, Any]:
-    """Return a higher-precedence policy that denies a TCP port to or from a region's database pods.
-
-    `peer_field` is "source" for ingress and "destination" for egress.
-    """
-    peer = {"selector": f'{DATABASE} && geography == "{region.name}"'}
-    entities = {peer_field: peer | {"ports": [port]}} if peer_field == "destination" else _from(peer, port)
-    rule = {"action": "Deny", "protocol": "TCP", **entities}
-    types = [direction.capitalize()]
-    return global_policy(
-        f"no-{port}-with-{region.name}", order=10, selector=DATABASE, types=types, **{direction: [rule]}
-    )
+def deny_port(region: LabRegion, direction: str, remote: LabRegion, port: int) -> Create:
+    """Return a step that denies a TCP port from ("ingress") or to ("egress") a remote region's database pods."""
+    peer = {"selector": f'{DATABASE} && geography == "{remote.name}"'}
+    entities = {"destination": peer | {"ports": [port]}} if direction == "egress" else _from(peer, port)
+    rules = {direction: [{"action": "Deny", "protocol": "TCP", **entities}], "types": [direction.capitalize()]}
+    return create_policy(region, f"no-{port}-with-{remote.name}", order=10, selector=DATABASE, **rules)
 
 
 def _from(source: dict[str, Any], port: int) -> dict[str, Any]:
     return {"source": source, "destination": {"ports": [port]}}
 
 
-def allow_port(protocol: str, port: int) -> tuple[EditObject, EditObject]:
-    """Return steps that allow an extra port from the first region's database to the second's."""
+def allow_port(source: LabRegion, target: LabRegion, protocol: str, port: int) -> tuple[EditObject, EditObject]:
+    """Return steps that allow an extra port from one region's database to another's."""
     rules = port_rules(protocol, port)
-    return edit_policy(OHIO, ingress=rules["ingress"]), edit_policy(EAST, egress=rules["egress"])
+    return edit_policy(target, ingress=rules["ingress"]), edit_policy(source, egress=rules["egress"])
 
 
 def port_rules(protocol: str, port: int) -> dict[str, Callable[[Rules], Rules]]:
@@ -116,12 +107,11 @@ def misspell_field(policy: dict[str, Any]) -> dict[str, Any]:
     return {"metadata": {"annotations": {LAST_APPLIED: json.dumps(applied)}}, "spec": spec}
 
 
-def is_misspelt(control: Control) -> bool:
-    """Confirm that the misspelt policy was applied and the field was pruned."""
-    policy = control.get(OHIO.name, POLICY)
-    if policy is None or LAST_APPLIED not in (policy["metadata"].get("annotations") or {}):
-        return False
-    return "serviceAccount" not in policy["spec"]["ingress"][0]["source"]
+def field_is_pruned(region: LabRegion) -> Confirm:
+    """Confirm that the API server has pruned the field of `misspell_field`."""
+    return lambda control: (
+        "serviceAccount" not in (control.get(region.name, POLICY) or {})["spec"]["ingress"][0]["source"]
+    )
 
 
 def revoke_pod_access(role: dict[str, Any]) -> dict[str, Any]:
@@ -132,47 +122,22 @@ def revoke_pod_access(role: dict[str, Any]) -> dict[str, Any]:
 
 @dataclass(frozen=True)
 class CreateNetworkSet:
-    """Create a GlobalNetworkSet with the current IP of a remote database pod.
+    """Create a GlobalNetworkSet in `region` with the current IP of the first database pod of `remote`."""
 
-    Attributes:
-        region: the region of the network set.
-        remote: the region of the pod.
-        pod: API path of the pod.
-    """
-
-    region: LabRegion
-    remote: LabRegion
-    pod: str
-
-    @property
-    def path(self) -> str:
-        """The network set's API path."""
-        return f"{_SETS}/{self._name}"
-
-    @property
-    def _name(self) -> str:
-        return f"database-of-{self.remote.name}"
+    region: str
+    remote: str
 
     def apply(self, control: Control) -> None:
         """Create the network set."""
-        labels = (control.plan.policy or PolicyPlan((), ())).labels(DATABASE_ROLE, self.remote.name)
-        manifest = {
-            "apiVersion": "crd.projectcalico.org/v1",
-            "kind": "GlobalNetworkSet",
-            "metadata": {"name": self._name, "labels": labels},
-            "spec": {"nets": [f"{self._address(control)}/32"]},
-        }
-        control.create(self.region.name, _SETS, manifest)
+        manifest = cluster_object("GlobalNetworkSet", _SET, {"nets": [f"{pod_address(control, self.remote)}/32"]})
+        manifest["metadata"]["labels"] = (control.plan.policy or PolicyPlan((), ())).labels(DATABASE_ROLE, self.remote)
+        control.create(self.region, _SETS, manifest)
 
     def heal(self, control: Control, saved: None) -> None:
         """Delete the network set."""
-        control.delete(self.region.name, self.path)
+        control.delete(self.region, f"{_SETS}/{_SET}")
 
     def is_stale(self, control: Control) -> bool:
         """Confirm that the pod has a new IP that differs from the one in the set."""
-        address, network_set = self._address(control), control.get(self.region.name, self.path)
+        address, network_set = pod_address(control, self.remote), control.get(self.region, f"{_SETS}/{_SET}")
         return bool(address and network_set and network_set["spec"]["nets"] != [f"{address}/32"])
-
-    def _address(self, control: Control) -> str:
-        status = (control.get(self.remote.name, self.pod) or {}).get("status") or {}
-        return str(status.get("podIP") or "")

@@ -7,12 +7,13 @@ from collections.abc import Callable
 from copy import deepcopy
 from typing import Any
 
-from lab.cilium.isolation import CLUSTER_KEY, NAME, NAMESPACE_KEY, isolation_policy
+from lab.cilium.isolation import CLUSTER_KEY, NAME, NAMESPACE_KEY
 from lab.cilium.policy.enforcer import TABLE
-from lab.faults.model import Confirm, Control, Patch
-from lab.faults.steps.cilium.topology import CILIUM, LAB
-from lab.faults.steps.objects import field_equals
-from lab.faults.steps.policy import LAST_APPLIED, all_of, database_pod_path, region_ruleset, table_has
+from lab.faults.model import Confirm, Control, Create
+from lab.faults.steps.cilium import CILIUM
+from lab.faults.steps.database_client import pod_address
+from lab.faults.steps.objects import EditObject, all_of
+from lab.faults.steps.policy import LAST_APPLIED, region_ruleset, table_has
 from lab.topology import LabRegion
 
 POLICIES = f"{CILIUM}/ciliumclusterwidenetworkpolicies"
@@ -26,25 +27,16 @@ Rules = list[dict[str, Any]]
 RulesEdit = Callable[[Rules], None]
 
 
-def _initial_spec(region: LabRegion) -> dict[str, Any]:
-    policy = isolation_policy(LAB, region)
-    assert policy is not None, "every lab plan has a policy section"
-    spec: dict[str, Any] = policy["spec"]
-    return spec
+def edit_policy(region: LabRegion, **changes: RulesEdit) -> EditObject:
+    """Return a step that edits the policy's rules. The keywords are `ingress` and `egress`."""
 
+    def change(policy: dict[str, Any]) -> dict[str, Any]:
+        spec = deepcopy(policy["spec"])
+        for section, edit in changes.items():
+            edit(spec[section])
+        return {"spec": spec}
 
-def _edited_section(region: LabRegion, section: str, change: RulesEdit) -> dict[str, Any]:
-    rules: Rules = deepcopy(_initial_spec(region)[section])
-    change(rules)
-    return {section: rules}
-
-
-def edit_policy(region: LabRegion, **changes: RulesEdit) -> Patch:
-    """Return a step that edits the initial policy. The keywords are `ingress` and `egress`."""
-    spec: dict[str, Any] = {}
-    for section, change in changes.items():
-        spec |= _edited_section(region, section, change)
-    return Patch(region.name, POLICY, {"spec": spec})
+    return EditObject(region.name, POLICY, change)
 
 
 def _peer(rules: Rules, index: int) -> dict[str, Any]:
@@ -131,15 +123,12 @@ def add_scraper_rule(rules: Rules) -> None:
     rules.append(rule)
 
 
-def _misspell(rules: Rules) -> None:
-    rules[FROM_CLIENTS]["fromEndpoint"] = rules[FROM_CLIENTS].pop("fromEndpoints")
-
-
-def apply_misspelt_policy(region: LabRegion) -> Patch:
+def misspell_field(policy: dict[str, Any]) -> dict[str, Any]:
     """Return the effect of `kubectl apply --validate=false` with a misspelt field: only the annotation retains it."""
-    spec = _initial_spec(region) | _edited_section(region, "ingress", _misspell)
+    spec = deepcopy(policy["spec"])
+    spec["ingress"][FROM_CLIENTS]["fromEndpoint"] = spec["ingress"][FROM_CLIENTS].pop("fromEndpoints")
     applied = {"apiVersion": "cilium.io/v2", "kind": _KIND, "metadata": {"name": NAME}, "spec": spec}
-    return Patch(region.name, POLICY, {"metadata": {"annotations": {LAST_APPLIED: json.dumps(applied)}}, "spec": spec})
+    return {"metadata": {"annotations": {LAST_APPLIED: json.dumps(applied)}}, "spec": spec}
 
 
 def ruleset_has(region: LabRegion, text: str, *, present: bool = True) -> Confirm:
@@ -173,25 +162,19 @@ def rule_has(region: LabRegion, section: str, index: int, text: str, *, present:
     return confirm
 
 
-def ingress_is_edited(region: LabRegion, change: RulesEdit) -> Confirm:
-    """Confirm that the policy object's ingress section reflects an edit."""
-    return field_equals(region.name, POLICY, ("spec", "ingress"), _edited_section(region, "ingress", change)["ingress"])
-
-
 def peer_is_unknown(region: LabRegion, remote: LabRegion) -> Confirm:
     """Confirm that a region's policy rules lack the IP of the remote region's first database pod."""
 
     def confirm(control: Control) -> bool:
-        pod = control.get(remote.name, database_pod_path(LAB, remote)) or {}
-        address = (pod.get("status") or {}).get("podIP") or ""
+        address = pod_address(control, remote.name)
         ruleset = region_ruleset(control, region, TABLE)
         return bool(address) and "chain ingress-" in ruleset and f"{address}," not in ruleset.replace(" }", ",")
 
     return confirm
 
 
-def deny_policy(selector: dict[str, Any], denied: LabRegion, port: int, **sections: Any) -> dict[str, Any]:
-    """Return a policy manifest that denies a TCP port of the selected pods to all pods of a region."""
+def deny_port(region: LabRegion, selector: dict[str, Any], denied: LabRegion, port: int, **sections: Any) -> Create:
+    """Return a step that denies a TCP port of the selected pods in `region` to all pods of the region `denied`."""
     peer = {
         "matchExpressions": [
             {"key": NAMESPACE_KEY, "operator": "Exists"},
@@ -199,13 +182,6 @@ def deny_policy(selector: dict[str, Any], denied: LabRegion, port: int, **sectio
         ]
     }
     ports = [{"ports": [{"port": str(port), "protocol": "TCP"}]}]
-    return {
-        "apiVersion": "cilium.io/v2",
-        "kind": _KIND,
-        "metadata": {"name": "quarantine"},
-        "spec": {
-            "endpointSelector": selector,
-            "ingressDeny": [{"fromEndpoints": [peer], "toPorts": ports}],
-            **sections,
-        },
-    }
+    spec = {"endpointSelector": selector, "ingressDeny": [{"fromEndpoints": [peer], "toPorts": ports}], **sections}
+    manifest = {"apiVersion": "cilium.io/v2", "kind": _KIND, "metadata": {"name": "quarantine"}, "spec": spec}
+    return Create(region.name, POLICIES, manifest)

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from analysis.core.catalogue import load_catalogue
-from lab.faults import CATALOGUES, K3S_ONLY
-from lab.topology import SIMULATED
+from lab.faults import CATALOGUES, catalogue
+from lab.topology import TOPOLOGIES
 
 ROOT = Path(__file__).parents[4]
-CATALOGUE = {profile: CATALOGUES[profile]() for profile in SIMULATED}
+CATALOGUE = {profile: faults() for profile, faults in CATALOGUES.items()}
 FAULTS = [pytest.param(fault, id=f"{profile}-{fault.name}") for profile in CATALOGUE for fault in CATALOGUE[profile]]
 MISSING_CAPABILITIES = {"aws-calico": {"tunnel-map", "encryption"}, "azure-cilium": {"bgp", "encryption"}}
 COCKROACHDB_ONLY = {
@@ -21,11 +21,12 @@ COCKROACHDB_ONLY = {
     "DB-FORM-007",
     "DB-FORM-013",
 }
+K3S_ONLY = {"MESH-CP-013", "MESH-CP-019"}
 UNPROVEN = {
     "aws-calico": {"NET-MTU-007", "NET-POL-018", *COCKROACHDB_ONLY},
-    "azure-cilium": COCKROACHDB_ONLY,
+    "azure-cilium": COCKROACHDB_ONLY | K3S_ONLY,
 }
-"""Checked requirements without a fault; docs/internals/fault-injection.md gives the reasons."""
+"""Checked requirements that are tested only on facts; docs/internals/fault-injection.md gives the reasons."""
 
 
 @pytest.fixture(scope="module")
@@ -75,10 +76,22 @@ def test_checked_requirements_have_faults(profile, requirements):
     assert set(checked_requirements(profile, requirements)) - proven == UNPROVEN[profile]
 
 
-def test_real_nodes_have_one_fault_for_each_requirement():
-    real = [fault for profile in CATALOGUES.keys() - SIMULATED for fault in CATALOGUES[profile]()]
-    simulated = {fault.requirement for faults in CATALOGUE.values() for fault in faults}
-    assert sorted(fault.requirement for fault in real) == sorted(simulated - K3S_ONLY)
+@pytest.mark.parametrize("requirement", sorted(K3S_ONLY))
+def test_k3s_requirements_are_violated_on_facts(requirement):
+    cases = (ROOT / "tests/unit/analysis/test_cilium_faults.py").read_text()
+    assert f'("{requirement}",),' in cases
+
+
+@pytest.mark.parametrize("profile", CATALOGUE)
+def test_larger_lab_has_the_same_faults(profile):
+    larger = catalogue(TOPOLOGIES[profile]("large", nodes=4))
+    assert [fault.name for fault in larger] == [fault.name for fault in CATALOGUE[profile]]
+
+
+@pytest.mark.parametrize(("profile", "regions"), [("aws-calico", 2), ("kubeadm", 3)])
+def test_rejects_unsuitable_lab(profile, regions):
+    with pytest.raises(ValueError, match=f"lab small has no faults: it is {profile} with {regions} regions"):
+        catalogue(TOPOLOGIES[profile]("small", regions=regions))
 
 
 def test_unproven_requirements_are_documented():

@@ -5,7 +5,7 @@ from ipaddress import IPv4Network
 import pytest
 
 from analysis.facts import SecurityRule
-from lab.faults.model import CommandOutput
+from lab.faults.model import CommandOutput, FaultError
 from lab.faults.steps import cloud
 from lab.faults.underlay.cloud import faults
 from lab.topology import aws_calico, azure_cilium
@@ -69,6 +69,13 @@ def test_heal_restores_chain():
 
     assert [text.partition("\n")[0] for text in router.rulesets] == ["flush chain bridge vpc mesh-nodes"] * 2
     assert ['"ssh"' in text for text in router.rulesets] == [False, True]
+
+
+def test_edit_without_effect_fails():
+    step = cloud.EditRouterChain(aws_calico("test").regions[0], "bridge", "mesh-nodes", cloud.without_rule("absent"))
+
+    with pytest.raises(FaultError, match="does not change the chain mesh-nodes"):
+        step.apply(FakeRouter())
 
 
 def test_provider_specific_faults():

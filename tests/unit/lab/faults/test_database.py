@@ -11,7 +11,7 @@ from lab.topology import azure_cilium
 
 PLAN = azure_cilium("faults").plan
 FIRST, SECOND, THIRD = (region.name for region in PLAN.regions)
-FAULT = FilterStandby("cockroachdb-0", lambda others: f"to {others}")
+FAULT = FilterStandby("cockroachdb-0", ("tcp dport 26257",))
 
 
 class FakeLab:
@@ -41,7 +41,7 @@ def test_filters_standby_not_primary(primary, standby):
 
     [(location, text)] = lab.filters.items()
     assert location == f"{standby}/{PLAN.database.namespace(standby)}/cockroachdb-0"
-    assert f"to {{ {others} }}" in text
+    assert f"ip daddr {{ {others} }} tcp dport 26257 drop" in text
     FAULT.heal(lab, saved)
     assert not lab.filters
 

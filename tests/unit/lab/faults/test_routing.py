@@ -4,8 +4,9 @@ import pytest
 
 from lab.faults.model import CommandOutput
 from lab.faults.steps.calico.bird import EditBirdConfig, rejects_after_restart
-from lab.faults.steps.calico.topology import EAST, OHIO
+from lab.topology import aws_calico
 
+EAST, OHIO, _ = aws_calico("faults").regions
 NODE, BLOCK = EAST.nodes[-1], OHIO.nodes[1].block
 BEFORE = "filter in {\n  accept;\n}\n"
 
@@ -18,12 +19,13 @@ class FakeNode:
         self.routes = "[{}]"
 
     def run(self, _location, argv, *, text=None, check=True):
-        if argv[0] == "tee":
+        program = next(name for name in ("tee", "cat", "birdcl", "bird", "ip") if name in argv)
+        if program == "tee":
             self.file = text
-        if argv[0] == "birdcl":
+        if program == "birdcl":
             self.loaded = self.file
         outputs = {"cat": self.file, "birdcl": "Reconfigured", "ip": self.routes}
-        return CommandOutput(0, outputs.get(argv[0], ""), "")
+        return CommandOutput(0, outputs.get(program, ""), "")
 
 
 @pytest.mark.parametrize("loaded", [True, False])

@@ -1,0 +1,136 @@
+"""Fault steps that alter the contents of a region's kvstore, as its etcd user root.
+
+The nodes have no `etcdctl`, so the steps run this module in a node's network namespace, with the lab's etcd client.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import signal
+import sys
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from ipaddress import IPv4Address
+from pathlib import Path
+
+from lab.access import python_module
+from lab.cilium.connection import EtcdTarget, TlsCredentials
+from lab.cilium.etcd import EtcdClient
+from lab.cilium.keys import ADDRESSES, SERVICES
+from lab.faults.model import Confirm, Control
+from lab.faults.steps.node import Reaction, RunProcess, node_location
+from lab.topology import LabRegion
+
+_RUNNING = "planted/running"
+"""The key that exists while a background action watches the kvstore."""
+
+
+@dataclass(frozen=True)
+class PutKvstoreKey:
+    """Add a key to a region's kvstore."""
+
+    region: LabRegion
+    key: str
+    value: str
+
+    def apply(self, control: Control) -> None:
+        """Put the key."""
+        _run(control, self.region, "put", self.key, self.value)
+
+    def heal(self, control: Control, saved: None) -> None:
+        """Delete the key."""
+        _run(control, self.region, "delete", self.key)
+
+
+def remove_key(region: LabRegion, key: str) -> Reaction:
+    """Return the reaction that deletes a key, and later restores its current value."""
+
+    def commands(control: Control) -> tuple[Sequence[str], Sequence[str]]:
+        value = _run(control, region, "get", key)
+        return _command(control, region, "delete", key), _command(control, region, "put", key, value)
+
+    return commands
+
+
+def restore_deleted(region: LabRegion, kind: str) -> RunProcess:
+    """Return a step that restores the "addresses" of deleted pods, or the "backends" removed from Services."""
+    return RunProcess(node_location(region.nodes[0]), lambda control: _command(control, region, kind))
+
+
+def is_restoring(region: LabRegion) -> Confirm:
+    """Confirm that `restore_deleted` will see every further change."""
+    return lambda control: bool(_run(control, region, "get", _RUNNING))
+
+
+def _command(control: Control, region: LabRegion, *action: str) -> list[str]:
+    directory = control.pki / "mesh" / str(region.plan.cluster_name)
+    server = region.kvstore_host, str(region.nodes[0].address), str(region.kvstore_port)
+    return python_module(__name__, str(directory), *server, *action)
+
+
+def _run(control: Control, region: LabRegion, *action: str) -> str:
+    return control.run(node_location(region.nodes[0]), _command(control, region, *action)).out
+
+
+async def _get(client: EtcdClient, key: str) -> None:
+    if entry := await client.get(key):
+        sys.stdout.buffer.write(entry.value)
+
+
+async def _restore_addresses(client: EtcdClient) -> None:
+    current = await client.get_prefix(ADDRESSES)
+    known, restored = {item.key: item.value for item in current.items}, set()
+    try:
+        await client.put(_RUNNING, b"true")
+        async for events in client.watch([ADDRESSES], current.revision + 1):
+            for event in events:
+                if event.value is None:
+                    restored.add(event.key)
+                    await client.put(event.key, known[event.key])
+                elif event.value != known.get(event.key):  # a new pod has the address
+                    known[event.key] = event.value
+                    restored.discard(event.key)
+    finally:
+        await client.write([], [*restored, _RUNNING])
+
+
+async def _restore_backends(client: EtcdClient) -> None:
+    known: dict[str, dict[str, object]] = {}
+    try:
+        revision = (await client.get_prefix(SERVICES)).revision
+        await client.put(_RUNNING, b"true")
+        async for events in client.watch([SERVICES], revision + 1):
+            for event in events:
+                if event.value is None:
+                    known.pop(event.key, None)
+                    continue
+                service = json.loads(event.value)
+                backends = known[event.key] = known.get(event.key, {}) | service["backends"]
+                if backends != service["backends"]:
+                    await client.put(event.key, json.dumps(service | {"backends": backends}).encode())
+    finally:
+        await client.delete(_RUNNING)
+
+
+_ACTIONS: dict[str, Callable[..., Awaitable[object]]] = {
+    "get": _get,
+    "put": lambda client, key, value: client.put(key, value.encode()),
+    "delete": EtcdClient.delete,
+    "addresses": _restore_addresses,
+    "backends": _restore_backends,
+}
+
+
+async def _main(directory: str, host: str, address: str, port: str, action: str, *arguments: str) -> None:
+    tls = TlsCredentials(*(Path(directory, name).read_bytes() for name in ("../ca.pem", "root.pem", "root-key.pem")))
+    async with await EtcdClient.connect(EtcdTarget(None, host, (IPv4Address(address),), int(port)), tls) as client:
+        task = asyncio.ensure_future(_ACTIONS[action](client, *arguments))
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+        with suppress(asyncio.CancelledError):
+            await task
+
+
+if __name__ == "__main__":
+    asyncio.run(_main(*sys.argv[1:]))
