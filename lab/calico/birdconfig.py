@@ -15,7 +15,7 @@ from ipaddress import IPv4Address, IPv4Network
 from lab.calico.resources import BgpPeer, CalicoCluster, CalicoNode, IpPool
 from lab.calico.selector import parse_selector
 
-TUNNEL_DEVICE, IPIP_DEVICE = "vxlan.calico", "tunl0"
+IPIP_DEVICE = "tunl0"
 _EXPORT = "calico_export_to_bgp_peers"
 _IMPORT = "calico_next_hops"
 _KERNEL = "calico_kernel_programming"

@@ -9,9 +9,7 @@ from ipaddress import IPv4Address, IPv4Network
 from lab.calico.birdconfig import IPIP_DEVICE
 from lab.calico.resources import CalicoCluster, CalicoNode
 from lab.runtime import kernel
-from lab.topology import UNDERLAY_MTU
 
-TUNNEL_MTU = UNDERLAY_MTU - 50
 TABLE = "ip calico"
 RAW_CHAIN = "raw-PREROUTING"
 ANTI_SPOOFING_RULE = 'iifname "cali*" fib saddr . iif oif 0 counter drop comment "Drop spoofed packets from workloads"'

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from analysis.core.layer import Layer
-from lab.calico.birdconfig import TUNNEL_DEVICE
+from lab.calico.birdconfig import IPIP_DEVICE
 from lab.calico.resources import IPIP_MTU
 from lab.faults.model import Confirm, Fault, Patch
 from lab.faults.mtu import path_mtu
@@ -18,7 +18,7 @@ from lab.topology import UNDERLAY_MTU, LabRegion, LabTopology
 def faults(lab: LabTopology) -> Iterator[Fault]:
     """Yield the faults."""
     first, second, third = lab.regions
-    lowered = [set_mtu(node_location(node), TUNNEL_DEVICE, LOW_TUNNEL_MTU, IPIP_MTU) for node in first.nodes]
+    lowered = [set_mtu(node_location(node), IPIP_DEVICE, LOW_TUNNEL_MTU, IPIP_MTU) for node in first.nodes]
     yield path_mtu.tunnel_mtu_too_small(first, lowered)
     yield path_mtu.pod_mtu_too_large(third, *_configure_mtu(third, UNDERLAY_MTU))
     yield path_mtu.pod_mtu_unequal(second, *_configure_mtu(second, LOW_MTU))
@@ -34,5 +34,5 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 
 
 def _configure_mtu(region: LabRegion, mtu: int) -> tuple[Patch, Confirm]:
-    applied = prints(node_location(region.nodes[-1]), ("ip", "link", "show", TUNNEL_DEVICE), f" mtu {mtu} ")
+    applied = prints(node_location(region.nodes[-1]), ("ip", "link", "show", IPIP_DEVICE), f" mtu {mtu} ")
     return Patch(region.name, FELIX_CONFIGURATION, {"spec": {"ipipMTU": mtu}}), applied

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from analysis.core.layer import Layer
-from lab.calico.birdconfig import TUNNEL_DEVICE
+from lab.calico.birdconfig import IPIP_DEVICE
 from lab.faults.expectations import REMOTE_DNS
 from lab.faults.model import Fault, Patch
 from lab.faults.steps.calico import LOCAL_POOL
@@ -21,7 +21,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         summary=f"{second.name} drops traffic from other clusters to its ClusterIPs",
         layer=Layer.SERVICE,
         requirement="NET-POD-008",
-        steps=drop_in_region(second, f'iifname "{TUNNEL_DEVICE}" ip daddr {second.plan.service_cidr}', "prerouting"),
+        steps=drop_in_region(second, f'iifname "{IPIP_DEVICE}" ip daddr {second.plan.service_cidr}', "prerouting"),
         follows=REMOTE_DNS,
     )
     yield Fault(

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from analysis.core.layer import Layer
 from analysis.core.plan import REFLECTOR_LABEL
-from lab.calico.birdconfig import TUNNEL_DEVICE
+from lab.calico.birdconfig import IPIP_DEVICE
 from lab.calico.resources import REFLECTOR_ANNOTATION
 from lab.faults.expectations import BGP_DOWN, MESH_PATHS, REMOTE_DNS, ids
 from lab.faults.model import Delete, Fault, NftFilter, Patch
@@ -219,7 +219,7 @@ def _routes(lab: LabTopology) -> Iterator[Fault]:
         summary=f"{worker.name} has a stale route to an unallocated block of {third.name}",
         layer=Layer.FIB,
         requirement="NET-ROUTE-016",
-        steps=(ip_add(location, "route", f"{unallocated} via {third.nodes[-1].address} dev {TUNNEL_DEVICE} onlink"),),
+        steps=(ip_add(location, "route", f"{unallocated} via {third.nodes[-1].address} dev {IPIP_DEVICE} onlink"),),
         follows=frozenset({"NET-ROUTE-009"}),
     )
     demote_direct = f"if bgp_path.len = 1 && net ~ {second.plan.pod_cidr} then bgp_local_pref = 50;"

@@ -37,5 +37,5 @@ class Tunnel:
 def tunnel_of(lab: LabTopology) -> Tunnel:
     """Return the tunnel of a Calico or Cilium lab."""
     if lab.cni is Cni.CALICO_BGP:
-        return Tunnel(birdconfig.TUNNEL_DEVICE, IPIP)
+        return Tunnel(birdconfig.IPIP_DEVICE, IPIP)
     return Tunnel(datapath.TUNNEL_DEVICE, UDP, CILIUM_PORT)
