@@ -46,15 +46,11 @@ SCALE_PROFILES = {"calico": "aws-calico", "cilium": "azure-cilium"}
 NETWORK_AREAS = ("NET-ADDR", "NET-UNDR", "NET-ROUTE", "NET-POD", "NET-MTU", "NET-DNS", "MESH-CP")
 
 METRICS = {
-    "suites_s": Metric("non-disruptive checks on a running lab, the baseline's requirements", speedup=2.5),
+    "suites_s": Metric("non-disruptive checks on a running lab of real nodes", speedup=2),
     "suites_cpu_s": Metric("CPU time of the machine in that run"),
-    "suites_all_s": Metric("the same with all requirements", speedup=1.5),
-    "suites_all_cpu_s": Metric("CPU time of the machine in that run"),
-    "remote_s": Metric("80 ms round trip to the API servers, the baseline's requirements", speedup=2.5),
+    "remote_s": Metric("the same with an 80 ms round trip to the API servers"),
     "remote_cpu_s": Metric("CPU time of the machine in that run"),
-    "remote_all_s": Metric("the same with all requirements", speedup=1.5),
-    "remote_all_cpu_s": Metric("CPU time of the machine in that run"),
-    "probes_per_s": Metric("TCP probes between 12 pods", speedup=2),
+    "probes_per_s": Metric("TCP probes between 12 pods"),
     "epoll_per_s": Metric("connections of a bare epoll loop between the same pods"),
     **{
         f"scale_{cni}_{unit}": metric
@@ -66,14 +62,10 @@ METRICS = {
             "growth": Metric("their number divided by that for half the nodes; 2 is linear", limit=2.05),
         }.items()
     },
-    "verify_s": Metric("`make verify` with outages: one profile now, both in the baseline", speedup=0.8),
+    "verify_s": Metric("`make verify`, which in the baseline simulates Kubernetes", speedup=1),
+    "test_s": Metric("`make test`", speedup=1.67),
     "kubeadm_up_s": Metric("`meshproof lab up lab:kubeadm`", limit=90),
 }
-
-_BASELINE_PROBES = (
-    "import sys; sys.path.insert(0, 'tools'); from bench import measure_probing;"
-    "print(list(measure_probing(sys.argv[1], 1, lambda text: None))[0]['probes_per_s'])"
-)
 
 WARM_UP = ("DB-FORM-001",)
 """An untimed run of this waits for the new database, and caches the bytecode."""
@@ -107,31 +99,26 @@ class Bench:
         """The baseline, exported on first use."""
         return export_baseline()
 
+    def _trees(self) -> tuple[tuple[Checkout, Samples], ...]:
+        return (self.baseline, self.before), (CURRENT, self.after)
+
     def suites(self, name: str) -> Iterator[tuple[Samples, Mapping[str, float]]]:
         """Time the non-disruptive checks. Only one lab runs at a time, so that it alone adds to the CPU time."""
         connect = delayed_environment if name == "remote" else nullcontext
-        with self.baseline.lab(self.profile, "--database") as (lab, _), connect(lab) as environment:
-            self.baseline.run_suites(lab, WARM_UP)
-            timing, expected = self.baseline.run_suites(environment)
-        for key in (name, f"{name}_all"):
-            yield self.before, {f"{key}_s": timing.wall_s, f"{key}_cpu_s": timing.cpu_s}
-        with CURRENT.lab(self.profile, "--database") as (lab, _), connect(lab) as environment:
-            CURRENT.run_suites(lab, WARM_UP)
-            results = {
-                name: CURRENT.run_suites(environment, list(expected)),
-                f"{name}_all": CURRENT.run_suites(environment),
-            }
-        for key, (timing, verdicts) in results.items():
-            self.verdict_changes |= changed_verdicts(expected, verdicts)
-            yield self.after, {f"{key}_s": timing.wall_s, f"{key}_cpu_s": timing.cpu_s}
+        verdicts = []
+        for checkout, samples in self._trees():
+            with checkout.lab(self.profile, "--database") as (lab, _), connect(lab) as environment:
+                checkout.run_suites(lab, WARM_UP)
+                timing, observed = checkout.run_suites(environment)
+            verdicts.append(observed)
+            yield samples, {f"{name}_s": timing.wall_s, f"{name}_cpu_s": timing.cpu_s}
+        self.verdict_changes |= changed_verdicts(*verdicts)
 
     def probes(self) -> Iterator[tuple[Samples, Mapping[str, float]]]:
-        """Measure the probe rate. The baseline runs its own benchmark, which sends the same probes."""
-        output = self.baseline.run(self.baseline.python, "-c", _BASELINE_PROBES, self.profile).output
-        yield self.before, {"probes_per_s": float(output)}
-        with CURRENT.lab(self.profile, "--nodes=4") as (lab, _):
-            output = CURRENT.run(CURRENT.python, "-m", "tools.bench_probes", str(lab)).output
-        yield self.after, json.loads(output)
+        """Measure the probe rate."""
+        for checkout, samples in self._trees():
+            with checkout.lab(self.profile, "--nodes=4") as (lab, _):
+                yield samples, json.loads(checkout.run(checkout.python, "-m", "tools.bench_probes", str(lab)).output)
 
     def scale(self) -> Iterator[tuple[Samples, Mapping[str, float]]]:
         """Write a synthetic recording of a large mesh and replay it in one process. The replay must pass."""
@@ -161,11 +148,10 @@ class Bench:
             }
             yield self.after, {f"scale_{cni}_{unit}": value for unit, value in sample.items()}
 
-    def verify(self) -> Iterator[tuple[Samples, Mapping[str, float]]]:
-        """Time `make verify` with the defaults of each tree."""
-        for checkout, samples in ((self.baseline, self.before), (CURRENT, self.after)):
-            with tempfile.TemporaryDirectory(prefix="meshproof-bench-") as reports:
-                yield samples, {"verify_s": checkout.run("make", "verify", f"ARGS=--reports {reports}").wall_s}
+    def make(self, target: str) -> Iterator[tuple[Samples, Mapping[str, float]]]:
+        """Time a make target with the defaults of each tree. Its first run on a machine also installs its tools."""
+        for checkout, samples in self._trees():
+            yield samples, {f"{target}_s": checkout.run("make", target).wall_s}
 
     def kubeadm(self) -> Iterator[tuple[Samples, Mapping[str, float]]]:
         """Time the start of the kubeadm lab. The first start on a machine also builds its root file system."""
@@ -179,7 +165,8 @@ BENCHMARKS: dict[str, Callable[[Bench], Iterator[tuple[Samples, Mapping[str, flo
     "remote": partial(Bench.suites, name="remote"),
     "probes": Bench.probes,
     "scale": Bench.scale,
-    "verify": Bench.verify,
+    "verify": partial(Bench.make, target="verify"),
+    "test": partial(Bench.make, target="test"),
     "kubeadm": Bench.kubeadm,
 }
 

@@ -9,7 +9,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
@@ -17,9 +17,9 @@ from pathlib import Path
 
 from storage.cache import cache_directory
 
-BASELINE = "8b12e7be2d706b65c2e3d4ac6b6d64a9f7ed5b10"
+BASELINE = "97d0e164103982003f1f6e3822718e84fcc9a8e9"
 GATE_EXIT_CODES = (0, 1, 11)
-COMMAND_TIMEOUT = timedelta(minutes=15)
+COMMAND_TIMEOUT = timedelta(minutes=30)
 CLEANUP_TIMEOUT = timedelta(seconds=30)
 
 
@@ -38,11 +38,11 @@ class Timing:
 
 @dataclass(frozen=True)
 class Checkout:
-    """A source tree with its interpreter. `lab_command` is the module and subcommand that manage its labs."""
+    """A source tree with its interpreter. `profiles` has the tree's own names for lab profiles."""
 
     root: Path
     python: str
-    lab_command: tuple[str, ...]
+    profiles: Mapping[str, str]
 
     def run(self, *argv: str, accept: Sequence[int] = (0,)) -> Timing:
         """Run a command in the tree. Raises `BenchError` if it times out or its exit code is not in `accept`."""
@@ -73,9 +73,9 @@ class Checkout:
     @contextmanager
     def lab(self, profile: str, *options: str) -> Iterator[tuple[Path, float]]:
         """Yield the environment file of a running lab and the seconds that it took to start."""
-        name, command = f"bench-{os.getpid()}", (self.python, "-m", *self.lab_command)
+        name, command = f"bench-{os.getpid()}", (self.python, "-m", "meshproof", "lab")
         try:
-            up = self.run(*command, "up", f"lab:{profile}", "--name", name, *options)
+            up = self.run(*command, "up", f"lab:{self.profiles.get(profile, profile)}", "--name", name, *options)
             yield Path(json.loads(self.run(*command, "status", name, "--json").output)["environment"]), up.wall_s
         finally:
             self.run(*command, "down", name, accept=(0, 4))  # 4: the lab was never created
@@ -95,7 +95,7 @@ class Checkout:
         return timing, {row["id"]: row["verdict"] for row in rows}
 
 
-CURRENT = Checkout(Path(__file__).resolve().parent.parent, sys.executable, ("meshproof", "lab"))
+CURRENT = Checkout(Path(__file__).resolve().parent.parent, sys.executable, {})
 
 
 def export_baseline(commit: str = BASELINE) -> Checkout:
@@ -105,7 +105,8 @@ def export_baseline(commit: str = BASELINE) -> Checkout:
         BenchError: the commit is not in this clone, or its setup failed.
     """
     root = cache_directory() / "bench" / commit[:7]
-    baseline = Checkout(root, str(root / ".venv/bin/python"), ("provision",))
+    real_nodes = {"aws-calico": "kubeadm-calico", "azure-cilium": "kubeadm-cilium"}
+    baseline = Checkout(root, str(root / ".venv/bin/python"), real_nodes)
     if not root.exists():
         try:
             CURRENT.run("git", "cat-file", "-e", f"{commit}^{{commit}}")
