@@ -9,9 +9,6 @@ PYTEST := $(PYTHON_BIN) -m pytest
 LOCK = .venv/bin/uv pip compile pyproject.toml --quiet --universal --python-version 3.11 --annotation-style line \
 	--custom-compile-command 'make lock' $(ARGS)
 TESTS := tests/
-SWEEP_SAMPLE := --sample 40 --no-database --profile aws-calico --state broken \
-	--requirement NET-ADDR --requirement NET-ROUTE --requirement MESH-CP \
-	--fault stale-peer-address --fault local-service-cidr-in-fib --fault second-plugin --fault wrong-block-size
 # Always cache bytecode: otherwise every run recompiles all its imports.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -41,11 +38,9 @@ verify-all: ## Verify a lab of every profile in turn, with every outage; SHOULD 
 		$(PYTEST) suites/ -n auto --env lab:$$profile --gate all --outages all $(ARGS) || exit; \
 	done
 
-test: ## Run the project's tests, then inject a sample of faults and verify that they are detected
+test: ## Run the project's tests, which include a sample of the faults
 	@tools/setup.sh --test
-	@$(PYTEST) $(TESTS) -n auto --dist worksteal $(ARGS)
-	@$(if $(ARGS),,$(PYTHON_BIN) tools/prove.py --sample 12 --narrow --reports reports/sample)
-	@$(if $(ARGS),,$(PYTHON_BIN) -m tools.sweep $(SWEEP_SAMPLE) --reports reports/sample)
+	@$(PYTEST) $(TESTS) -n auto $(ARGS)
 
 test-clouds: ## Test provisioning: real boto3 and az against doubles, then end to end on lab nodes
 	@tools/setup.sh --dev

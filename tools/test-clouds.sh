@@ -19,6 +19,6 @@ doubles=$(printf 'tests/clouds/test_%s.py ' errors kills lifecycle outages)
 # shellcheck disable=SC2086 # one word for each file
 $isolate sh -c 'ip link set lo up && exec "$@"' - .venv/bin/python -m pytest $doubles -n 3 --dist worksteal --timeout 600 "$@"
 
-# The other tests each start a lab:kubeadm, one at a time.
+# The other tests use labs, one at a time.
 # shellcheck disable=SC2046,SC2086
 [ $# -gt 0 ] || .venv/bin/python -m pytest tests/clouds $(printf -- '--ignore %s ' $doubles)

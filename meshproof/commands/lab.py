@@ -151,8 +151,8 @@ def execute(name: str, target: str, command: tuple[str, ...]) -> None:
 @click.argument("target")
 def shell(name: str, target: str) -> None:
     """Open a shell on a node or router, or in a pod's network."""
-    argv = LabAccess(state.find_lab(name)).command(target, ["bash", "--norc", "-i"])
-    os.execvpe(argv[0], argv, {**environment(), "PS1": f"{name} {target} # "})  # noqa: S606
+    argv = LabAccess(state.find_lab(name)).command(target, ["env", f"PS1={name} {target} # ", "bash", "--norc", "-i"])
+    os.execvpe(argv[0], argv, environment())  # noqa: S606
 
 
 def _topology(spec: str, name: str, options: dict[str, Any]) -> LabTopology:

@@ -15,21 +15,18 @@ import yaml
 from tenacity import Retrying, retry_if_not_result, stop_after_delay, wait_fixed
 
 from analysis.core.fleet import OutageMode
-from lab import state
 from lab.kubeadm import rootfs
-from lab.launcher import await_stage, launch
-from lab.runtime.host import LabUnavailableError
-from lab.runtime.stages import Stage
-from lab.topology import kubeadm
 from meshproof.cli import main
 from provision.environment.file import load_environment
+from provision.lab_options import KUBEADM
 from provision.outages import OutageError, OutageRequest
 from provision.outages.replicas import deployment_scaled_to_zero
 from provision.progress import NoProgress
 from provision.provider import allow_disruption, provider_for
+from tests.shared_lab import LabSpec
 from tests.unit.provision.addon_recorder import KINDS, ROOT, Recorder, sample
 
-pytestmark = [pytest.mark.timeout(400), pytest.mark.xdist_group("attached")]
+pytestmark = pytest.mark.timeout(400)
 
 EAST, WEST = "us-east-1", "us-east-2"
 RUNNER = """
@@ -90,29 +87,24 @@ def nft_tables(region):
 
 
 @pytest.fixture(scope="module")
-def file(tmp_path_factory):
+def file(shared_lab, tmp_path_factory):
     """An environment file without a provider, with the verifier's token. `kubectl` is the administrator's."""
-    home, topology = tmp_path_factory.mktemp("home"), kubeadm("foreign", regions=2)
-    with pytest.MonkeyPatch.context() as patch, ExitStack() as cleanup:
-        patch.setenv("MESHPROOF_HOME", str(home))
-        try:
-            lab = launch(topology, state.claim(topology.name), progress=NoProgress())
-        except LabUnavailableError as reason:
-            pytest.skip(str(reason))
-        cleanup.callback(state.remove, lab)
-        await_stage(lab, Stage.READY, progress=NoProgress())
+    home, lab = tmp_path_factory.mktemp("home"), shared_lab.get(LabSpec(KUBEADM, regions=2))
+    with pytest.MonkeyPatch.context() as patch:
         (home / "kubectl").symlink_to(rootfs.path() / "usr/local/bin/kubectl")
         patch.setenv("PATH", str(home), prepend=os.pathsep)
         patch.setenv("KUBECONFIG", str(lab.folder.path / "kubeconfig"))
         patch.setenv("KUBECACHEDIR", str(home / "cache"))
         data = yaml.safe_load((lab.folder.path / "environment.yaml").read_text())
         del data["provider"]
+        data["name"] = "foreign"
         data["outages"] = {"partition_image": "python:3.12-slim"}  # the lab's image of that name has nft
         (home / "foreign.yaml").write_text(yaml.safe_dump(data))
         with (home / "rbac.yaml").open("w") as manifest, redirect_stdout(manifest):
             assert main(["rbac", str(home / "foreign.yaml"), "--region", EAST, "--disruption"]) == 0
         kubectl(EAST, "apply", "-f", manifest.name)
         yield home / "foreign.yaml"
+    shared_lab.stop()  # the tests do not restore its RBAC and DNS
 
 
 @pytest.fixture(scope="module")

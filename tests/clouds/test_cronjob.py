@@ -2,7 +2,6 @@
 
 import io
 import json
-import os
 import subprocess
 import sys
 import tarfile
@@ -13,22 +12,19 @@ import pytest
 import yaml
 from hatchling.builders.wheel import WheelBuilder
 
-from lab import state
 from lab.access import LabAccess, environment
 from lab.cluster.manifests import STORAGE_CLASS
 from lab.faults.control import wait_for
 from lab.kubeadm import images, rootfs
-from lab.launcher import await_stage, launch
-from lab.runtime.stages import Stage
 from lab.topology import kubeadm
 from meshproof import ROOT
 from meshproof.cli import main
-from provision.progress import NoProgress
 from reporting.loader import load_run
+from tests.shared_lab import LabSpec
 
-pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="lab:kubeadm needs root"), pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
-TOPOLOGY = kubeadm("cronjob", regions=2, pods=0)
+TOPOLOGY = kubeadm("cronjob", regions=2)
 LOCAL, REMOTE = (region.name for region in TOPOLOGY.regions)
 WORKER = TOPOLOGY.regions[0].nodes[1]
 NAMESPACE, IMAGE, VOLUME = "meshproof-nightly", "registry.example/meshproof:TAG", "/var/lib/reports"
@@ -118,18 +114,13 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path, monkeypatch):
-    monkeypatch.setenv("MESHPROOF_HOME", str(tmp_path / "home"))
-    lab = launch(TOPOLOGY, state.claim(TOPOLOGY.name), progress=NoProgress())
-    try:
-        site, image = Site(lab, tmp_path), build_image(tmp_path)
-        await_stage(lab, Stage.READY, progress=NoProgress())
-        site.on_worker("ctr --namespace=k8s.io images import -", stdin=image)
-        site.provide_volume()
-        site.install()
-        yield site
-    finally:
-        state.remove(lab)
+def site(shared_lab, tmp_path):
+    site = Site(shared_lab.get(LabSpec(TOPOLOGY.profile, regions=2)), tmp_path)
+    site.on_worker("ctr --namespace=k8s.io images import -", stdin=build_image(tmp_path))
+    site.provide_volume()
+    site.install()
+    yield site
+    shared_lab.stop()  # its RBAC is not restored
 
 
 def test_two_nights(site):

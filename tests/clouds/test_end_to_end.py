@@ -19,8 +19,7 @@ LAB_COMMAND = (sys.executable, "-m", "meshproof", "lab")
 @pytest.mark.parametrize(
     ("name", "option"), [("aws_isolation", "--database"), ("aws_power", "--regions=2"), ("ssh", "--regions=2")]
 )
-def test_end_to_end(name, option, tmp_path, monkeypatch):
-    monkeypatch.setenv("MESHPROOF_HOME", str(tmp_path))
+def test_end_to_end(name, option, tmp_path, no_shared_lab):
     subprocess.run([*LAB_COMMAND, "up", "lab:kubeadm", "--name", "bare", "--until", "nodes", option], check=True)
     try:
         inside = [*LAB_COMMAND, "exec", "bare", "internet", "--", "env", f"--chdir={ROOT}"]

@@ -1,6 +1,5 @@
 """The bootstrap stage against the real nodes of lab:kubeadm, and what such a lab leaves on the host."""
 
-import os
 import subprocess
 import sys
 from datetime import timedelta
@@ -15,7 +14,7 @@ from lab.kubeadm import images, power
 from lab.outages import run_script
 from lab.runtime.paths import LabFolder
 
-pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="lab:kubeadm needs root"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 PROJECT = Path(__file__).parents[2]
 CONTROL_PLANE, WORKER = "us-east-1/node-1", "us-east-1/node-2"
@@ -59,7 +58,7 @@ class BareLab:
 
 
 @pytest.fixture
-def bare(tmp_path, monkeypatch):
+def bare(no_shared_lab, tmp_path, monkeypatch):
     (tmp_path / "own.tar").write_bytes(images.archive({"example.test/own:1": {}}))
     monkeypatch.setenv("MESHPROOF_IMAGES", str(tmp_path))
     command = [sys.executable, "-c", PREAMBLE + LAUNCH, tmp_path]

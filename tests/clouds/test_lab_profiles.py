@@ -1,56 +1,37 @@
-"""Each lab profile as a newcomer meets it, and the Calico stand-in against captures of real Calico.
-
-Set MESHPROOF_TEST_LAB to the name of a running lab with a database to use it; select its profile with -k.
-"""
+"""Each lab profile as a newcomer meets it, and the Calico stand-in against captures of real Calico."""
 
 import os
 import re
 import subprocess
 import sys
 from collections import Counter
-from contextlib import ExitStack
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
 import pytest
 
 from analysis.parsers.bird import parse_protocols, parse_routes
-from lab import state
-from lab.faults.control import LabControl, wait_for
+from lab.faults.control import LabControl
 from lab.faults.steps.calico.bird import BIRDCL
-from lab.faults.steps.database_client import database_health_error
-from lab.launcher import await_stage, launch
-from lab.runtime.stages import Stage
-from lab.topology import SIMULATED, TOPOLOGIES, kubeadm_calico
-from provision.lab_options import KUBEADM_CALICO
-from provision.progress import NoProgress
+from lab.topology import TOPOLOGIES, aws_calico
+from provision.lab_options import AWS_CALICO
 from tests.cases.real_calico.captured_mesh import capture
-from tools.prove import DATABASE_TIMEOUT
+from tests.shared_lab import LabSpec
 
-pytestmark = [pytest.mark.skipif(os.geteuid() != 0, reason="real nodes need root"), pytest.mark.timeout(900)]
-on_calico = pytest.mark.parametrize("lab", [KUBEADM_CALICO], indirect=True)
+pytestmark = pytest.mark.timeout(900)
+on_calico = pytest.mark.parametrize("lab", [AWS_CALICO], indirect=True)
 
 REFLECTOR, WORKER = "us-east-1/node-1", "us-east-1/node-2"
 """The captures are from the same two nodes of a mesh with the same addresses."""
-REGIONS = kubeadm_calico("captured").plan.regions
+REGIONS = aws_calico("captured").plan.regions
 
 
 @pytest.fixture(scope="module")
-def lab(request, tmp_path_factory):
-    with pytest.MonkeyPatch.context() as patch, ExitStack() as cleanup:
-        if not (name := os.environ.get("MESHPROOF_TEST_LAB")):
-            name = request.param
-            patch.setenv("MESHPROOF_HOME", str(tmp_path_factory.mktemp("home")))
-            started = launch(TOPOLOGIES[name](name, database=True), state.claim(name), progress=NoProgress())
-            cleanup.callback(state.remove, started)
-            await_stage(started, Stage.READY, progress=NoProgress())
-        control = LabControl(name)
-        if control.plan.profile in SIMULATED:  # the other labs are not ready before their database is
-            wait_for(lambda: not database_health_error(control), DATABASE_TIMEOUT, "the database")
-        yield control
+def lab(request, shared_lab):
+    return LabControl(shared_lab.get(LabSpec(request.param, database=True)).state.name)
 
 
-@pytest.mark.parametrize("lab", sorted(TOPOLOGIES, key=lambda name: name != KUBEADM_CALICO), indirect=True)
+@pytest.mark.parametrize("lab", sorted(TOPOLOGIES, key=lambda name: name != AWS_CALICO), indirect=True)
 def test_run_passes_with_the_unedited_output_of_init(lab, tmp_path):
     def meshproof(*arguments):
         variables = {**os.environ, "KUBECONFIG": str(lab.folder.admin_kubeconfig)}

@@ -1,10 +1,6 @@
-"""Faults in what sets lab:kubeadm-operator apart, each verified by a run of the requirement that it violates.
-
-Set MESHPROOF_TEST_LAB to the name of a running lab with a database to use it instead of starting one.
-"""
+"""Faults in what sets lab:kubeadm-operator apart, each verified by a run of the requirement that it violates."""
 
 import json
-import os
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -13,20 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from lab import state
 from lab.faults.control import LabControl, wait_for
 from lab.faults.model import Patch, RunCommand
 from lab.kubeadm.operator import CLIENT_TLS, NODE_TLS
-from lab.launcher import await_stage, launch
-from lab.runtime.stages import Stage
-from lab.topology import OPERATOR, OPERATOR_NAMESPACE, kubeadm_operator
-from provision.progress import NoProgress
+from lab.topology import OPERATOR, OPERATOR_NAMESPACE
+from provision.lab_options import KUBEADM_OPERATOR
+from tests.shared_lab import LabSpec
 
-pytestmark = [
-    pytest.mark.skipif(os.geteuid() != 0, reason="lab:kubeadm needs root"),
-    pytest.mark.timeout(600),
-    pytest.mark.xdist_group("operator"),
-]
+pytestmark = pytest.mark.timeout(600)
 
 EAST, OHIO, WEST = "us-east-1", "us-east-2", "us-west-1"
 NAMESPACE = f"/api/v1/namespaces/{OPERATOR_NAMESPACE}"
@@ -35,15 +25,8 @@ TIMEOUT = timedelta(minutes=2)
 
 
 @pytest.fixture(scope="module")
-def lab(tmp_path_factory):
-    with pytest.MonkeyPatch.context() as patch, ExitStack() as cleanup:
-        if not (name := os.environ.get("MESHPROOF_TEST_LAB")):
-            name = "operator"
-            patch.setenv("MESHPROOF_HOME", str(tmp_path_factory.mktemp("home")))
-            started = launch(kubeadm_operator(name, database=True), state.claim(name), progress=NoProgress())
-            cleanup.callback(state.remove, started)
-            await_stage(started, Stage.READY, progress=NoProgress())
-        yield LabControl(name)
+def lab(shared_lab):
+    return LabControl(shared_lab.get(LabSpec(KUBEADM_OPERATOR, database=True)).state.name)
 
 
 @pytest.fixture

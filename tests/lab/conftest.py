@@ -1,75 +1,25 @@
-"""Shared labs and command-line helpers.
+"""Fixtures for the tests in the subdirectories, each of which defines a `lab`. See tests/shared_lab.py."""
 
-With --kube-assets (or KUBEBUILDER_ASSETS), tests that use `lab` also run against a real kube-apiserver.
-"""
-
-import os
 import subprocess
 import sys
-import warnings
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from ipaddress import ip_address
-from pathlib import Path
-from textwrap import dedent
+from subprocess import PIPE
 
 import pytest
 from kubernetes import client
-from tenacity import Retrying, retry_if_result, stop_after_delay, wait_fixed
 
-from analysis.facts import COCKROACHDB
-from lab import state
-from lab.kube.real.assets import API_SERVER, find_assets
-from lab.launcher import await_stage, launch
-from lab.runtime.host import LabUnavailableError, search_path, unshare_options
-from lab.runtime.stages import Stage
-from lab.topology import aws_calico, azure_cilium
-from provision.lab_options import KUBE_ASSETS_OPTION
+from lab.access import LabAccess, environment
+from lab.faults import CATALOGUES
+from lab.faults.control import LabControl
+from meshproof import ROOT
+from provision.environment.file import load_environment
+from provision.outages.journal import journal_of
 from provision.progress import NoProgress
-
-PROJECT = Path(__file__).parents[2]
-CONTAINED_PREAMBLE = """
-import os, socket, subprocess
-from lab.runtime import kernel, netns
-from lab.boot.container import mount_private_trees
-mount_private_trees()
-"""
-
-
-def skip_without_lab(reason):
-    """Skip the test with a warning that names it. In CI, fail instead: a skip there would go unnoticed."""
-    if os.environ.get("CI"):
-        pytest.fail(f"CI must run the lab tests: {reason}", pytrace=False)
-    warnings.warn(f"skipped, because this host cannot run a lab: {reason.what}", stacklevel=1)
-    pytest.skip(str(reason))
-
-
-def pytest_generate_tests(metafunc):
-    if "lab" in metafunc.fixturenames:
-        has_assets = find_assets(metafunc.config.getoption(KUBE_ASSETS_OPTION)) is not None
-        metafunc.parametrize("lab", ["own", API_SERVER] if has_assets else ["own"], indirect=True, scope="session")
-
-
-@pytest.fixture
-def contained(pytestconfig):
-    """Run a Python script in fresh namespaces and return its stdout."""
-    try:
-        options = unshare_options()
-    except LabUnavailableError as reason:
-        skip_without_lab(reason)
-
-    def run(script):
-        result = subprocess.run(
-            ["unshare", *options, sys.executable, "-c", CONTAINED_PREAMBLE + dedent(script)],
-            cwd=pytestconfig.rootpath,
-            env={"PATH": search_path()},
-            capture_output=True,
-            text=True,
-        )
-        assert result.returncode == 0, result.stderr
-        return result.stdout
-
-    return run
+from provision.provider import provider_for
+from tests.lab.outages import leftovers
+from tests.lab.polling import eventually
+from tools.prove import TrialLab
 
 
 @pytest.fixture(scope="session")
@@ -79,82 +29,73 @@ def meshproof():
     def run(*arguments, **options):
         return subprocess.run(
             [sys.executable, "-m", "meshproof", *arguments],
-            cwd=PROJECT,
+            cwd=ROOT,
             capture_output=True,
             text=True,
-            timeout=90,
             **options,
         )
 
     return run
 
 
-@pytest.fixture(scope="session")
-def home(tmp_path_factory):
-    """A private $MESHPROOF_HOME. Skips the test if this host cannot run labs."""
-    try:
-        unshare_options()
-    except LabUnavailableError as reason:
-        skip_without_lab(reason)
-    with pytest.MonkeyPatch.context() as patch:
-        folder = tmp_path_factory.mktemp("home")
-        patch.setenv("MESHPROOF_HOME", str(folder))
-        yield folder
+@pytest.fixture(scope="module")
+def control(lab):
+    return LabControl(lab.state.name)
 
 
-@pytest.fixture(scope="session")
-def lab(home, request):
-    """A ready 2x2 aws-calico lab with three idle database pods per region."""
-    topology = aws_calico(f"shared-{os.getpid()}", regions=2, nodes=2, engine=COCKROACHDB)
-    assets = find_assets(request.config.getoption(KUBE_ASSETS_OPTION)) if request.param == API_SERVER else None
-    lab = launch(topology, state.claim(topology.name), progress=NoProgress(), kube_assets=assets)
-    try:
-        await_stage(lab, Stage.READY, progress=NoProgress())
-        yield lab
-    finally:
-        state.remove(lab)
+@pytest.fixture(scope="module")
+def provider(lab):
+    return provider_for(load_environment(lab.folder.environment))
 
 
-@pytest.fixture(scope="session")
-def at(lab, meshproof):
-    """Run a command in the shared lab: `at("us-east-1/node-1", "ip", "route")`."""
-
-    def run(location, *command, **options):
-        return meshproof("lab", "exec", lab.state.name, location, "--", *command, **options)
-
-    return run
+@pytest.fixture(scope="module")
+def fleet(lab, provider):
+    return provider.up(load_environment(lab.folder.environment), folder=lab.folder.path, progress=NoProgress())
 
 
-@pytest.fixture(scope="session")
-def cilium_lab(home):
-    """A ready 2x2 azure-cilium lab."""
-    topology = azure_cilium(f"cilium-{os.getpid()}", regions=2, nodes=2)
-    lab = launch(topology, state.claim(topology.name), progress=NoProgress())
-    try:
-        await_stage(lab, Stage.READY, progress=NoProgress())
-        yield lab
-    finally:
-        state.remove(lab)
+@pytest.fixture
+def outages(lab, provider, fleet):
+    """The outage injector. Teardown heals and asserts that nothing remains."""
+    injector = provider.outages(fleet)
+    yield injector
+    injector.heal()
+    assert leftovers(lab) == ""
+    assert not journal_of(fleet).path.exists()
 
 
-@pytest.fixture(scope="session")
-def at_cilium(cilium_lab, meshproof):
-    """Run a command in the Cilium lab: `at_cilium("eastus/node-1", "ip", "route")`."""
+@pytest.fixture(scope="module")
+def assert_detected(lab, tmp_path_factory):
+    """Plant the named fault, run the checks of its requirement, heal it, and wait until the lab is healthy."""
+    trials = TrialLab(lab.state.name, tmp_path_factory.mktemp("trials"), narrow=True)
+    faults = {fault.name: fault for fault in CATALOGUES[lab.state.profile]()}
 
-    def run(location, *command, **options):
-        return meshproof("lab", "exec", cilium_lab.state.name, location, "--", *command, **options)
+    def run(name):
+        trial = trials.run_trial(faults[name])
+        assert trial.passed, trial.error or trial.verdicts
 
     return run
 
 
-@pytest.fixture(scope="session")
-def ping_new_pod():
+@pytest.fixture(scope="module")
+def at(lab):
+    """Run a command like `meshproof lab exec`: `at("us-east-1/node-1", "ip", "route")`."""
+    access = LabAccess(lab)
+
+    def run(location, *command):
+        argv = access.command(location, command)
+        return subprocess.run(argv, env=environment(), stdin=subprocess.DEVNULL, capture_output=True, text=True)
+
+    return run
+
+
+@pytest.fixture(scope="module")
+def ping_new_pod(lab):
     """Ping a pod labelled `app: closed` during its creation; return (requested IP, assigned IP, ping output).
 
-    `annotations(address)` returns the annotations that request the IP; `ping` runs a command at the source.
+    `annotations(address)` returns the annotations that request the IP; `source` is the location of the ping.
     """
 
-    def run(api, annotations, ping):
+    def run(api, annotations, source):
         neighbour = api.read_namespaced_pod("demo-2-1", "default")
         address = str(ip_address(neighbour.status.pod_ip) + 40)
         spec = {
@@ -164,12 +105,15 @@ def ping_new_pod():
             "tolerations": [{"operator": "Exists"}],
         }
         metadata = {"name": "new-pod", "labels": {"app": "closed"}, "annotations": annotations(address)}
-        with ThreadPoolExecutor() as pool:
-            future = pool.submit(ping, "ping", "-q", "-i", "0.05", "-c", "100", "-W", "1", address)
+        # The shell interrupts ping, which then prints its statistics, when standard input is closed.
+        script = f"ping -q -i 0.05 {address} & echo started; cat; kill -INT $!; wait"
+        argv = LabAccess(lab).command(source, ["sh", "-c", script])
+        with subprocess.Popen(argv, env=environment(), stdin=PIPE, stdout=PIPE, text=True) as ping:
+            ping.stdout.readline()
             api.create_namespaced_pod("default", {"metadata": metadata, "spec": spec})
             try:
-                result = future.result()
-                return address, api.read_namespaced_pod("new-pod", "default").status.pod_ip, result.stdout
+                assigned = eventually(lambda: api.read_namespaced_pod("new-pod", "default").status.pod_ip)
+                return address, assigned, ping.communicate()[0]
             finally:
                 api.delete_namespaced_pod("new-pod", "default")
 
@@ -181,7 +125,7 @@ def daemon_set_stopped():
     """A context manager that stops a DaemonSet's pods with a nodeSelector that matches no node."""
 
     @contextmanager
-    def stopped(api_client, namespace, name, selector, deadline_s):
+    def stopped(api_client, namespace, name, selector):
         daemon_sets, pods = client.AppsV1Api(api_client), client.CoreV1Api(api_client)
 
         def select_nodes(**labels):
@@ -193,7 +137,7 @@ def daemon_set_stopped():
 
         select_nodes(nowhere="yes")
         try:
-            Retrying(retry=retry_if_result(bool), stop=stop_after_delay(deadline_s), wait=wait_fixed(0.1))(running)
+            assert eventually(lambda: not running())
             yield
         finally:
             select_nodes(nowhere=None)

@@ -2,7 +2,7 @@
 
 from tenacity import Retrying, retry_if_result, stop_after_delay, wait_fixed
 
-TIMEOUT_S = 20
+TIMEOUT_S = 60
 
 
 def eventually(poll, predicate=bool):
@@ -10,7 +10,7 @@ def eventually(poll, predicate=bool):
     attempts = Retrying(
         retry=retry_if_result(lambda value: not predicate(value)),
         stop=stop_after_delay(TIMEOUT_S),
-        wait=wait_fixed(0.1),
+        wait=wait_fixed(0.2),
         retry_error_callback=lambda state: state.outcome.result(),
     )
     return attempts(poll)

@@ -6,39 +6,49 @@ import signal
 import subprocess
 import sys
 from contextlib import suppress
+from datetime import timedelta
+from functools import partial
 from pathlib import Path
 
 import pytest
 from tenacity import retry, retry_if_exception_type, stop_after_delay, wait_fixed
 
 from lab import state
+from lab.faults.control import LabControl
+from lab.kubeadm.settings import InstallStage
 from lab.launcher import await_stage, launch
 from lab.runtime.paths import LabFolder
 from lab.runtime.stages import Stage
 from lab.topology import aws_calico
 from provision.process import Process
 from provision.progress import NoProgress
+from provision.provider import provider_for
+from provision.providers.lab import lab_environment
+from tests.lab.polling import eventually
+
+pytestmark = pytest.mark.usefixtures("no_shared_lab")
 
 LAUNCH_AND_WAIT = """
 import signal, sys
 from lab import state
+from lab.kubeadm.settings import InstallStage
 from lab.launcher import await_stage, launch
 from lab.runtime.stages import Stage
 from lab.topology import aws_calico
 from provision.progress import NoProgress
 
 topology = aws_calico(sys.argv[1], regions=2, nodes=2)
-lab = launch(topology, state.claim(topology.name), progress=NoProgress())
-await_stage(lab, Stage.FABRIC, progress=NoProgress())
+lab = launch(topology, state.claim(topology.name), progress=NoProgress(), until=InstallStage.NODES)
+await_stage(lab, Stage.READY, progress=NoProgress())
 print("up", flush=True)
 signal.pause()
 """
 
 
-def start(name):
+def start(name, stage=Stage.READY):
     topology = aws_calico(name, regions=2, nodes=2)
-    lab = launch(topology, state.claim(name), progress=NoProgress())
-    await_stage(lab, Stage.FABRIC, progress=NoProgress())
+    lab = launch(topology, state.claim(name), progress=NoProgress(), until=InstallStage.NODES)
+    await_stage(lab, stage, progress=NoProgress())
     return lab
 
 
@@ -112,23 +122,25 @@ def test_host_network_is_unchanged(home):
     assert not lab.folder.path.exists()
 
 
-def test_four_labs_run_concurrently(home, meshproof):
-    labs = [start(name) for name in ("north", "east", "south", "west")]
+def test_four_labs_run_concurrently():
+    labs = [start(name, Stage.FABRIC) for name in ("north", "east", "south", "west")]
     try:
         for lab in labs:
-            result = meshproof(
-                "lab", "exec", lab.state.name, "us-east-1/node-1", "--", "ping", "-c1", "-W2", "10.1.1.11"
-            )
-            assert result.returncode == 0
+            assert LabControl(lab.state.name).run("us-east-1/node-1", ["ping", "-c1", "-W2", "10.1.1.11"]).code == 0
     finally:
         for lab in labs:
             state.remove(lab)
 
 
 def test_daemon_crash_fails_lab(home):
-    lab = start("half")
-    pids = descendants(lab.container.pid)
-    agents_pid = next(pid for pid in pids if b"lab.boot.agents" in Path(f"/proc/{pid}/cmdline").read_bytes())
+    def find_agents():
+        for process in state.children_of(lab.container):
+            if b"lab.kubeadm.agents" in Path(f"/proc/{process.pid}/cmdline").read_bytes():
+                return process.pid
+        return None
+
+    lab = start("half", Stage.FABRIC)
+    agents_pid = eventually(find_agents)
     processes = all_processes(lab)
 
     os.kill(agents_pid, signal.SIGKILL)
@@ -141,7 +153,7 @@ def test_daemon_crash_fails_lab(home):
 
 
 def test_up_detaches_and_down_cleans_up(home, meshproof):
-    up = meshproof("lab", "up", "lab:aws-calico", "--name", "kept", "--regions", "2", "--nodes", "2")
+    up = meshproof("lab", "up", "lab:aws-calico", "--name", "kept", "--regions", "2", "--until", "nodes")
     assert up.returncode == 0, up.stderr
     lab = state.find_lab("kept")
     processes = all_processes(lab)
@@ -151,6 +163,24 @@ def test_up_detaches_and_down_cleans_up(home, meshproof):
     assert meshproof("lab", "down", "kept").returncode == 0
     assert_gone(processes)
     assert state.all_labs() == () or "kept" not in {each.state.name for each in state.all_labs()}
+
+
+def test_ephemeral_lab_leaves_only_logs(tmp_path, monkeypatch):
+    monkeypatch.setattr("provision.providers.lab.launch", partial(launch, until=InstallStage.NODES))
+    environment = lab_environment("aws-calico", regions=2)
+    provider = provider_for(environment)
+
+    fleet = provider.up(environment, folder=tmp_path, progress=NoProgress())
+    lab = state.read_lab(LabFolder(tmp_path))
+    try:
+        provider.wait_ready(fleet, timedelta(seconds=60))
+        assert lab.stage == Stage.READY.value
+    finally:
+        provider.down(fleet)
+        provider.down(fleet)
+
+    assert not lab.state.process.alive
+    assert [path.name for path in tmp_path.iterdir()] == ["logs"]
 
 
 def test_claimed_lab_can_be_removed_but_not_entered(home, meshproof):

@@ -14,18 +14,44 @@ from tenacity import retry, retry_if_result, stop_after_delay, wait_fixed
 from provision.providers.lab import lab_environment
 
 PROJECT = Path(__file__).parents[2]
+BARE_NODES = """
+import functools, threading
+from unittest.mock import patch
+from lab.kubeadm.settings import InstallStage
+from lab.launcher import launch
+
+patch("provision.providers.lab.launch", functools.partial(launch, until=InstallStage.NODES)).start()
+patch("gathering.live.LiveSource._deploy_probes").start()
+patch("probes.runtime.identity.identify_clusters", return_value=()).start()
+patch("gathering.live.LiveSource.observe", lambda *_: cancelled.wait()).start()
+patch("gathering.live.LiveSource.cancel", lambda _: cancelled.set()).start()
+cancelled = threading.Event()
+"""
+"""The run skips what needs Kubernetes, and waits for its first facts until it is stopped."""
 
 
 @pytest.fixture
-def small_run(home, tmp_path):
-    """A pytest process that runs a copy of the suites against a small ephemeral lab."""
+def small_run(no_shared_lab, tmp_path):
+    """A pytest process that runs a copy of the suites against an ephemeral lab of bare nodes."""
     for name in ("conftest.py", "pytest.ini"):
         shutil.copy(PROJECT / name, tmp_path / name)
+    with (tmp_path / "conftest.py").open("a") as conftest:
+        conftest.write(BARE_NODES)
     shutil.copytree(PROJECT / "suites", tmp_path / "suites")
     environment = tmp_path / "small.yaml"
     environment.write_text(lab_environment("aws-calico", name="small", regions=2, nodes=2).to_yaml())
     with subprocess.Popen(
-        [sys.executable, "-m", "pytest", "-n", "2", "-p", "no:cacheprovider", "--env", str(environment)],
+        [
+            sys.executable,
+            "-m",
+            "pytest",
+            "-n",
+            "2",
+            "-p",
+            "no:cacheprovider",
+            f"--env={environment}",
+            "--requirement=NET-ADDR",
+        ],
         cwd=tmp_path,
         env={**os.environ, "PYTHONPATH": str(PROJECT)},
         stdin=subprocess.DEVNULL,

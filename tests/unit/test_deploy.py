@@ -1,4 +1,4 @@
-"""Static checks of deploy/. tests/lab/test_ci_templates.py and tests/clouds/test_cronjob.py run the templates."""
+"""Static checks of deploy/. tests/lab/calico/test_ci_templates.py and tests/clouds/test_cronjob.py run them."""
 
 import subprocess
 import tomllib

@@ -15,6 +15,7 @@ import signal
 import sys
 import tempfile
 from concurrent.futures import ProcessPoolExecutor
+from contextlib import ExitStack, nullcontext
 from dataclasses import asdict
 from functools import cache, partial
 from pathlib import Path
@@ -23,9 +24,12 @@ from typing import Any
 import yaml
 
 from analysis.core.verdict import Outcome
-from lab.faults import CATALOGUES
+from lab.access import LabAccess
+from lab.faults import CATALOGUES, catalogue
 from lab.faults.control import wait_for
 from lab.faults.model import Fault, FaultError, PlantedFault
+from lab.state import find_lab
+from provision.errors import ProvisionError
 from provision.lab_options import MESH_PROFILES
 from tools.prove import CONFIRM_TIMEOUT, REPORTS, TrialLab, temporary_lab
 from tools.sweep.recording import FILE, SweepRecording
@@ -35,29 +39,33 @@ FAULTS = yaml.safe_load(Path(__file__).with_name("faults.yaml").read_text(encodi
 STATES = ("healthy", "broken")
 
 
-def record(profile: str, folders: dict[str, Path], options: argparse.Namespace) -> None:
-    """Record a lab in each of these states. Raises FaultError if it does not reach one."""
-    catalogue = {fault.name: fault for fault in CATALOGUES[profile]() if options.database or not fault.database}
-    faults = [catalogue[name] for name in options.fault or FAULTS if name in catalogue]
-    selection = [f"--requirement={name}" for name in options.requirement]
-    selection += (f"--family={name}" for name in options.family or ())
-    with tempfile.TemporaryDirectory() as scratch, temporary_lab((profile, options.database)) as name:
+def record(name: str, folders: dict[str, Path], options: argparse.Namespace) -> None:
+    """Record a running lab in each of these states, and heal it. Raises FaultError if it does not reach one."""
+    topology = LabAccess(find_lab(name)).topology
+    known = {fault.name: fault for fault in catalogue(topology) if topology.database or not fault.database}
+    faults = [known[each] for each in options.fault or FAULTS if each in known]
+    selection = [f"--requirement={each}" for each in options.requirement]
+    selection += (f"--family={each}" for each in options.family or ())
+    with tempfile.TemporaryDirectory() as scratch, ExitStack() as heal:
         lab = TrialLab(name, Path(scratch))
         for state, folder in folders.items():
             for fault in faults if state == "broken" else ():
-                _plant(fault, lab)
+                planted = PlantedFault(fault, lab.control)
+                if options.lab:  # a temporary lab is removed instead
+                    heal.callback(planted.heal)
+                _plant(planted, fault, lab)
             run = lab.run_suites("-p", "tools.sweep.recording", f"--responses={folder}", *selection)
             outcomes = (Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE)
             counts = ", ".join(f"{len(run.checks(outcome))} {outcome.value}" for outcome in outcomes)
             print(f"{folder.name}: recorded; checks: {counts}", flush=True)
             if state == "broken" and not run.checks(Outcome.VIOLATED):
-                raise FaultError(f"{profile}: the faults violate none of the recorded requirements")
+                raise FaultError(f"{lab.profile}: the faults violate none of the recorded requirements")
 
 
-def _plant(fault: Fault, lab: TrialLab) -> None:
+def _plant(planted: PlantedFault, fault: Fault, lab: TrialLab) -> None:
     """Plant a fault. Only warn if another fault masks it, which narrows the sweep but does not invalidate it."""
     try:
-        PlantedFault(fault, lab.control).apply()
+        planted.apply()
         wait_for(partial(fault.confirm, lab.control), CONFIRM_TIMEOUT, "its effect")
     except FaultError as error:
         print(f"warning: {lab.profile}: {fault.name} is not confirmed: {error}", file=sys.stderr, flush=True)
@@ -82,10 +90,11 @@ def _sweep(job: tuple[Path, str], sample: int | None) -> dict[str, Any]:
 def _jobs(root: Path, options: argparse.Namespace) -> list[tuple[Path, str]]:
     """Create the missing recordings and return the (recording directory, family) pairs to sweep."""
     jobs = []
-    for profile in options.profile or MESH_PROFILES:
+    for profile in [find_lab(options.lab).state.profile] if options.lab else options.profile or MESH_PROFILES:
         folders = {state: root / f"{profile}-{state}" for state in STATES if options.state in (None, state)}
         if missing := {state: folder for state, folder in folders.items() if not (folder / FILE).exists()}:
-            record(profile, missing, options)
+            with nullcontext(options.lab) if options.lab else temporary_lab((profile, options.database)) as name:
+                record(name, missing, options)
         for folder in folders.values():
             recording = _load(folder)
             jobs += ((folder, family) for family in (*recording.responses, *recording.live))
@@ -95,7 +104,9 @@ def _jobs(root: Path, options: argparse.Namespace) -> list[tuple[Path, str]]:
 def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="sweep", description=__doc__)
     add = parser.add_argument
-    add("--profile", action="append", choices=MESH_PROFILES, help="only this profile; repeatable")
+    labs = parser.add_mutually_exclusive_group()
+    labs.add_argument("--lab", metavar="NAME", help="use this running lab instead of starting labs")
+    labs.add_argument("--profile", action="append", choices=MESH_PROFILES, help="only this profile; repeatable")
     add("--state", choices=STATES, help="only the healthy or only the broken lab")
     add("--fault", action="append", metavar="NAME", help="break the lab with this instead of faults.yaml; repeatable")
     add("--requirement", action="append", default=[], metavar="ID", help="record only this id or area; repeatable")
@@ -106,7 +117,7 @@ def _options() -> argparse.Namespace:
     add("--jobs", type=int, metavar="N", help="processes that replay (default: one per core)")
     add("--reports", type=Path, default=REPORTS, metavar="DIR", help="where to write sweep.json (default reports/)")
     options = parser.parse_args()
-    known = {fault.name for catalogue in CATALOGUES.values() for fault in catalogue()}
+    known = {fault.name for faults in CATALOGUES.values() for fault in faults()}
     if unknown := sorted(set(options.fault or FAULTS) - known):
         parser.error(f"unknown fault {', '.join(unknown)}; see `tools/prove.py --list`")
     return options
@@ -119,7 +130,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory(prefix="meshproof-sweep-") as scratch:
         try:
             jobs = _jobs((options.keep or Path(scratch)).resolve(), options)
-        except FaultError as error:
+        except (FaultError, ProvisionError) as error:
             print(f"the lab could not be recorded: {error}", file=sys.stderr)
             return 1
         with ProcessPoolExecutor(options.jobs) as pool:

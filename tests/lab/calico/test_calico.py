@@ -10,6 +10,7 @@ import pytest
 from kubernetes import client, config
 
 from lab.calico.federated_services import SELECTOR
+from lab.cluster.manifests import PAUSE_IMAGE
 from tests.lab.polling import eventually
 
 GROUP = "crd.projectcalico.org"
@@ -62,7 +63,7 @@ class Calico:
             "spec": {
                 "nodeName": node,
                 "terminationGracePeriodSeconds": 0,
-                "containers": [{"name": "pause", "image": "registry.k8s.io/pause:3.8"}],
+                "containers": [{"name": "pause", "image": PAUSE_IMAGE}],
             },
         }
         self.core.create_namespaced_pod("default", body)
@@ -73,9 +74,6 @@ class Calico:
         finally:
             self.core.delete_namespaced_pod(name, "default", grace_period_seconds=0)
             assert eventually(lambda: not self._exists(name)), f"pod {name} was not deleted"
-
-    def calico_pods(self):
-        return {pod.metadata.name for pod in self.core.list_namespaced_pod("calico-system").items}
 
     def _running(self, name):
         pod = self.core.read_namespaced_pod(name, "default")
@@ -140,55 +138,51 @@ def test_pods_reach_each_other_across_regions(pings, demo):
     assert pings(f"{SECOND}/demo-1-1", demo[EAST, "demo-1-1"])
 
 
+@pytest.mark.changes_lab
 def test_deleting_bgp_peer_withdraws_routes(east, sessions, routes):
     remote = "192.168.64.128/26"
     assert "Node_10_1_1_10" in sessions(f"{EAST}/node-1")
-    with east.without("bgppeers", "remote-rr-us-east-2"):
+    # The third region's reflector would pass the route on.
+    with east.without("bgppeers", "remote-rr-us-east-2"), east.without("bgppeers", "remote-rr-us-west-1"):
         assert eventually(lambda: "Node_10_1_1_10" not in sessions(f"{EAST}/node-1"))
         assert eventually(lambda: remote not in routes(f"{EAST}/node-2"))
     assert eventually(lambda: sessions(f"{EAST}/node-1").get("Node_10_1_1_10") == "Established")
     assert eventually(lambda: remote in routes(f"{EAST}/node-2"))
 
 
+@pytest.mark.changes_lab
 def test_wrong_asn_breaks_session(east, sessions):
     with east.with_spec("bgppeers", "remote-rr-us-east-2", {"asNumber": 64999}):
         assert eventually(lambda: sessions(f"{EAST}/node-1").get("Node_10_1_1_10") != "Established")
     assert eventually(lambda: sessions(f"{EAST}/node-1").get("Node_10_1_1_10") == "Established")
 
 
+@pytest.mark.changes_lab
 def test_reflector_becomes_next_hop_without_keep_original_next_hop(second, routes):
     with second.with_spec("bgppeers", "remote-rr-us-east-1", {"keepOriginalNextHop": False}):
-        assert eventually(
-            lambda: routes(f"{EAST}/node-2").get("192.168.64.128/26", {}).get("gateway") == "192.168.64.64"
-        )
-    assert eventually(lambda: routes(f"{EAST}/node-2").get("192.168.64.128/26", {}).get("gateway") == "192.168.64.128")
+        assert eventually(lambda: routes(f"{EAST}/node-2").get("192.168.64.128/26", {}).get("gateway") == "10.1.1.10")
+    assert eventually(lambda: routes(f"{EAST}/node-2").get("192.168.64.128/26", {}).get("gateway") == "10.1.1.11")
 
 
+@pytest.mark.changes_lab
 def test_cidr_without_ip_pool_is_not_encapsulated(east, routes, pings, demo):
     """The reflector still learns the route, but the VPC drops its unencapsulated packets."""
     remote = "192.168.64.128/26"
     with east.without("ippools", "fed-ipv4-clusterb"):
         assert eventually(lambda: routes(f"{EAST}/node-1").get(remote, {}).get("dev") == "eth0")
         assert not pings(f"{EAST}/demo-1-1", demo[SECOND, "demo-2-1"])
-    assert eventually(lambda: routes(f"{EAST}/node-1").get(remote, {}).get("dev") == "vxlan.calico")
+    assert eventually(lambda: routes(f"{EAST}/node-1").get(remote, {}).get("dev") == "tunl0")
     assert eventually(lambda: pings(f"{EAST}/demo-1-1", demo[SECOND, "demo-2-1"]))
 
 
+@pytest.mark.changes_lab
 def test_block_without_affinity_is_not_advertised(second, routes):
     with second.without("blockaffinities", f"{SECOND}-node-2-192-168-64-128-26"):
         assert eventually(lambda: "192.168.64.128/26" not in routes(f"{EAST}/node-2"))
     assert eventually(lambda: "192.168.64.128/26" in routes(f"{EAST}/node-2"))
 
 
-def test_routes_recover_after_calico_node_restart(east, sessions, routes):
-    pods = east.core.list_namespaced_pod("calico-system", label_selector="k8s-app=calico-node").items
-    (reflector,) = (pod for pod in pods if pod.spec.node_name == f"{EAST}-node-1")
-    east.core.delete_namespaced_pod(reflector.metadata.name, "calico-system")
-    assert eventually(lambda: reflector.metadata.name not in east.calico_pods())
-    assert eventually(lambda: set(sessions(f"{EAST}/node-1").values()) == {"Established"})
-    assert eventually(lambda: "192.168.64.128/26" in routes(f"{EAST}/node-2"))
-
-
+@pytest.mark.changes_lab
 def test_remote_tunnels_require_external_nodes_list(second, pings, demo):
     with second.with_spec("felixconfigurations", "default", {"externalNodesList": []}):
         assert eventually(lambda: not pings(f"{EAST}/demo-2-1", demo[SECOND, "demo-2-1"]))
@@ -240,18 +234,19 @@ def test_cluster_ip_is_reachable_from_every_region(at, region):
 
 
 def last_typha_log_line(core):
-    """Return the last line of Typha's log."""
+    """Return the last line of Typha's log about the second region."""
     (pod,) = core.list_namespaced_pod("calico-system", label_selector="k8s-app=calico-typha").items
     # With preloading, the client returns the repr of a bytes object.
     log = core.read_namespaced_pod_log(pod.metadata.name, "calico-system", _preload_content=False)
-    return log.data.decode().splitlines()[-1]
+    return [line for line in log.data.decode().splitlines() if SECOND in line][-1]
 
 
+@pytest.mark.changes_lab
 def test_typha_resyncs_after_remote_api_outage(at, east):
     in_sync = f"in-sync update for RemoteClusterConfiguration(calico-cluster-{SECOND})"
     assert in_sync in last_typha_log_line(east.core)
     # Drop both directions: the server's retransmissions would keep the client's connection alive.
-    drops = "tcp sport 6443 drop; tcp dport 6443 drop;"
+    drops = f'oifname "{EAST}" tcp sport 6443 drop; iifname "{EAST}" tcp dport 6443 drop;'
     rules = f"table ip cut {{ chain forward {{ type filter hook forward priority -10; {drops} }}; }}"
     cut = at(f"{SECOND}/vpc", "nft", rules)
     assert cut.returncode == 0, cut.stderr
@@ -262,6 +257,7 @@ def test_typha_resyncs_after_remote_api_outage(at, east):
     assert eventually(lambda: in_sync in last_typha_log_line(east.core))
 
 
+@pytest.mark.changes_lab
 def test_wrong_bgp_password_breaks_session(sessions, east):
     original = east.core.read_namespaced_secret("bgp-secrets", "calico-system").data
     node, session = f"{EAST}/node-1", "Node_10_1_1_10"

@@ -31,11 +31,13 @@ from lab.cilium.names import ADMIN_SECRET, kvstore_host
 from lab.cilium.remote import ClusterIds, KvstoreAccess, RemoteClusterSync
 from lab.cilium.settings import EtcdSettings
 from lab.cilium.state import NodeSource
-from lab.runtime.host import LabUnavailableError, etcd_program
+from lab.runtime.host import search_path
+from tests.shared_lab import skip_without_lab
 from tests.unit.lab.cilium.sample_state import EAST, WEST, node
 
 LOOPBACK = IPv4Address("127.0.0.1")
 TIMEOUT_S = 20
+ETCD = shutil.which("etcd", path=search_path())
 
 
 class EtcdServer:
@@ -58,7 +60,7 @@ class EtcdServer:
             "0.0.0.0:2379": f"127.0.0.1:{self.port}",
             ":2380": f":{self._peer_port}",
         }
-        argv = [str(etcd_program()), *ETCD_COMMAND[1:]]
+        argv = [ETCD, *ETCD_COMMAND[1:]]
         for old, new in replaced.items():
             argv = [argument.replace(old, new) for argument in argv]
         self._process = subprocess.Popen(argv, stderr=subprocess.DEVNULL)
@@ -109,10 +111,8 @@ def untrusted_pki(tmp_path_factory):
 
 @pytest.fixture
 def etcd(tmp_path, mesh):
-    try:
-        etcd_program()
-    except LabUnavailableError as error:
-        pytest.skip(str(error))
+    if not ETCD:
+        skip_without_lab("etcd is not installed")
     server = EtcdServer(tmp_path, mesh)
     server.start()
     yield server

@@ -15,7 +15,7 @@ EAST = "us-east-1"
 
 @pytest.fixture
 def attached(lab, tmp_path):
-    """Write a file that attaches to the shared lab, without its idle database."""
+    """Write a file that attaches to the shared lab, without its database."""
 
     def write(**probes):
         document = yaml.safe_load(lab.folder.environment.read_text()) | {"probes": probes, "bulk_bytes": 1_000_000}

@@ -3,7 +3,6 @@
 The userspace implementation needs no kernel module.
 """
 
-import subprocess
 from contextlib import ExitStack, closing
 from dataclasses import replace
 
@@ -17,34 +16,30 @@ from probes.observers import observe
 from probes.runtime import deploy
 from probes.runtime.mesh import Mesh
 from probes.runtime.vantage_point import list_vantage_points
-from provision.environment.file import load_environment
-from provision.progress import NoProgress
-from provision.provider import provider_for
 
 RULE = "preference 5 ipproto udp dport 8472 lookup 77"
 
 
-def shell(node, script):
-    command = [*node.command, "sh", "-ec", script]
-    return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, timeout=30).stdout.strip()
+@pytest.fixture
+def shell(control):
+    """Run a script with the host's programs in a node's network namespace."""
+    return lambda node, script: control.run(f"{node.region}/{node.name}", ["sh", "-ec", script]).out.strip()
 
 
 @pytest.fixture
-def mesh(cilium_lab):
-    environment = load_environment(cilium_lab.folder.environment)
-    fleet = provider_for(environment).up(environment, folder=cilium_lab.folder.path, progress=NoProgress())
+def mesh(fleet):
     with closing(Mesh(replace(fleet, plan=replace(fleet.plan, encryption=Encryption.WIREGUARD)), "wireguard")) as mesh:
         yield mesh
 
 
 @pytest.fixture
-def nodes(mesh):
+def nodes(mesh, shell):
     """The nodes, each with WireGuard peers in the other region and routes to them in table 77."""
     devices = {node: f"wg{i}" for i, node in enumerate(list_vantage_points(mesh.fleet, VantageKind.NODE))}
     keys = {}
     with ExitStack() as cleanup:
         for node, device in devices.items():
-            shell(node, f"wireguard-go {device} >/dev/null")
+            shell(node, f"wireguard-go {device} >/dev/null 2>&1")
             cleanup.callback(shell, node, f"ip link del {device}; ip rule del {RULE}")  # wireguard-go then exits
             keys[node] = shell(
                 node,
@@ -61,7 +56,8 @@ def nodes(mesh):
         yield list(devices)
 
 
-def test_detects_the_one_node_that_sends_cleartext(mesh, nodes, request):
+@pytest.mark.changes_lab
+def test_detects_the_one_node_that_sends_cleartext(mesh, nodes, shell, request):
     probes = deploy.deploy(mesh)
     request.addfinalizer(lambda: deploy.remove(mesh, probes))
 

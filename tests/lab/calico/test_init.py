@@ -2,7 +2,6 @@
 
 import json
 from contextlib import closing
-from dataclasses import replace
 
 import pytest
 
@@ -11,15 +10,9 @@ from analysis.facts import COCKROACHDB
 from kube.cluster import Cluster
 from kube.transport import Transport
 from lab.calico.resources import cluster_object
-from meshproof.cli import main
-from provision.environment.file import load_environment
+from tests.lab.drafts import assert_recovers_design, init
 
 POLICIES = "/apis/crd.projectcalico.org/v1/globalnetworkpolicies"
-
-
-def init(lab, path, *options):
-    contexts = [f"--context={region}" for region in lab.state.api]
-    return main(["init", f"--kubeconfig={lab.folder.verifier_kubeconfig}", *contexts, f"--output={path}", *options])
 
 
 @pytest.fixture
@@ -28,25 +21,8 @@ def idle_database(monkeypatch):
     monkeypatch.setattr("probes.observers.formation.discovery._engine", lambda _container: COCKROACHDB)
 
 
-def assert_recovers_design(lab, path, *unknown):
-    assert init(lab, path) == 0
-    drafted, design = (load_environment(each).plan() for each in (path, lab.folder.environment))
-    for key in ("cni", "encapsulation", "bgp", "services_routed", "federation", "typha", "has_embedded_etcd", "dns"):
-        assert getattr(drafted, key) == getattr(design, key), key
-    for region in drafted.regions:
-        planned = design.region(region.name)
-        assert planned.node_cidr.subnet_of(region.node_cidr)
-        assert replace(region, **{key: getattr(planned, key) for key in unknown}) == planned
-    assert drafted.database is None
-    assert drafted.waivers == drafted.scope.exclude == ()
-
-
 def test_recovers_calico_design(lab, tmp_path):
     assert_recovers_design(lab, tmp_path / "draft.yaml", "network")
-
-
-def test_recovers_cilium_design(cilium_lab, tmp_path):
-    assert_recovers_design(cilium_lab, tmp_path / "draft.yaml", "network", "node_cidr")
 
 
 def test_only_reads_and_requests_no_secret(lab, idle_database, tmp_path, monkeypatch):

@@ -9,6 +9,14 @@ import sys
 import pytest
 
 
+@pytest.fixture
+def at(lab, meshproof):
+    """Like the fixture of the same name, but through the command line."""
+    return lambda location, *command, **options: meshproof(
+        "lab", "exec", lab.state.name, location, "--", *command, **options
+    )
+
+
 def test_exec_passes_streams_and_exit_code_through(at):
     result = at("us-east-1/node-1", "sh", "-c", "cat; echo aside >&2; exit 7", input="hello\n")
 
@@ -56,7 +64,7 @@ def test_shell_works_on_a_terminal(lab, pytestconfig):
         start_new_session=True,
     )
     os.close(tty_fd)
-    os.write(pty_fd, b"ip -br address show eth0; exit 3\n")
+    os.write(pty_fd, b"ip -color=never -br address show eth0; exit 3\n")
     output = b""
     try:
         while chunk := os.read(pty_fd, 4096):
@@ -67,6 +75,7 @@ def test_shell_works_on_a_terminal(lab, pytestconfig):
 
     assert shell.wait(30) == 3
     assert b"10.0.1.11/24" in output
+    assert b"us-east-1/node-2 # " in output
 
 
 def test_list_shows_running_lab(lab, meshproof):

@@ -8,7 +8,7 @@ import pytest
 
 from analysis.core.fleet import Capability
 from analysis.core.plan import Cni, DnsPlan
-from lab.faults.control import LabControl
+from kube.errors import ApiError
 from probes.runtime import preflight
 from probes.runtime.errors import MissingPermissions
 from probes.runtime.mesh import Mesh
@@ -26,9 +26,6 @@ from probes.runtime.permissions import (
     workload_cluster_rules,
     workload_rules,
 )
-from provision.environment.file import load_environment
-from provision.progress import NoProgress
-from provision.provider import provider_for
 
 REGION = "us-east-1"
 RBAC = "/apis/rbac.authorization.k8s.io/v1"
@@ -49,10 +46,8 @@ ROLES = {
 
 
 @pytest.fixture(scope="module")
-def verifier(lab):
+def verifier(fleet):
     """One region of the shared lab, accessed as the verifier."""
-    environment = load_environment(lab.folder.environment)
-    fleet = provider_for(environment).up(environment, folder=lab.folder.path, progress=NoProgress())
     capabilities = fleet.capabilities | {Capability.DATABASE}
     mesh = Mesh(replace(fleet, clusters=(fleet.cluster(REGION),), capabilities=capabilities), "rbac")
     yield mesh
@@ -75,14 +70,21 @@ def test_generated_roles_are_sufficient(verifier):
     preflight.check(verifier)
 
 
+def test_verifier_cannot_list_secrets(verifier):
+    cluster = verifier.cluster(REGION)
+
+    assert cluster.items("/api/v1/nodes")
+    with pytest.raises(ApiError, match="403"):
+        cluster.items("/api/v1/secrets")
+
+
 @pytest.mark.parametrize(
     ("name", "rule"),
     [(name, rule) for name, rules in ROLES.items() for rule in rules if rule.group != CALICO_GROUPS[1]],
     ids=str,
 )
-def test_preflight_reports_missing_rule(lab, verifier, name, rule):
+def test_preflight_reports_missing_rule(control, verifier, name, rule):
     kind = f"namespaces/{rule.namespace}/roles" if rule.namespace else "clusterroles"
-    control = LabControl(lab.state.name)
     with ExitStack() as restore:
         for granting in (each for each, rules in ROLES.items() if str(rule) in map(str, rules)):
             path = f"{RBAC}/{kind}/meshproof-{granting}"

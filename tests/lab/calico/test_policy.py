@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import json
 from contextlib import contextmanager
-from functools import partial
 
 import pytest
 from kubernetes import client, config
 from kubernetes.client.exceptions import ApiException
 
-from tests.lab.polling import TIMEOUT_S, eventually
+from tests.lab.polling import eventually
 
 EAST, SECOND = "us-east-1", "us-east-2"
 GROUP, VERSION, POLICIES = "crd.projectcalico.org", "v1", "globalnetworkpolicies"
@@ -71,6 +70,7 @@ def test_policy_selects_remote_pods_by_label(custom, expect_ping):
     expect_ping(remote_pod=True, local_pod=True, remote_node=True)
 
 
+@pytest.mark.changes_lab
 def test_remote_pods_are_denied_without_federation(custom, expect_ping):
     original = custom.get_cluster_custom_object(GROUP, VERSION, REMOTES, SECOND_REMOTE)
     original["metadata"] = {"name": SECOND_REMOTE}
@@ -113,24 +113,23 @@ def test_unknown_field_is_rejected_or_pruned(custom):
     assert created["spec"]["ingress"] == [FROM_DEMO]
 
 
-def test_policy_applies_from_first_packet(custom, east, at, ping_new_pod):
+def test_policy_applies_from_first_packet(custom, east, ping_new_pod):
     """Conntrack would keep allowing a flow that started before the rules were loaded."""
 
     def request_address(address):
         return {"cni.projectcalico.org/ipAddrs": json.dumps([address])}
 
     with policy(custom, selector='app == "closed"', ingress=[]):
-        requested, assigned, output = ping_new_pod(
-            client.CoreV1Api(east), request_address, partial(at, f"{EAST}/demo-1-1")
-        )
+        requested, assigned, output = ping_new_pod(client.CoreV1Api(east), request_address, f"{EAST}/demo-1-1")
     assert assigned == requested
     assert " 0 received" in output
 
 
+@pytest.mark.changes_lab
 def test_rules_persist_while_felix_is_down(custom, east, expect_ping, daemon_set_stopped):
     with policy(custom, ingress=[FROM_DEMO]):
         expect_ping(local_pod=True, local_node=False)
-        with daemon_set_stopped(east, "calico-system", "calico-node", "k8s-app=calico-node", TIMEOUT_S):
+        with daemon_set_stopped(east, "calico-system", "calico-node", "k8s-app=calico-node"):
             allow_all = {"spec": {"ingress": [{"action": "Allow"}]}}
             custom.patch_cluster_custom_object(GROUP, VERSION, POLICIES, "under-test", allow_all)
             for _ in range(2):  # local sources only: remote routes also depend on calico-node

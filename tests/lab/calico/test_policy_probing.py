@@ -9,16 +9,11 @@ from probes.observers.policy.nodeport_bypass import CLOSED_NODE_PORTS
 from probes.observers.policy.removal import observe_removal
 from probes.runtime import deploy, preflight
 from probes.runtime.mesh import Mesh
-from provision.environment.file import load_environment
-from provision.progress import NoProgress
-from provision.provider import provider_for
 
 
 @pytest.fixture(scope="module")
-def deployed(lab):
+def deployed(fleet):
     """The mesh and its deployed probe pods."""
-    environment = load_environment(lab.folder.environment)
-    fleet = provider_for(environment).up(environment, folder=lab.folder.path, progress=NoProgress())
     mesh = Mesh(fleet, "policy")
     preflight.check(mesh)
     probe_set = deploy.deploy(mesh)

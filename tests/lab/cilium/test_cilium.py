@@ -5,19 +5,21 @@ from __future__ import annotations
 import json
 import re
 import subprocess
-import sys
 from contextlib import contextmanager
-from pathlib import Path
 
 import pytest
 from kubernetes import client, config
 
+from analysis.core.fleet import OutageMode
+from lab.access import LabAccess, environment
+from lab.cluster.manifests import PAUSE_IMAGE
+from provision.outages import OutageRequest
+from tests.lab.drafts import assert_recovers_design
 from tests.lab.polling import eventually
 
 EAST, WEST = "eastus", "westus"
 GROUP = "cilium.io"
 APISERVER = "clustermesh-apiserver"
-PROJECT = Path(__file__).parents[2]
 
 SERVE = """
 import socket
@@ -81,7 +83,7 @@ class Cluster:
             "spec": {
                 "nodeName": node,
                 "terminationGracePeriodSeconds": 0,
-                "containers": [{"name": "pause", "image": "registry.k8s.io/pause:3.8"}],
+                "containers": [{"name": "pause", "image": PAUSE_IMAGE}],
             },
         }
         self.core.create_namespaced_pod("default", body)
@@ -93,25 +95,23 @@ class Cluster:
 
 
 @pytest.fixture(scope="module")
-def east(cilium_lab):
-    return Cluster(cilium_lab, EAST)
+def east(lab):
+    return Cluster(lab, EAST)
 
 
 @pytest.fixture(scope="module")
-def west(cilium_lab):
-    return Cluster(cilium_lab, WEST)
+def west(lab):
+    return Cluster(lab, WEST)
 
 
 @pytest.fixture
-def observed_source(cilium_lab, at_cilium):
+def observed_source(lab, at):
     """Connect from a location to a pod and return the source address that the pod observes."""
 
     def connect(pod, address, location):
-        name = cilium_lab.state.name
-        serve = [sys.executable, "-m", "meshproof", "lab", "exec", name, pod, "--", "python3", "-c", SERVE]
-        server = subprocess.Popen(serve, cwd=PROJECT)
+        server = subprocess.Popen(LabAccess(lab).command(pod, ["python3", "-c", SERVE]), env=environment())
         try:
-            return at_cilium(location, "python3", "-c", CONNECT, address).stdout.strip()
+            return at(location, "python3", "-c", CONNECT, address).stdout.strip()
         finally:
             server.kill()
             server.wait()
@@ -119,8 +119,8 @@ def observed_source(cilium_lab, at_cilium):
     return connect
 
 
-def routes(at_cilium, location, *arguments):
-    return at_cilium(location, "ip", "-4", "route", "show", *arguments).stdout.splitlines()
+def routes(at, location, *arguments):
+    return at(location, "ip", "-4", "route", "show", *arguments).stdout.splitlines()
 
 
 def test_cross_cluster_traffic_keeps_pod_source(east, west, observed_source):
@@ -134,14 +134,14 @@ def test_node_reaches_remote_pods_from_cilium_internal_ip(west, observed_source)
     assert observed_source(f"{WEST}/demo-2-1", west.address("demo-2-1"), f"{EAST}/node-1") == "10.10.0.1"
 
 
-def test_egress_snat_uses_node_public_address(at_cilium):
-    result = at_cilium(f"{EAST}/demo-2-1", "bash", "-c", "cat < /dev/tcp/198.51.100.10/80")
+def test_egress_snat_uses_node_public_address(at):
+    result = at(f"{EAST}/demo-2-1", "bash", "-c", "cat < /dev/tcp/198.51.100.10/80")
     assert result.stdout.strip() == "198.18.0.11"
 
 
-def test_routes_match_cilium(at_cilium):
+def test_routes_match_cilium(at):
     mesh = "via 10.10.0.1 dev cilium_host proto kernel src 10.10.0.1"
-    assert [line.strip() for line in routes(at_cilium, f"{EAST}/node-1")] == [
+    assert [line.strip() for line in routes(at, f"{EAST}/node-1")] == [
         "default via 10.1.1.1 dev eth0",
         "10.1.1.0/24 dev eth0 proto kernel scope link src 10.1.1.4",
         f"10.10.0.0/24 {mesh}",
@@ -150,14 +150,14 @@ def test_routes_match_cilium(at_cilium):
         f"10.11.0.0/24 {mesh} mtu 1450",
         f"10.11.1.0/24 {mesh} mtu 1450",
     ]
-    assert [line.strip() for line in routes(at_cilium, f"{EAST}/demo-1-1")] == [
+    assert [line.strip() for line in routes(at, f"{EAST}/demo-1-1")] == [
         "default via 10.10.0.1 dev eth0 mtu 1450",
         "10.10.0.1 dev eth0 scope link",
     ]
 
 
-def test_devices_match_cilium(at_cilium):
-    links = json.loads(at_cilium(f"{EAST}/node-1", "ip", "-json", "-details", "link").stdout)
+def test_devices_match_cilium(at):
+    links = json.loads(at(f"{EAST}/node-1", "ip", "-json", "-details", "link").stdout)
     by_name = {link["ifname"]: link for link in links}
     assert {"cilium_host", "cilium_net", "cilium_vxlan"} <= by_name.keys()
     tunnel = by_name["cilium_vxlan"]["linkinfo"]
@@ -165,26 +165,27 @@ def test_devices_match_cilium(at_cilium):
     assert {link["mtu"] for name, link in by_name.items() if name.startswith(("cilium_", "lxc"))} == {1500}
 
 
-def test_tunnel_pmtu_is_1450(at_cilium, west):
+def test_tunnel_pmtu_is_1450(at, west):
     ping = ("ping", "-c", "1", "-W", "2", "-M", "do", "-s")
-    assert at_cilium(f"{EAST}/demo-1-1", *ping, "1422", west.address("demo-1-1")).returncode == 0
-    assert at_cilium(f"{EAST}/demo-1-1", *ping, "1423", west.address("demo-1-1")).returncode != 0
+    assert at(f"{EAST}/demo-1-1", *ping, "1422", west.address("demo-1-1")).returncode == 0
+    assert at(f"{EAST}/demo-1-1", *ping, "1423", west.address("demo-1-1")).returncode != 0
 
 
-def test_deleted_pod_address_is_reused(east, at_cilium):
+def test_deleted_pod_address_is_reused(east, at):
     def has_route(address):
-        return any(line.startswith(address) for line in routes(at_cilium, f"{EAST}/node-2", "table", "1001"))
+        return any(line.startswith(address) for line in routes(at, f"{EAST}/node-2", "table", "1001"))
 
     with east.pod("first", "crdb-eastus-node2") as address:
         assert has_route(address)
-        assert at_cilium(f"{WEST}/demo-1-1", "ping", "-c", "1", "-W", "2", address).returncode == 0
+        assert at(f"{WEST}/demo-1-1", "ping", "-c", "1", "-W", "2", address).returncode == 0
     assert eventually(lambda: not has_route(address))
-    assert at_cilium(f"{WEST}/demo-1-1", "ping", "-c", "1", "-W", "1", address).returncode != 0
+    assert at(f"{WEST}/demo-1-1", "ping", "-c", "1", "-W", "1", address).returncode != 0
     with east.pod("second", "crdb-eastus-node2") as reused:
         assert reused == address
-        assert at_cilium(f"{WEST}/demo-1-1", "ping", "-c", "1", "-W", "2", reused).returncode == 0
+        assert at(f"{WEST}/demo-1-1", "ping", "-c", "1", "-W", "2", reused).returncode == 0
 
 
+@pytest.mark.changes_lab
 def test_operator_reports_pod_cidr_outside_pool(east):
     before = east.cilium_node("crdb-eastus-node2")["spec"]["ipam"]
     east.patch_node("crdb-eastus-node2", {"ipam": {"podCIDRs": ["10.99.0.0/24"]}})
@@ -196,18 +197,19 @@ def test_operator_reports_pod_cidr_outside_pool(east):
 
 
 @pytest.fixture
-def ready(at_cilium):
+def ready(at):
     """Return whether a westus agent reports the remote cluster as ready."""
 
     def poll():
-        status = at_cilium(f"{WEST}/node-1", "python3", "-c", GET_STATUS).stdout
+        status = at(f"{WEST}/node-1", "python3", "-c", GET_STATUS).stdout
         (remote,) = json.loads(status)["cluster-mesh"]["clusters"]
         return bool(remote.get("ready"))
 
     return poll
 
 
-def test_global_service_keeps_backends_during_kvstore_outage(east, west, at_cilium, ready):
+@pytest.mark.changes_lab
+def test_global_service_keeps_backends_during_kvstore_outage(east, west, at, ready):
     body = {
         "metadata": {"name": "everywhere", "annotations": {"service.cilium.io/global": "true"}},
         "spec": {"selector": {"k8s-app": "kube-dns"}, "ports": [{"port": 53, "protocol": "TCP"}]},
@@ -216,7 +218,7 @@ def test_global_service_keeps_backends_during_kvstore_outage(east, west, at_cili
 
     def clusters():
         """Return the first two octets of the DNAT targets, which identify their clusters."""
-        table = at_cilium(f"{WEST}/node-1", "nft", "list", "table", "ip", "kube-proxy").stdout
+        table = at(f"{WEST}/node-1", "nft", "list", "table", "ip", "global-services").stdout
         chains = re.findall(rf"chain service-{re.escape(addresses[1])}-tcp-53-\d+ {{([^}}]*)}}", table)
         return {re.search(r"dnat to (\d+\.\d+)\.", chain)[1] for chain in chains}
 
@@ -234,12 +236,32 @@ def test_global_service_keeps_backends_during_kvstore_outage(east, west, at_cili
         west.core.delete_namespaced_service("everywhere", "kube-system")
 
 
-def test_traffic_continues_during_kvstore_outage(east, at_cilium, ready):
+@pytest.mark.changes_lab
+def test_traffic_continues_during_kvstore_outage(east, at, ready):
     assert eventually(ready)
     east.scale(0)
     try:
         assert eventually(lambda: not ready())
-        assert at_cilium(f"{WEST}/demo-1-1", "ping", "-c", "1", "-W", "2", east.address("demo-1-1")).returncode == 0
+        assert at(f"{WEST}/demo-1-1", "ping", "-c", "1", "-W", "2", east.address("demo-1-1")).returncode == 0
     finally:
         east.scale(1)
     assert eventually(ready)
+
+
+@pytest.mark.changes_lab
+def test_routing_outage_restarts_clustermesh_apiserver(east, outages):
+    def apiserver_uids():
+        pods = east.core.list_namespaced_pod("kube-system", label_selector=f"k8s-app={APISERVER}").items
+        return {pod.metadata.uid for pod in pods}
+
+    before = apiserver_uids()
+
+    outages.begin(OutageRequest(OutageMode.ROUTING, (EAST,)))
+    outages.heal()
+
+    assert before
+    assert not before & apiserver_uids()
+
+
+def test_init_recovers_design(lab, tmp_path):
+    assert_recovers_design(lab, tmp_path / "draft.yaml", "network", "node_cidr")

@@ -10,9 +10,6 @@ from tenacity import retry, stop_after_delay, wait_fixed
 from probes.database.tunnel import Tunnels
 from probes.runtime import deploy
 from probes.runtime.mesh import Mesh
-from provision.environment.file import load_environment
-from provision.progress import NoProgress
-from provision.provider import provider_for
 
 EAST, WEST = "us-east-1", "us-east-2"
 API = "kubernetes.default.svc.cluster.local"
@@ -21,9 +18,7 @@ RELAYS = "import glob;print(sum(b'os._exit(1)' in open(p,'rb').read() for p in g
 
 
 @pytest.fixture(scope="module")
-def mesh(lab):
-    environment = load_environment(lab.folder.environment)
-    fleet = provider_for(environment).up(environment, folder=lab.folder.path, progress=NoProgress())
+def mesh(fleet):
     mesh = Mesh(fleet, "tunnels")
     yield mesh
     mesh.close()

@@ -3,11 +3,10 @@
 import json
 import subprocess
 import sys
-from pathlib import Path
 
 import yaml
 
-PROJECT = Path(__file__).parents[2]
+from meshproof import ROOT
 
 SUITES = ("suites/addressing", "suites/control_plane/test_access.py", "suites/control_plane/test_connections.py")
 LAB_ONLY = "needs underlay.cloud_facts"
@@ -18,7 +17,7 @@ def verdicts(environment, reports):
     command = [sys.executable, "-m", "pytest", *SUITES, "-q", "-p", "no:cacheprovider", "-n", "0"]
     run = subprocess.run(
         [*command, "--env", str(environment), "--reports", str(reports)],
-        cwd=PROJECT,
+        cwd=ROOT,
         capture_output=True,
         text=True,
         stdin=subprocess.DEVNULL,

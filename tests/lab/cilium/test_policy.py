@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import json
 from contextlib import contextmanager
-from functools import partial
 
 import pytest
 from kubernetes import client, config
 from kubernetes.client.exceptions import ApiException
 
-from tests.lab.polling import TIMEOUT_S, eventually
+from tests.lab.polling import eventually
 
 EAST, WEST = "eastus", "westus"
 GROUP, VERSION, PLURAL = "cilium.io", "v2", "ciliumnetworkpolicies"
@@ -38,8 +37,8 @@ print(json.loads(sock.makefile().readline())["out"])
 
 
 @pytest.fixture(scope="module")
-def east(cilium_lab):
-    return config.new_client_from_config(str(cilium_lab.folder.admin_kubeconfig), context=EAST)
+def east(lab):
+    return config.new_client_from_config(str(lab.folder.admin_kubeconfig), context=EAST)
 
 
 @pytest.fixture(scope="module")
@@ -48,12 +47,12 @@ def target(east):
 
 
 @pytest.fixture
-def expect_ports(at_cilium, target):
+def expect_ports(at, target):
     """Wait until connections from a source to the target's ports have the expected outcomes."""
 
     def probe(source, expected):
         arguments = [argument for port in expected for argument in (target, str(port))]
-        return dict(zip(expected, at_cilium(source, "python3", "-c", CONNECT, *arguments).stdout.split(), strict=True))
+        return dict(zip(expected, at(source, "python3", "-c", CONNECT, *arguments).stdout.split(), strict=True))
 
     def wait(source, expected):
         assert eventually(lambda: probe(source, expected), expected.__eq__) == expected
@@ -93,9 +92,9 @@ def test_policy_selects_remote_pods_by_label(east, expect_ports):
     expect_ports(f"{WEST}/demo-1-1", {7001: ALLOWED, 7002: ALLOWED})
 
 
-def test_agent_reports_enforcement(at_cilium, east, expect_ports):
+def test_agent_reports_enforcement(at, east, expect_ports):
     def enforced():
-        endpoints = json.loads(at_cilium(f"{EAST}/node-1", "python3", "-c", LIST_ENDPOINTS).stdout)
+        endpoints = json.loads(at(f"{EAST}/node-1", "python3", "-c", LIST_ENDPOINTS).stdout)
         pods = {each["status"]["external-identifiers"]["k8s-pod-name"]: each["status"]["policy"] for each in endpoints}
         return pods["demo-1-1"]["realized"]["policy-enabled"]
 
@@ -130,25 +129,24 @@ def test_unknown_field_is_rejected_or_pruned(east):
     assert created["spec"]["egress"] == [{}]
 
 
-def test_policy_applies_from_first_packet(at_cilium, east, ping_new_pod):
+def test_policy_applies_from_first_packet(east, ping_new_pod):
     """Conntrack would keep allowing a flow that started before the rules were loaded."""
 
     def request_address(address):
         return {"lab.meshproof/address": address}
 
     with policy(east, endpointSelector={"matchLabels": {"app": "closed"}}, ingress=[{}]):
-        requested, assigned, output = ping_new_pod(
-            client.CoreV1Api(east), request_address, partial(at_cilium, f"{EAST}/demo-1-1")
-        )
+        requested, assigned, output = ping_new_pod(client.CoreV1Api(east), request_address, f"{EAST}/demo-1-1")
     assert assigned == requested
     assert " 0 received" in output
 
 
+@pytest.mark.changes_lab
 def test_rules_persist_while_agent_is_down(east, expect_ports, daemon_set_stopped):
     source = f"{WEST}/demo-1-1"
     with policy(east, ingress=[{}]) as change:
         expect_ports(source, {7001: DENIED})
-        with daemon_set_stopped(east, "kube-system", "cilium", "k8s-app=cilium", TIMEOUT_S):
+        with daemon_set_stopped(east, "kube-system", "cilium", "k8s-app=cilium"):
             change({"ingress": [{"fromEntities": ["all"]}]})
             for _ in range(2):
                 expect_ports(source, {7001: DENIED})

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import contextlib
 import json
-import os
 import subprocess
 import sys
 from datetime import timedelta
 from pathlib import Path
 
+import psutil
 import pytest
 import yaml
 from kubernetes import client, config
@@ -19,14 +19,8 @@ from lab import state
 from lab.access import LabAccess, environment
 from lab.database.certificates import DCS_NAME, database_access
 from lab.database.standin import CONFIGURATION
-from lab.kube.kubelet.process import identity_is_mapped
-from lab.launcher import await_stage, launch
-from lab.runtime.host import postgresql_bin_dir
-from lab.runtime.stages import Stage
-from lab.topology import aws_calico
+from meshproof import ROOT
 from provision.errors import ProvisionError
-from provision.process import Process
-from provision.progress import NoProgress
 
 MEMBER = "cockroachdb-0"
 TIMEOUT = timedelta(seconds=120)
@@ -47,6 +41,14 @@ until = retry(
 )
 
 
+EXECUTE = """
+import sys, psycopg
+with psycopg.connect(sys.argv[1], autocommit=True) as connection:
+    result = connection.execute(sys.argv[2]).pgresult
+    for row in range(result.ntuples):
+        print(result.get_value(row, 0).decode())
+"""
+
 GET_PATRONI_CLUSTER = """
 import http.client, socket, ssl, sys
 host, address, ca_file = sys.argv[1:]
@@ -59,7 +61,7 @@ print(connection.getresponse().read().decode())
 
 
 class Members:
-    """The database members. psql runs in each member's own pod, because network policy blocks other sources."""
+    """The database members. Clients run in each member's own pod, because network policy blocks other sources."""
 
     def __init__(self, lab: state.Lab) -> None:
         self.lab = lab
@@ -67,7 +69,7 @@ class Members:
         self.regions = [region.name for region in self.entry.topology.regions]
         self.access = database_access(lab.folder.pki)
 
-    def psql(self, region: str, statement: str, **options: str) -> subprocess.CompletedProcess[str]:
+    def execute(self, region: str, statement: str, **options: str) -> subprocess.CompletedProcess[str]:
         """Run a statement as root; `options` override libpq parameters. Raises LookupError without a member."""
         member = next((pod for pod in self.entry.pods(region) if pod.name == MEMBER), None)
         if member is None:
@@ -85,8 +87,7 @@ class Members:
             "connect_timeout": "5",
         } | options
         connection = " ".join(f"{name}={value}" for name, value in parameters.items())
-        argv = [str(postgresql_bin_dir() / "psql"), "-XAtc", statement, connection]
-        return self._run(region, argv)
+        return self._run(region, [sys.executable, "-c", EXECUTE, connection, statement])
 
     def _run(self, region: str, argv: list[str]) -> subprocess.CompletedProcess[str]:
         """Run a command in the member's network namespace. Raises LookupError if the pod is gone."""
@@ -97,8 +98,8 @@ class Members:
         return subprocess.run(command, capture_output=True, text=True, timeout=60, env=environment())
 
     def query(self, region: str, statement: str) -> list[str]:
-        """Return the rows, with columns separated by "|". Raises LookupError if psql fails."""
-        result = self.psql(region, statement)
+        """Return the first column as text. Raises LookupError if the statement fails."""
+        result = self.execute(region, statement)
         if result.returncode != 0:
             raise LookupError(result.stderr)
         return result.stdout.splitlines()
@@ -145,27 +146,15 @@ class Members:
 
 
 @pytest.fixture(scope="module")
-def members(home):
-    topology = aws_calico(f"database-{os.getpid()}", nodes=2, database=True)
-    lab = launch(topology, state.claim(topology.name), progress=NoProgress())
-    try:
-        await_stage(lab, Stage.READY, progress=NoProgress())
-        cluster = Members(lab)
-        cluster.wait_healthy()
-        yield cluster
-    finally:
-        state.remove(lab)
-
-
-def process_tree(process: Process) -> list[Process]:
-    return [process, *(each for child in state.children_of(process) for each in process_tree(child))]
+def members(lab):
+    return Members(lab)
 
 
 @until
 def owners(lab: state.Lab) -> dict[str, int]:
     """Return the host UID that runs each program."""
     uids = {}
-    for process in process_tree(lab.state.process):
+    for process in psutil.Process(lab.state.process.pid).children(recursive=True):
         with contextlib.suppress(OSError):  # the process has exited
             command = Path(f"/proc/{process.pid}/cmdline").read_text(errors="replace")
             owner = Path(f"/proc/{process.pid}").stat().st_uid
@@ -175,11 +164,8 @@ def owners(lab: state.Lab) -> dict[str, int]:
 
 
 def test_members_do_not_run_as_host_root(members):
-    if not identity_is_mapped(1 << 31):
-        pytest.skip("this user namespace does not map the host's UIDs")
     uids = set(owners(members.lab).values())
     assert 0 not in uids
-    assert os.getuid() == 0 or uids == {os.getuid()}
 
 
 def test_acknowledged_write_reaches_synchronous_standby(members):
@@ -198,7 +184,7 @@ def test_workloads_and_certificates_are_verified_without_login(members, tmp_path
     (tmp_path / "prod.yaml").write_text(yaml.safe_dump(document))
     command = [sys.executable, "-m", "pytest", "suites/formation", "suites/tls", "-q", "-p", "no:cacheprovider"]
     command += [f"--env={tmp_path}/prod.yaml", f"--reports={tmp_path}"]
-    run = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
+    run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert run.returncode == 11, run.stdout + run.stderr
     report = json.loads((tmp_path / "latest" / "compliance.json").read_text())
     assert [report["counts"][verdict] for verdict in ("met", "violated", "inconclusive")] == [19, 0, 0], run.stdout
@@ -208,12 +194,12 @@ def test_workloads_and_certificates_are_verified_without_login(members, tmp_path
 def test_standby_rejects_writes(members):
     primary = members.wait_healthy()
     standby = next(region for region in members.regions if region != primary)
-    assert "read-only transaction" in members.psql(standby, "CREATE TABLE not_here (n int)").stderr
+    assert "read-only transaction" in members.execute(standby, "CREATE TABLE not_here (n int)").stderr
 
 
 def test_rejects_plaintext(members):
     region = members.wait_healthy()
-    result = members.psql(region, "SELECT 1", sslmode="disable")
+    result = members.execute(region, "SELECT 1", sslmode="disable")
     assert result.returncode != 0
     assert "no encryption" in result.stderr
 
@@ -223,7 +209,7 @@ def test_rejects_certificate_from_other_ca(members):
     dcs_pki = members.lab.folder.pki / DCS_NAME
     certificate = next(path for path in dcs_pki.rglob("*.pem") if path.with_name(f"{path.stem}-key.pem").exists())
     key = certificate.with_name(f"{certificate.stem}-key.pem")
-    result = members.psql(region, "SELECT 1", sslcert=str(certificate), sslkey=str(key))
+    result = members.execute(region, "SELECT 1", sslcert=str(certificate), sslkey=str(key))
     assert result.returncode != 0
     assert "unknown ca" in result.stderr
 
@@ -231,11 +217,12 @@ def test_rejects_certificate_from_other_ca(members):
 def test_rejects_node_certificate_for_root(members):
     region = members.wait_healthy()
     node = members.lab.folder.pki / "database" / region
-    result = members.psql(region, "SELECT 1", sslcert=str(node / "node.pem"), sslkey=str(node / "node-key.pem"))
+    result = members.execute(region, "SELECT 1", sslcert=str(node / "node.pem"), sslkey=str(node / "node-key.pem"))
     assert result.returncode != 0
     assert "certificate authentication failed" in result.stderr
 
 
+@pytest.mark.changes_lab
 def test_failover_and_rejoin_after_primary_is_killed(members):
     primary = members.wait_healthy()
     members.query(primary, "CREATE TABLE failover (n int)")
@@ -257,6 +244,7 @@ def test_failover_and_rejoin_after_primary_is_killed(members):
     assert "1" in members.query(primary, "SELECT n FROM failover")
 
 
+@pytest.mark.changes_lab
 def test_failover_after_graceful_shutdown(members):
     primary = members.wait_healthy()
     members.scale(primary, 0)

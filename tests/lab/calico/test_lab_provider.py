@@ -5,14 +5,12 @@ from collections import Counter
 from dataclasses import replace
 from datetime import timedelta
 from ipaddress import IPv4Network
+from itertools import permutations
 
 import pytest
 
 from analysis.core.fleet import Capability, VantageKind
-from lab import state
 from lab.network.cloud import security_group
-from lab.runtime.paths import LabFolder
-from lab.runtime.stages import Stage
 from lab.topology import aws_calico
 from provision.environment.file import load_environment
 from provision.errors import ProvisionError
@@ -31,67 +29,40 @@ def sorted_sources(group):
     return replace(group, rules=tuple(replace(rule, sources=tuple(sorted(rule.sources))) for rule in group.rules))
 
 
-@pytest.fixture
-def attached(lab):
-    """The fleet of the shared lab, loaded from its environment file."""
-    environment = load_environment(lab.folder.environment)
-    return provider_for(environment).up(environment, folder=lab.folder.path, progress=NoProgress())
-
-
-def test_ephemeral_lab_leaves_only_logs(home, tmp_path):
-    environment = lab_environment("aws-calico", regions=2, nodes=1)
-    provider = provider_for(environment)
-
-    fleet = provider.up(environment, folder=tmp_path, progress=NoProgress())
-    lab = state.read_lab(LabFolder(tmp_path))
-    try:
-        provider.wait_ready(fleet, timedelta(seconds=60))
-        assert lab.stage == Stage.READY.value
-    finally:
-        provider.down(fleet)
-        provider.down(fleet)
-
-    assert not lab.state.process.alive
-    assert [path.name for path in tmp_path.iterdir()] == ["logs"]
-
-
-def test_named_lab_survives_down(lab, attached, monkeypatch):
-    provider = provider_for(load_environment(lab.folder.environment))
-    provider.wait_ready(attached, timedelta(seconds=60))
+def test_named_lab_survives_down(lab, provider, fleet, monkeypatch):
+    provider.wait_ready(fleet, timedelta(seconds=60))
     monkeypatch.setattr("provision.providers.lab.ends_with_this_process", lambda _lab: False)  # as in another process
-    provider.down(attached)
+    provider.down(fleet)
 
     assert lab.state.process.alive
-    assert {handle.region for handle in attached.clusters} == {"us-east-1", "us-east-2"}
-    assert {handle.kubeconfig for handle in attached.clusters} == {str(lab.folder.verifier_kubeconfig)}
-    assert Capability.DISRUPTION in attached.capabilities
-    assert any("BIRD 2." in text for _, text in attached.stand_ins)
+    assert {handle.region for handle in fleet.clusters} == {"us-east-1", "us-east-2", "us-west-1"}
+    assert {handle.kubeconfig for handle in fleet.clusters} == {str(lab.folder.verifier_kubeconfig)}
+    assert Capability.DISRUPTION in fleet.capabilities
+    assert any("BIRD 2" in text for _, text in fleet.stand_ins)
 
 
-def test_vpc_facts_reflect_live_routers(lab, attached, at):
-    provider = provider_for(load_environment(lab.folder.environment))
-    planned = provider.networks(attached)
+def test_vpc_facts_reflect_live_routers(provider, fleet, at):
+    planned = provider.networks(fleet)
     at("us-east-1/vpc", "ip", "address", "add", "10.0.9.1/24", "dev", "subnet")
     try:
-        changed = provider.networks(attached)
+        changed = provider.networks(fleet)
     finally:
         at("us-east-1/vpc", "ip", "address", "delete", "10.0.9.1/24", "dev", "subnet")
 
     assert planned.gaps == ()
-    assert [network.cidr for network in planned.networks] == [IPv4Network("10.0.0.0/16"), IPv4Network("10.1.0.0/16")]
+    assert [network.cidr for network in planned.networks] == [IPv4Network(f"10.{index}.0.0/16") for index in range(3)]
     assert planned.networks[0].subnets == (IPv4Network("10.0.1.0/24"),)
     assert changed.networks[0].subnets == (IPv4Network("10.0.1.0/24"), IPv4Network("10.0.9.0/24"))
 
 
 @pytest.fixture
-def networks(lab, attached):
+def networks(provider, fleet):
     """A function that reads the current cloud facts."""
-    provider = provider_for(load_environment(lab.folder.environment))
-    return lambda: provider.networks(attached)
+    return lambda: provider.networks(fleet)
 
 
 def test_cloud_facts_match_topology(networks):
-    facts, lab = networks(), aws_calico("expected", regions=2, nodes=2)
+    facts, lab = networks(), aws_calico("expected")
 
     assert [(set(group.rules), group.region) for group in map(sorted_sources, facts.security_groups)] == [
         (set(sorted_sources(security_group(lab, region)).rules), region.name) for region in lab.regions
@@ -100,8 +71,7 @@ def test_cloud_facts_match_topology(networks):
         (node.name, node.address, node.public_address, ("mesh-nodes",)) for node in lab.nodes
     ]
     assert [(end.region, end.peer_region, end.state) for end in facts.peerings] == [
-        ("us-east-1", "us-east-2", "active"),
-        ("us-east-2", "us-east-1", "active"),
+        (one.name, other.name, "active") for one, other in permutations(lab.regions, 2)
     ]
 
 
@@ -129,20 +99,20 @@ def test_disabled_source_check_is_ip_forwarding(networks, at):
     assert [each.node for each in changed.instances if each.ip_forwarding] == ["us-east-1-node-2"]
 
 
-def test_vantage_points_have_their_addresses(attached):
-    for point in attached.vantage_points:
+def test_vantage_points_have_their_addresses(fleet):
+    for point in fleet.vantage_points:
         result = subprocess.run([*point.command, "ip", "-br", "-4", "address"], capture_output=True, text=True)
         assert str(point.address or "169.254.") in result.stdout
 
-    assert Counter(point.kind for point in attached.vantage_points) == {
+    assert Counter(point.kind for point in fleet.vantage_points) == {
         VantageKind.ADMIN: 1,
         VantageKind.INTERNET: 1,
-        VantageKind.ROUTER: 2,
-        VantageKind.NODE: 4,
+        VantageKind.ROUTER: 3,
+        VantageKind.NODE: 6,
     }
 
 
-def test_rejects_plan_that_differs_from_profile(home, tmp_path):
+def test_rejects_plan_that_differs_from_profile(lab, tmp_path):
     environment = lab_environment("aws-calico", regions=2)
     region = environment.regions[0].model_copy(update={"as_number": 65000})
     changed = environment.model_copy(update={"regions": (region, *environment.regions[1:])})
@@ -162,6 +132,7 @@ def test_unknown_name_lists_existing_labs(lab, tmp_path):
 
 def test_lab_files_are_private(lab):
     secrets = [lab.folder.admin_kubeconfig, lab.folder.verifier_kubeconfig, *lab.folder.pki.rglob("*-key.pem")]
+    secrets.append(lab.folder.ssh / "id_ed25519")
 
     assert lab.folder.path.stat().st_mode & 0o077 == 0
     assert [file for file in secrets if file.stat().st_mode & 0o077] == []

@@ -1,0 +1,11 @@
+"""Nodes without Kubernetes, which start in seconds."""
+
+import pytest
+
+from provision.lab_options import AWS_CALICO
+from tests.shared_lab import LabSpec
+
+
+@pytest.fixture(scope="module")
+def lab(shared_lab):
+    return shared_lab.get(LabSpec(AWS_CALICO, regions=2, until="nodes"))

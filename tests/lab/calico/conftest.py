@@ -1,0 +1,11 @@
+"""The default lab, with its database."""
+
+import pytest
+
+from provision.lab_options import AWS_CALICO
+from tests.shared_lab import LabSpec
+
+
+@pytest.fixture(scope="module")
+def lab(shared_lab):
+    return shared_lab.get(LabSpec(AWS_CALICO, database=True))

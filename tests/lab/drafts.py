@@ -1,0 +1,24 @@
+"""Run `meshproof init` on a lab, and compare the draft with the lab's design."""
+
+from dataclasses import replace
+
+from meshproof.cli import main
+from provision.environment.file import load_environment
+
+
+def init(lab, path, *options):
+    contexts = [f"--context={region}" for region in lab.state.api]
+    return main(["init", f"--kubeconfig={lab.folder.verifier_kubeconfig}", *contexts, f"--output={path}", *options])
+
+
+def assert_recovers_design(lab, path, *unknown):
+    assert init(lab, path) == 0
+    drafted, design = (load_environment(each).plan() for each in (path, lab.folder.environment))
+    for key in ("cni", "encapsulation", "bgp", "services_routed", "federation", "typha", "has_embedded_etcd", "dns"):
+        assert getattr(drafted, key) == getattr(design, key), key
+    for region in drafted.regions:
+        planned = design.region(region.name)
+        assert planned.node_cidr.subnet_of(region.node_cidr)
+        assert replace(region, **{key: getattr(planned, key) for key in unknown}) == planned
+    assert drafted.database is None
+    assert drafted.waivers == drafted.scope.exclude == ()

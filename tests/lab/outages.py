@@ -1,0 +1,39 @@
+"""Observe the outages of an aws-calico lab."""
+
+import subprocess
+
+from tenacity import retry, retry_if_result, stop_after_delay, wait_fixed
+
+from lab.access import LabAccess, environment
+from lab.topology import aws_calico
+
+LOST, OTHER = "us-east-1", "us-east-2"
+LIST_LEFTOVERS = """
+for name in $(ls /run/netns | grep -v '[.]'); do nsenter --net=/run/netns/$name nft list tables; done | grep outage
+nft list tables | grep outage
+for router in /run/netns/vpc-*; do nsenter --net=$router ip -br link show; done | grep DOWN
+grep -l '^State:.T' /proc/[0-9]*/status
+grep -l 'outage-time[r]' /proc/[0-9]*/cmdline
+ls /run/lab | grep outage
+true
+"""
+"""Prints one line for each rule, link, process or file that an outage left behind."""
+
+
+def leftovers(lab):
+    argv = LabAccess(lab).management_command(["sh", "-c", LIST_LEFTOVERS])
+    return subprocess.run(argv, capture_output=True, text=True, env=environment(), check=True).stdout
+
+
+@retry(retry=retry_if_result(lambda value: not value), wait=wait_fixed(0.05), stop=stop_after_delay(60))
+def wait_until(condition):
+    return condition()
+
+
+def pings(at, location, target):
+    return at(location, "ping", "-q", "-c", "1", "-W", "1", target).returncode == 0
+
+
+def address(region, number=1):
+    """Return a node's InternalIP."""
+    return str(aws_calico("any").region(region).nodes[number - 1].address)

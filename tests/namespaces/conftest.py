@@ -1,0 +1,40 @@
+"""Tests of the lab's networking in empty namespaces. They need no lab, and no root if user namespaces are allowed."""
+
+import os
+import subprocess
+import sys
+from textwrap import dedent
+
+import pytest
+
+from lab.runtime.host import search_path
+from tests.shared_lab import skip_without_lab
+
+UNSHARE = (
+    *("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child"),
+    *(("--user", "--map-root-user") if os.geteuid() else ()),
+)
+PREAMBLE = """
+import os, socket, subprocess
+from lab.runtime import kernel, netns
+from lab.runtime.supervisor import mount_private_trees
+mount_private_trees()
+"""
+
+
+@pytest.fixture(scope="session")
+def contained(pytestconfig):
+    """Run a Python script in fresh namespaces and return its stdout."""
+    options = {"cwd": pytestconfig.rootpath, "env": {"PATH": search_path()}, "capture_output": True, "text": True}
+    try:
+        if (probe := subprocess.run([*UNSHARE, "ip", "link", "set", "lo", "up"], **options)).returncode:
+            skip_without_lab(probe.stderr.strip())
+    except FileNotFoundError:
+        skip_without_lab("unshare is not installed")
+
+    def run(script):
+        result = subprocess.run([*UNSHARE, sys.executable, "-c", PREAMBLE + dedent(script)], **options)
+        assert result.returncode == 0, result.stderr
+        return result.stdout
+
+    return run
