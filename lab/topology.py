@@ -347,6 +347,7 @@ class LabTopology:
             external_name=_EXTERNAL_NAME,
             bulk_bytes=_BULK_BYTES,
             federation=self.cni is Cni.CALICO_BGP and self.policy_peers is PolicyPeers.FEDERATION,
+            embedded_etcd=False,  # unlike the published Azure environment, the lab does not run k3s
         )
 
 

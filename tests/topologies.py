@@ -1,6 +1,7 @@
 """Sample topologies with the size of the published environments, for tests that judge synthetic facts.
 
-Unlike the labs, they have three CockroachDB pods per region whatever the node count, and VXLAN with both CNIs.
+Unlike the labs, they have three CockroachDB pods per region whatever the node count, VXLAN with both CNIs, and k3s on
+Azure.
 """
 
 from dataclasses import replace
@@ -15,7 +16,8 @@ class SampleTopology(topology.LabTopology):
     @property
     def plan(self):
         plan = super().plan
-        return replace(plan, database=replace(plan.database, replicas=topology.DATABASE_REPLICAS[self.engine]))
+        database = replace(plan.database, replicas=topology.DATABASE_REPLICAS[self.engine])
+        return replace(plan, database=database, embedded_etcd=None)
 
 
 def aws_calico(name, *, nodes=4, **options):

@@ -74,3 +74,7 @@ def test_vtep_mac_is_derived_from_node_address():
     assert vtep_mac(IPv4Address("10.2.1.5")) == "66:c1:0a:02:01:05"
     assert azure_cilium("x").regions[1].nodes[1].tunnel_mac == "66:c1:0a:02:01:05"
     assert IPv4Network("10.11.1.0/24")[1] == azure_cilium("x").regions[1].nodes[1].tunnel_address
+
+
+def test_k3s_requirements_do_not_apply_to_the_azure_lab():
+    assert not azure_cilium("x").plan.has_embedded_etcd
