@@ -23,7 +23,7 @@ def test_ratio_is_above_one_for_an_improvement() -> None:
     metrics = bench.as_data(results, {})["metrics"]
     assert {key: (row.get("ratio"), row.get("met")) for key, row in metrics.items()} == {
         "suites_s": (3.0, True),
-        "probes_per_s": (1.5, False),
+        "probes_per_s": (1.5, None),
         "kubeadm_up_s": (None, False),
         "epoll_per_s": (None, None),
     }
