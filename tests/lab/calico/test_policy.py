@@ -135,3 +135,9 @@ def test_rules_persist_while_felix_is_down(custom, east, expect_ping, daemon_set
             for _ in range(2):  # local sources only: remote routes also depend on calico-node
                 expect_ping(local_pod=True, local_node=False)
         expect_ping(local_pod=True, local_node=True)
+
+
+def test_invalid_action_is_rejected(custom):
+    refused = pytest.raises(ApiException, match=r"spec\.ingress\[0\]\.action")
+    with refused, policy(custom, ingress=[FROM_DEMO | {"action": "allow"}]):
+        pass
