@@ -52,12 +52,27 @@ mount_devices() {
     ln -s pts/ptmx dev/ptmx && ln -s /proc/self/fd dev/fd && ln -s fd/0 dev/stdin && ln -s fd/1 dev/stdout && ln -s fd/2 dev/stderr
 }
 
-# The kubelet writes these sysctls, which are not namespaced. It gets plain files instead.
+# Most sysctls are not namespaced, so all are read-only except the network's and the host name. They come from a procfs
+# that is itself read-only, because the flag of a bind mount can be cleared for a hostPath volume.
 protect_host() {
-    local key
-    for key in vm/{overcommit_memory,panic_on_oom} kernel/{panic,panic_on_oops,keys/root_max{keys,bytes}}; do
-        cat "proc/sys/$key" >"run/${key##*/}"
-        mount --bind "run/${key##*/}" "proc/sys/$key"
+    local key paths=
+    mkdir run/{proc,sysctls}
+    mount -t proc -o ro proc run/proc
+    for key in proc/sys/* proc/sysrq-trigger; do
+        [[ -e $key && $key != proc/sys/net ]] || continue
+        mount --bind "run/$key" "$key"
+        paths+=${paths:+,}\"/$key\"
+    done
+    echo "$paths" >run/readonly-paths # for usr/local/sbin/oci-runtime
+    mount -t proc proc run/proc
+    mount --bind {run/,}proc/sys/kernel/hostname
+    umount run/proc run/proc
+    # The kubelet and Cilium's agent expect to write these. They get plain files.
+    for key in vm/{overcommit_memory,panic_on_oom} \
+        kernel/{panic,panic_on_oops,keys/root_max{keys,bytes},timer_migration,unprivileged_bpf_disabled}; do
+        [[ -e proc/sys/$key ]] || continue
+        echo "$(<"proc/sys/$key")" >"run/sysctls/${key##*/}"
+        mount --bind "run/sysctls/${key##*/}" "proc/sys/$key"
     done
 }
 
