@@ -6,13 +6,15 @@
 from __future__ import annotations
 
 import hashlib
+import math
 import os
-import platform
 import shutil
 import subprocess
 import sys
-import tempfile
+import threading
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
 from functools import partial
 from importlib.metadata import distribution
 from pathlib import Path
@@ -20,10 +22,10 @@ from pathlib import Path
 from filelock import FileLock
 
 from lab.database.standin import POSTGRESQL
-from lab.runtime.host import LabUnavailableError, search_path
+from lab.runtime.host import check_host, search_path
 from provision.errors import ProvisionError
-from provision.progress import NoProgress, Progress
-from provision.steps import Step, StepContext, StepRunner
+from provision.progress import Progress
+from provision.steps import ProgressLog, Step, StepContext, StepRunner
 from storage.cache import cache_directory
 
 KUBERNETES, COREDNS, CNI_PLUGINS = "1.34.3", "1.8.4", "1.3.0"
@@ -68,7 +70,15 @@ _MMDEBSTRAP = (
     '--customize-hook=chroot "$1" usermod --uid 1000 postgres',
     '--customize-hook=chroot "$1" useradd --create-home --uid 1001 --password "*" ubuntu',
 )
-_BUILD_TIMEOUT_S = 1200
+_KEEP_DOWNLOADS = (
+    '--setup-hook=mkdir -p "$1"/var/cache/apt/archives && mount --bind "$1"/../downloads "$1"/var/cache/apt/archives',
+    '--customize-hook=umount "$1"/var/cache/apt/archives',
+    "--skip=essential/unlink",
+    "--skip=download/empty",
+)
+"""Options for mmdebstrap that do not affect the result."""
+_TITLE = "node image, first start only"
+_PROGRESS_INTERVAL_S = 5
 
 
 def path() -> Path:
@@ -78,18 +88,13 @@ def path() -> Path:
 
 
 def ensure(progress: Progress) -> Path:
-    """Return the root file system, building it unless it is cached. An interrupted build starts over.
+    """Return the root file system, building it unless it is cached. Requires a host that passes `check_host`.
+
+    An interrupted build keeps its downloads and finished stages. Only a stalled download times out.
 
     Raises:
-        ProvisionError: this machine cannot run `lab:kubeadm`, or a download failed.
+        ProvisionError: a download or an installation failed.
     """
-    if (platform.system(), platform.machine(), os.geteuid()) != ("Linux", "x86_64", 0):
-        raise LabUnavailableError(
-            "lab:kubeadm cannot run here",
-            expected="root on Linux x86_64",
-            observed=f"user {os.geteuid()} on {platform.system()} {platform.machine()}",
-            remedy="use sudo or a virtual machine; lab:aws-calico and lab:azure-cilium need no privileges",
-        )
     root = path()
     root.parent.mkdir(mode=0o700, parents=True, exist_ok=True)  # private: it holds setuid programs
     with FileLock(root.parent / "lock"):
@@ -105,64 +110,115 @@ def debian_version(root: Path, package: str) -> str:
 
 
 def _build(root: Path, progress: Progress) -> None:
-    for interrupted in root.parent.glob("build-*"):
-        shutil.rmtree(interrupted, ignore_errors=True)
-    with tempfile.TemporaryDirectory(prefix="build-", dir=root.parent) as scratch:
-        staging, conda = Path(scratch, "root"), Path(scratch, "conda")
+    work = root.with_suffix(".build")
+    (work / "downloads").mkdir(parents=True, exist_ok=True)
+    with _report_progress(work, progress):
         StepRunner(root.parent / "logs", progress).run(
-            Step("install node packages, first start only", source, action, _BUILD_TIMEOUT_S)
-            for source, action in (
-                ("conda-forge", partial(_install_conda, conda)),
-                ("Debian", partial(_install_debian, staging)),
-            )
+            Step(_TITLE, source, partial(action, work), math.inf)
+            for source, action in (("conda-forge", _install_conda), ("Debian", _install_debian))
         )
-        for folder, programs in _PROGRAMS.items():
-            (staging / folder).mkdir(parents=True, exist_ok=True)
-            for program in programs:
-                next(file for file in conda.rglob(program) if file.is_file()).rename(staging / folder / program)
-        # The same Patroni as in the other labs; it is pure Python.
-        shutil.copytree(str(distribution("patroni").locate_file("patroni")), staging / "opt/python/patroni")
-        finish = "/usr/bin/python3 -m compileall -q /opt/python && /usr/bin/chmod -R a+rX /opt /usr/local/bin"
-        subprocess.run(["chroot", staging, "/bin/sh", "-c", finish], env={"PATH": search_path()}, check=True)
-        staging.rename(root)
+    staging = work / "debian"
+    for folder, programs in _PROGRAMS.items():
+        (staging / folder).mkdir(parents=True, exist_ok=True)
+        for program in programs:
+            if not (target := staging / folder / program).exists():
+                next(file for file in (work / "conda").rglob(program) if file.is_file()).rename(target)
+    patroni = distribution("patroni").locate_file("patroni")  # pure Python
+    shutil.copytree(str(patroni), staging / "opt/python/patroni", dirs_exist_ok=True)
+    finish = "/usr/bin/python3 -m compileall -q /opt/python && /usr/bin/chmod -R a+rX /opt /usr/local/bin"
+    subprocess.run(["chroot", staging, "/bin/sh", "-c", finish], env={"PATH": search_path()}, check=True)
+    staging.rename(root)
+    shutil.rmtree(work)
 
 
-def _install_debian(target: Path, step: StepContext) -> None:
-    if not shutil.which("mmdebstrap"):
-        raise LabUnavailableError("mmdebstrap is not installed", remedy="make setup, or apt-get install mmdebstrap")
+@contextmanager
+def _report_progress(work: Path, progress: Progress) -> Iterator[None]:
+    """Report the size of the downloads and the number of unpacked Debian packages at intervals."""
+    finished = threading.Event()
+
+    def report() -> None:
+        while not finished.wait(_PROGRESS_INTERVAL_S):
+            with suppress(FileNotFoundError):  # renamed meanwhile
+                size = sum(file.stat().st_size for file in work.glob("downloads/**/*"))
+                packages = len(list(work.glob("debian*/var/lib/dpkg/info/*.list")))
+                progress.stage(f"{_TITLE}: {size // 10**6} MB downloaded, {packages} Debian packages unpacked")
+
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(report)
+        try:
+            yield
+        finally:
+            finished.set()
+
+
+@contextmanager
+def _stage(target: Path, work: Path) -> Iterator[Path]:
+    """Yield an empty directory in `work`, which becomes `target` if the block succeeds."""
+    unfinished = work / f"{target.name}.partial"
+    shutil.rmtree(unfinished, ignore_errors=True)
+    unfinished.mkdir()
+    unfinished.chmod(0o755)
+    yield unfinished
+    target.parent.mkdir(exist_ok=True)
+    unfinished.rename(target)
+
+
+def _install_debian(work: Path, step: StepContext) -> None:
+    if (work / "debian").exists():
+        return
     # The namespaces clean up mmdebstrap's mounts and processes even if this process is killed.
     contained = ("setpriv", "--pdeathsig=KILL", "unshare", "--pid", "--kill-child", "--mount-proc")
     mirror = os.environ.get("MESHPROOF_DEBIAN_MIRROR", "").split()
-    step.run([*contained, *_MMDEBSTRAP, _SUITE, str(target), *mirror], env={"PATH": search_path()})
+    with _stage(work / "debian", work) as target:
+        step.run(
+            [*contained, *_MMDEBSTRAP, *_KEEP_DOWNLOADS, _SUITE, str(target), *mirror], env={"PATH": search_path()}
+        )
 
 
-def _install_conda(target: Path, step: StepContext) -> None:
-    target.mkdir()
+def _install_conda(work: Path, step: StepContext) -> None:
     with ThreadPoolExecutor() as pool:
-        list(pool.map(partial(_unpack, target, step), _CONDA))
+        list(pool.map(partial(_unpack, work, step), _CONDA))
 
 
-def _unpack(target: Path, step: StepContext, package: str) -> None:
+def _unpack(work: Path, step: StepContext, package: str) -> None:
+    from rattler.package_streaming import extract
+
+    archive, unpacked = work / "downloads" / package, work / "conda" / package
+    if unpacked.exists():
+        return
+    if not archive.exists() or _digest(archive) != _CONDA[package]:
+        _download(archive, step)
+        if (digest := _digest(archive)) != _CONDA[package]:
+            raise ProvisionError("wrong SHA-256", where=package, expected=_CONDA[package], observed=digest)
+    with _stage(unpacked, work) as target:
+        extract(archive, target)
+
+
+def _download(archive: Path, step: StepContext) -> None:
     import requests
     from rattler import Channel
-    from rattler.package_streaming import extract
     from urllib3 import Retry
 
     channel = Channel(os.environ.get("MESHPROOF_CONDA_CHANNEL") or "conda-forge")
-    step.log(f"downloading {package}")
-    with requests.Session() as session:
+    step.log(f"downloading {archive.name}")
+    with requests.Session() as session, archive.open("wb") as file:
         retry = Retry(total=4, backoff_factor=1, status_forcelist=(429, 500, 502, 503, 504))
         session.mount(channel.base_url, requests.adapters.HTTPAdapter(max_retries=retry))
-        response = session.get(f"{channel.base_url}linux-64/{package}", timeout=60)
-    response.raise_for_status()
-    if (digest := hashlib.sha256(response.content).hexdigest()) != _CONDA[package]:
-        raise ProvisionError("wrong SHA-256", where=package, expected=_CONDA[package], observed=digest)
-    (target / package).write_bytes(response.content)
-    extract(target / package, target / digest)
+        response = session.get(f"{channel.base_url}linux-64/{archive.name}", timeout=60, stream=True)
+        response.raise_for_status()
+        for chunk in response.iter_content(1 << 20):
+            step.remaining()  # raises if the build was interrupted
+            file.write(chunk)
+
+
+def _digest(file: Path) -> str:
+    with file.open("rb") as content:
+        return hashlib.file_digest(content, "sha256").hexdigest()
 
 
 if __name__ == "__main__":
     try:
-        print(ensure(NoProgress()))  # noqa: T201
+        check_host()
+        print(ensure(ProgressLog()))  # noqa: T201
     except ProvisionError as error:
         sys.exit(str(error))
