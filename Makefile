@@ -2,10 +2,11 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup verify verify-all test test-clouds check docs prove sweep bench lab-up lab-down schema lock clean
+.PHONY: help setup demo verify verify-all test test-clouds check docs prove sweep bench lab-up lab-down schema lock clean
 
 PYTHON_BIN := .venv/bin/python
 PYTEST := $(PYTHON_BIN) -m pytest
+AS_ROOT := tools/as-root.sh
 LOCK = .venv/bin/uv pip compile pyproject.toml --quiet --universal --python-version 3.11 --annotation-style line \
 	--custom-compile-command 'make lock' $(ARGS)
 TESTS := tests/
@@ -16,6 +17,8 @@ NAME ?= demo
 PROFILE ?= aws-calico
 ENV ?= lab:aws-calico
 ARGS ?=
+# Not empty if ENV is a lab profile, or a file whose provider is the lab.
+IS_LAB = $(filter lab lab:%,$(ENV))$(shell grep -Els '^[^\#]*kind.?: *.?lab' '$(ENV)')
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -26,24 +29,28 @@ help: ## List the targets
 	@echo '  PROFILE=...   profile for lab-up (default: aws-calico)       make lab-up PROFILE=azure-cilium'
 
 setup: ## Install missing system tools (apt) and Python packages (.venv)
-	@tools/setup.sh --dev
+	@tools/setup.sh --test
+
+demo: ## Write the reports for a recording of a broken mesh; needs neither Linux nor root
+	@tools/setup.sh --no-lab
+	@$(PYTHON_BIN) -m meshproof demo $(ARGS)
 
 verify: ## Verify ENV and write reports; fails unless the gate passes (docs/reference/gate.md)
-	@tools/setup.sh --env '$(ENV)'
-	@$(PYTEST) suites/ -n auto --env '$(ENV)' $(ARGS)
+	@tools/setup.sh $(if $(IS_LAB),,--no-lab)
+	@$(if $(IS_LAB),$(AS_ROOT)) $(PYTEST) suites/ -n auto --env '$(ENV)' $(ARGS)
 
 verify-all: ## Verify a lab of every profile in turn, with every outage; SHOULD requirements count too
 	@tools/setup.sh
 	@for profile in aws-calico azure-cilium kubeadm kubeadm-operator; do \
-		$(PYTEST) suites/ -n auto --env lab:$$profile --gate all --outages all $(ARGS) || exit; \
+		$(AS_ROOT) $(PYTEST) suites/ -n auto --env lab:$$profile --gate all --outages all $(ARGS) || exit; \
 	done
 
 test: ## Run the project's tests, which include a sample of the faults
 	@tools/setup.sh --test
-	@$(PYTEST) $(TESTS) -n auto $(ARGS)
+	@$(AS_ROOT) --if-possible $(PYTEST) $(TESTS) -n auto $(ARGS)
 
 test-clouds: ## Test provisioning: real boto3 and az against doubles, then end to end on lab nodes
-	@tools/setup.sh --dev
+	@tools/setup.sh --test
 	@tools/test-clouds.sh $(ARGS)
 
 check: docs ## Lint, format, types, import directions and the manual
@@ -59,26 +66,26 @@ docs: ## Build the manual in site/; a broken link or anchor is an error
 	@NO_MKDOCS_2_WARNING=1 $(PYTHON_BIN) -m mkdocs build
 
 prove: ## Inject every fault in the catalogue and verify that it is detected (reports/proof.md)
-	@tools/setup.sh --dev
-	@$(PYTHON_BIN) tools/prove.py $(ARGS)
+	@tools/setup.sh --test
+	@$(AS_ROOT) $(PYTHON_BIN) tools/prove.py $(ARGS)
 
 sweep: ## Fail each API and exec request in turn and verify that no verdict flips (reports/sweep.json)
-	@tools/setup.sh --dev
-	@$(PYTHON_BIN) -m tools.sweep $(ARGS)
+	@tools/setup.sh --test
+	@$(AS_ROOT) $(PYTHON_BIN) -m tools.sweep $(ARGS)
 
 bench: ## Measure speed and memory side by side with the baseline commit (reports/bench.json)
-	@tools/setup.sh --dev
-	@$(PYTHON_BIN) -m tools.bench $(ARGS)
+	@tools/setup.sh --test
+	@$(AS_ROOT) $(PYTHON_BIN) -m tools.bench $(ARGS)
 
 lab-up: ## Start the lab NAME and leave it running
 	@tools/setup.sh
-	@$(PYTHON_BIN) -m meshproof lab up 'lab:$(PROFILE)' --name '$(NAME)' $(ARGS)
+	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof lab up 'lab:$(PROFILE)' --name '$(NAME)' $(ARGS)
 
 lab-down: ## Stop and delete the lab NAME
-	@$(PYTHON_BIN) -m meshproof lab down '$(NAME)'
+	@$(AS_ROOT) $(PYTHON_BIN) -m meshproof lab down '$(NAME)'
 
 schema: ## Regenerate the JSON schemas of the environment file and compliance.json in docs/reference
-	@tools/setup.sh
+	@tools/setup.sh --dev
 	@$(PYTHON_BIN) -m provision.environment.schema
 	@$(PYTHON_BIN) -m reporting.model
 

@@ -163,9 +163,9 @@ def python_module(name: str, *arguments: str) -> list[str]:
 def environment() -> dict[str, str]:
     """Return the environment variables for commands in the lab.
 
-    $PATH includes the sbin directories and prefers the system's `python3` to a slow version manager shim.
+    $PATH includes the sbin directories and prefers this interpreter's `python3` to a slow version manager shim.
     """
-    folders = ("/usr/local/bin", "/usr/bin", search_path())
+    folders = (str(Path(sys.executable).parent), search_path())
     return {**os.environ, "PATH": os.pathsep.join(folders)}
 
 

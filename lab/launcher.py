@@ -77,7 +77,6 @@ def launch(
     from lab.kubeadm import images, rootfs  # lazy: commands that start no lab do not need these slow imports
 
     check_host()
-    cgroups.check_inotify_limit(len(topology.nodes))
     directory = images.user_directory()
     images.list_images(directory)
     root = rootfs.ensure(progress)

@@ -123,6 +123,7 @@ def find_lab(name: str) -> Lab:
         f"no such lab{did_you_mean(name, labs)}",
         where=name,
         expected=f"an existing lab: {names}",
+        cause="labs belong to root; repeat the command with sudo" if os.geteuid() else "",
         remedy=f"meshproof lab up lab:PROFILE --name {name}",
     )
 

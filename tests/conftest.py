@@ -7,7 +7,7 @@ import os
 
 from hypothesis import HealthCheck, settings
 
-pytest_plugins = ["pytester", "tests.shared_lab"]
+pytest_plugins = ["pytester", "tests.programs", "tests.shared_lab"]
 collect_ignore = ["clouds"]  # make test-clouds
 
 settings.register_profile(

@@ -10,11 +10,13 @@ import os
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
+from unittest import mock
 
 import pytest
 from xdist.scheduler import LoadFileScheduling
 
 from provision.errors import ProvisionError
+from tests.programs import LAB_PATH
 
 RUNNING_LABS = "MESHPROOF_TEST_LAB"
 RECOVERY_TIMEOUT = timedelta(minutes=2)
@@ -48,7 +50,8 @@ class LabSpec:
                 yield lab
                 return
         topology = TOPOLOGIES[self.profile](f"shared-{os.getpid()}", regions=self.regions, database=self.database)
-        lab = launch(topology, state.claim(topology.name), progress=NoProgress(), until=InstallStage(self.until))
+        with mock.patch.dict(os.environ, PATH=os.environ[LAB_PATH]):
+            lab = launch(topology, state.claim(topology.name), progress=NoProgress(), until=InstallStage(self.until))
         try:
             await_stage(lab, Stage.READY, progress=NoProgress())
         except BaseException:

@@ -4,6 +4,7 @@
 #
 #     tools/install-packages.sh PACKAGE...
 set -eu
+[ "$(id -u)" = 0 ] || { echo "setup: apt needs root or sudo" >&2 && exit 1; }
 
 GUARD=/usr/sbin/policy-rc.d # exit code 101 forbids starting services
 MARKER='made for one installation by meshproof'

@@ -1,28 +1,14 @@
 #!/bin/sh
 # Install missing system tools with apt and Python packages into .venv. Idempotent.
 #
-#     tools/setup.sh              everything that the suites and the lab need
-#     tools/setup.sh --dev        also the tools that check and test this project
-#     tools/setup.sh --test       as --dev, and a headless Chromium for the tests of the HTML reports
-#     tools/setup.sh --env ENV    only the dependencies of ENV: no apt, sudo or lab package unless it is a lab
+#     tools/setup.sh              what the suites and the lab need; fails at once if no lab can start here
+#     tools/setup.sh --no-lab     what the suites need for existing clusters: no programs, and no package of the lab
+#     tools/setup.sh --dev        all Python packages, including those that check this project, but no programs
+#     tools/setup.sh --test       all Python packages and, as far as possible, the programs of the lab and the tests
 #
-# PYTHON selects the interpreter for .venv. The system Python is preferred, because the lab's pods run under UIDs that
-# cannot read a home directory.
+# lab/runtime/programs.txt lists the programs. PYTHON selects the interpreter for .venv.
 set -eu
 cd "$(dirname "$0")/.."
-
-# COMMAND:DEBIAN_PACKAGE
-TOOLS='ip:iproute2 nft:nftables bird:bird2 birdc:bird2 ping:iputils-ping dnsmasq:dnsmasq-base pdns_recursor:pdns-recursor
-       unshare:util-linux nsenter:util-linux setpriv:util-linux etcd:etcd-server etcdctl:etcd-client postgres:postgresql'
-REQUIREMENTS=requirements.txt
-MODE=${1-}
-case $MODE in --dev | --test)
-    REQUIREMENTS="$REQUIREMENTS requirements-dev.txt"
-    TOOLS="$TOOLS wg:wireguard-tools wireguard-go:wireguard-go"
-    ;;
-esac
-ENVIRONMENT=lab
-[ "${1-}" = --env ] && ENVIRONMENT=$2
 
 # The system tools are in the sbin folders, which an ordinary user's PATH lacks on Debian.
 PATH="$PATH:/usr/local/sbin:/usr/sbin:/sbin"
@@ -32,9 +18,14 @@ log() { printf 'setup: %s\n' "$*" >&2; }
 
 have() { command -v "$1" >/dev/null 2>&1; }
 
-# Debian installs PostgreSQL in versioned directories outside PATH.
-have_tool() {
-    have "$1" || [ -x "${KUBEBUILDER_ASSETS-}/$1" ] || ls /usr/lib/postgresql/*/bin/"$1" >/dev/null 2>&1
+# Succeed if one of NAME|NAME... is installed. Debian installs PostgreSQL in versioned directories outside PATH.
+have_program() {
+    for name in $(echo "$1" | tr '|' ' '); do
+        if have "$name" || ls /usr/lib/postgresql/*/bin/"$name" >/dev/null 2>&1; then
+            return
+        fi
+    done
+    return 1
 }
 
 new_enough() {
@@ -42,7 +33,7 @@ new_enough() {
 }
 
 find_python() {
-    for python in ${PYTHON-} /usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11; do
+    for python in .venv/bin/python ${PYTHON-} /usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11; do
         if have "$python" && new_enough "$python"; then
             echo "$python"
             return
@@ -54,57 +45,41 @@ can_make_venvs() {
     "$1" -c 'import ensurepip, venv' 2>/dev/null
 }
 
-missing_tools() {
-    [ "$(uname -s)" = Linux ] || return 0
-    for tool in $TOOLS; do
-        have_tool "${tool%%:*}" || echo "${tool##*:}"
-    done | sort -u
-}
-
-# Only lab:kubeadm needs these. It requires root and reports missing tools itself.
-missing_for_kubeadm() {
-    [ "$(id -u)" = 0 ] || return 0
-    have mmdebstrap || echo mmdebstrap debian-archive-keyring gpg
-    have ssh || echo openssh-client
+# Print the Debian packages of the missing programs of the given users.
+missing_packages() {
+    while read -r user program packages; do
+        case " $* " in *" $user "*) have_program "$program" || printf '%s ' "$packages" ;; esac
+    done <lab/runtime/programs.txt
 }
 
 # Debian packages venv separately.
 missing_venv() {
-    if ! has_venv && [ -n "$PYTHON_FOUND" ] && ! can_make_venvs "$PYTHON_FOUND"; then
-        echo python3-venv
-    fi
+    has_venv || can_make_venvs "$PYTHON_FOUND" || echo python3-venv
 }
 
 has_venv() {
     [ -x .venv/bin/python ] && .venv/bin/python -c '' 2>/dev/null
 }
 
-# Print the command prefix for running as root. Fail if sudo needs a password and there is no terminal.
-root_prefix() {
-    if [ "$(id -u)" = 0 ]; then
-        echo env
-    elif have sudo && sudo -n true 2>/dev/null; then
-        echo sudo -n
-    elif have sudo && [ -t 0 ]; then
-        echo sudo
-    else
-        return 1
-    fi
+# A failure is not fatal here: the caller checks what is still missing.
+install_packages() {
+    [ -n "$1" ] && have apt-get || return 0
+    log "installing $1 (apt)"
+    # shellcheck disable=SC2086 # one word for each package
+    tools/as-root.sh --if-possible sh tools/install-packages.sh $1 || log "apt could not install them"
 }
 
-install_packages() {
-    have apt-get && prefix=$(root_prefix) || return 0
-    log "installing $* (apt)"
-    # shellcheck disable=SC2086 # the prefix is one or two words
-    $prefix sh tools/install-packages.sh "$@" || log "apt could not install them"
+# Fail with instructions if programs of the given users are missing.
+require_programs() {
+    missing=$(missing_packages "$@")
+    [ -n "$missing" ] || return 0
+    log "programs are missing. Install these Debian packages or their equivalents: $missing"
+    log "None of them has to run as a service. \`make verify ENV=FILE\` and \`make demo\` do not need them."
+    return 1
 }
 
 make_venv() {
-    if [ -z "$PYTHON_FOUND" ]; then
-        log "no Python 3.11 or newer found. Install one (Debian 12: apt-get install python3 python3-venv),"
-        log "or select one: make setup PYTHON=/path/to/python3"
-        return 1
-    fi
+    ! has_venv || return 0
     if ! can_make_venvs "$PYTHON_FOUND"; then
         log "$PYTHON_FOUND cannot create virtual environments. On Debian, as root: apt-get install python3-venv"
         log "Or select another: make setup PYTHON=/path/to/python3"
@@ -114,16 +89,26 @@ make_venv() {
     "$PYTHON_FOUND" -m venv --clear .venv
 }
 
+# Python compiles the few modules that are used when it first imports them.
 pip_install() {
-    .venv/bin/python -m pip install --quiet --disable-pip-version-check --no-input --use-pep517 "$@"
+    .venv/bin/python -m pip install --quiet --disable-pip-version-check --no-input --use-pep517 --no-compile "$@"
+}
+
+# uv is over ten times as fast, but ignores pip's configuration. So pip is used if that names an index, or if uv fails.
+python_install() {
+    if ! .venv/bin/python -m pip config list | grep -Eq 'index|proxy'; then
+        [ -x .venv/bin/uv ] || pip_install --only-binary=uv "$(grep '^uv==' requirements-dev.txt)" || true
+        ! .venv/bin/uv pip install --quiet --system-certs --link-mode=copy --python .venv "$@" || return 0
+    fi
+    pip_install "$@"
 }
 
 # .venv keeps a copy of each installed requirements file, to detect changes.
 install_requirements() {
-    for file in $REQUIREMENTS; do
+    for file; do
         if ! cmp -s "$file" ".venv/$file"; then
-            log "installing $file (pip)"
-            pip_install -r "$file"
+            log "installing $file"
+            python_install --no-deps -r "$file"
             cp "$file" ".venv/$file"
         fi
     done
@@ -134,12 +119,12 @@ install_without_lab() {
     if cmp -s requirements.txt .venv/requirements.txt || cmp -s requirements.txt .venv/without-lab.txt; then
         return
     fi
-    log "installing requirements.txt without the lab's packages (pip)"
+    log "installing requirements.txt without the lab's packages"
     .venv/bin/python -c 'import tomllib
 project = tomllib.load(open("pyproject.toml", "rb"))["project"]
 extras = project["optional-dependencies"]
 print(*project["dependencies"], *extras["aws"], *extras["capture"], sep="\n")' >.venv/without-lab.in
-    pip_install -c requirements.txt -r .venv/without-lab.in
+    python_install -c requirements.txt -r .venv/without-lab.in
     cp requirements.txt .venv/without-lab.txt
 }
 
@@ -154,54 +139,55 @@ END
     chmod +x .venv/bin/meshproof
 }
 
-needs_lab() {
-    case $ENVIRONMENT in
-    lab | lab:*) ;;
-    *) grep -Eqs "^[^#]*kind[\"']?: *[\"']?lab" "$ENVIRONMENT" ;;
-    esac
+# Fail with the reason if no installation could make a lab start here.
+check_machine() {
+    tools/as-root.sh "$PYTHON_FOUND" -B -m lab.runtime.host
 }
 
-PYTHON_FOUND=
-has_venv || PYTHON_FOUND=$(find_python)
+# The first lab would build it too, but within a test's timeout, and with progress only on a terminal.
+build_node_image() {
+    tools/as-root.sh .venv/bin/python -m lab.kubeadm.rootfs >/dev/null
+}
 
-if ! needs_lab; then
-    has_venv || make_venv
+PYTHON_FOUND=$(find_python)
+if [ -z "$PYTHON_FOUND" ]; then
+    log "no Python 3.11 or newer found. Install one (Debian 12: apt-get install python3 python3-venv),"
+    log "or select one: make setup PYTHON=/path/to/python3"
+    exit 1
+fi
+
+case ${1-} in
+'')
+    check_machine
+    install_packages "$(missing_packages lab && missing_venv)"
+    require_programs lab
+    make_venv
+    install_requirements requirements.txt
+    build_node_image
+    ;;
+--no-lab)
+    make_venv
     install_without_lab
-    install_command
-    exit
-fi
-
-ok=true
-
-packages="$(missing_tools && missing_for_kubeadm) $(missing_venv)"
-# shellcheck disable=SC2086 # one word for each package
-[ "$packages" = " " ] || install_packages $packages
-
-# Installed separately: Ubuntu has no such package, and that must not keep the lab's tools from being installed.
-if [ "$MODE" = --test ]; then
-    have chromium-headless-shell || have chromium || have google-chrome || install_packages chromium-headless-shell
-fi
-
-if has_venv || make_venv; then
-    install_requirements
-    install_command
-else
-    ok=false
-fi
-
-tools=$(missing_tools | tr '\n' ' ')
-if [ -n "$tools" ]; then
-    ok=false
-    log "tools that the lab needs are missing and could not be installed."
-    if have apt-get; then
-        log "As root: apt-get update && apt-get install --no-install-recommends $tools"
-    else
-        log "Install the equivalents of these Debian packages: $tools"
-    fi
-    log "None of them has to run as a service. Verifying existing clusters does not need them:"
-    log "  make verify ENV=FILE"
-elif [ "$(uname -s)" != Linux ]; then
-    log "the lab needs Linux, and this is $(uname -s): run it in a Linux virtual machine or container."
-    log "To verify existing clusters from this host: make verify ENV=FILE"
-fi
-$ok
+    ;;
+--dev)
+    install_packages "$(missing_venv)"
+    make_venv
+    install_requirements requirements.txt requirements-dev.txt
+    ;;
+--test)
+    users='lab test'
+    check_machine || { users=test && log "the tests that need a lab will be skipped"; }
+    install_packages "$(missing_packages "$users" && missing_venv)"
+    # Separately: Ubuntu has no such package, and that must not keep the others from being installed.
+    install_packages "$(missing_packages browser)"
+    require_programs "$users" || [ "$users" = test ]
+    make_venv
+    install_requirements requirements.txt requirements-dev.txt
+    [ "$users" = test ] || build_node_image
+    ;;
+*)
+    log "unknown option $1; expected --no-lab, --dev or --test"
+    exit 2
+    ;;
+esac
+install_command

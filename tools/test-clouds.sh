@@ -2,7 +2,6 @@
 # make test-clouds. With arguments for pytest, only the tests against the doubles run.
 set -eu
 cd "$(dirname "$0")/.."
-PATH="$PATH:/usr/sbin:/sbin"
 
 # The Azure CLI pins over a hundred packages, so it gets a virtual environment of its own.
 AZ=azure-cli==2.91.0
@@ -14,11 +13,11 @@ if [ ! -e ".tools/az/$AZ" ]; then
 fi
 
 # In a network namespace with nothing but loopback, neither client can reach a cloud or a metadata service.
-[ "$(id -u)" = 0 ] && isolate='unshare --net' || isolate='unshare --net --map-root-user'
 doubles=$(printf 'tests/clouds/test_%s.py ' errors kills lifecycle outages)
 # shellcheck disable=SC2086 # one word for each file
-$isolate sh -c 'ip link set lo up && exec "$@"' - .venv/bin/python -m pytest $doubles -n 3 --dist worksteal --timeout 600 "$@"
+tools/as-root.sh unshare --net sh -c 'ip link set lo up && exec "$@"' - \
+    .venv/bin/python -m pytest $doubles -n 3 --dist worksteal --timeout 600 "$@"
 
 # The other tests use labs, one at a time.
 # shellcheck disable=SC2046,SC2086
-[ $# -gt 0 ] || .venv/bin/python -m pytest tests/clouds $(printf -- '--ignore %s ' $doubles)
+[ $# -gt 0 ] || tools/as-root.sh .venv/bin/python -m pytest tests/clouds $(printf -- '--ignore %s ' $doubles)

@@ -1,28 +1,43 @@
-"""Create and remove the cgroups of a kubeadm lab, which the kernel does not clean up with its namespaces."""
+"""Create and remove a lab's cgroups, which the kernel does not clean up with its namespaces.
+
+Host settings that the nodes need are changed only if necessary, and restored when the last lab has ended.
+"""
 
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 import secrets
 import subprocess
 import time
 from collections.abc import Iterable
 from pathlib import Path
+from typing import TextIO
 
-from lab.runtime.host import LabUnavailableError
+from provision.errors import ProvisionError
 
 ROOT = Path("/sys/fs/cgroup")
+INOTIFY_LIMIT = Path("/proc/sys/fs/inotify/max_user_instances")
+ORIGINAL_SETTINGS = Path("/run/meshproof-original-settings")
+"""A line `VALUE FILE` for each change to undo. Every lab's reaper holds a shared lock on it."""
 
 _PREFIX = "meshproof-"
-_REQUIRED_CONTROLLERS = frozenset({"cpu", "cpuset", "memory", "pids"})
+_V2_CONTROLLERS = frozenset({"cpu", "memory", "pids"})
+_V1_CONTROLLERS = _V2_CONTROLLERS | {"cpuset"}
 _STARTUP_GRACE_S = 300
 _REAPER = """\
-cat
+cat >/dev/null
+settings=$1
+shift
 for group; do
     for attempt in $(seq 300); do [ ! -d "$group" ] || find "$group" -depth -type d -delete && break; sleep 0.1; done
 done
+flock --exclusive --nonblock 1 || exit
+tac "$settings" | while read -r value file; do echo "$value" >"$file"; done
+: >"$settings"
 """
+"""Its standard input ends with the lab, and its standard output is the locked `ORIGINAL_SETTINGS`."""
 
 
 def parents(membership: str, root: Path = ROOT) -> list[Path]:
@@ -36,66 +51,54 @@ def parents(membership: str, root: Path = ROOT) -> list[Path]:
         root: where cgroups are mounted.
 
     Raises:
-        LabUnavailableError: a controller that the kubelet needs is not available.
+        OSError: a directory is read-only, or cannot provide a controller that the kubelet needs.
     """
     if (root / "cgroup.controllers").exists():
-        directories, available = [root], set((root / "cgroup.subtree_control").read_text().split())
+        directories, missing = [root], set(_V2_CONTROLLERS - _words(root / "cgroup.controllers"))
+        # Only the host's root cgroup, which has no type, can both have processes and delegate controllers.
+        if (root / "cgroup.type").exists() and _words(root / "cgroup.procs"):
+            raise OSError(f"{root} is a container's own cgroup and has processes")
     else:
-        directories, available = [], set()
+        directories, missing = [], set(_V1_CONTROLLERS)
         for _, controllers, current in (line.split(":", 2) for line in membership.splitlines()):
             mount = root / controllers.removeprefix("name=")
             if controllers and mount.is_dir():
                 # A container without a cgroup namespace has only its own subtree mounted.
                 directories.append(mount / current[1:] if (mount / current[1:]).is_dir() else mount)
-                available.update(controllers.split(","))
-    if missing := sorted(_REQUIRED_CONTROLLERS - available):
-        raise LabUnavailableError(
-            f"the kubelet needs cgroup controllers that are not enabled: {', '.join(missing)}",
-            remedy=f"with cgroup v2: echo +{' +'.join(missing)} > {root}/cgroup.subtree_control "
-            "(in Docker: --privileged --cgroupns=host)",
-        )
+                missing -= set(controllers.split(","))
+    if missing:
+        raise OSError(f"{root} lacks the controllers {', '.join(sorted(missing))}")
+    if read_only := [directory for directory in directories if not os.access(directory, os.W_OK)]:
+        raise OSError(f"{read_only[0]} is read-only")
     return directories
 
 
-def check_inotify_limit(nodes: int) -> None:
-    """Raise LabUnavailableError if the nodes would run out of inotify instances.
-
-    A node's daemons take about 15. With cgroup v2, containerd takes one more for each container, to see OOM kills.
-    """
-    needed = nodes * (64 if (ROOT / "cgroup.controllers").exists() else 20)
-    if (limit := int(Path("/proc/sys/fs/inotify/max_user_instances").read_text())) < needed:
-        raise LabUnavailableError(
-            "fs.inotify.max_user_instances is too low",
-            expected=f"at least {needed} for {nodes} nodes",
-            observed=str(limit),
-            remedy=f"sysctl fs.inotify.max_user_instances={max(needed, 1024)}",
-        )
-
-
 def create(nodes: int) -> tuple[list[Path], int]:
-    """Create a lab's cgroups, with the CPU weight of one process for each node.
+    """Create a lab's cgroups, with the CPU weight of one process for each node, and prepare the host for the nodes.
 
     Returns:
-        the cgroups, and a descriptor. A detached process removes them when the last copy of the descriptor is closed.
+        the cgroups, and a descriptor. When its last copy is closed, a detached process (the reaper) undoes both.
 
     Raises:
-        LabUnavailableError: they cannot be created.
+        ProvisionError: a cgroup cannot be created, or a setting cannot be changed.
     """
     name = _PREFIX + secrets.token_hex(4)
-    groups = [parent / name for parent in parents(Path("/proc/self/cgroup").read_text())]
     reader, writer = os.pipe()
-    reaper = ["setsid", "--fork", "sh", "-c", _REAPER, "cgroup-reaper", *map(str, groups)]
-    subprocess.run(reaper, stdin=reader, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, cwd="/", check=True)
-    os.close(reader)
-    try:
-        for group in groups:
-            remove(filter(_is_abandoned, group.parent.glob(f"{_PREFIX}*")))
-            _create(group, min(nodes, 100))
-    except OSError as error:
-        os.close(writer)
-        raise LabUnavailableError(
-            "cannot create cgroups", observed=str(error), remedy="in Docker: --privileged --cgroupns=host"
-        ) from None
+    with contextlib.ExitStack() as on_error:
+        on_error.callback(os.close, writer)
+        try:
+            with os.fdopen(reader) as lifetime, ORIGINAL_SETTINGS.open("a", buffering=1) as originals:
+                groups = [parent / name for parent in parents(Path("/proc/self/cgroup").read_text(), ROOT)]
+                fcntl.flock(originals, fcntl.LOCK_SH)
+                reaper = ["setsid", "--fork", "sh", "-c", _REAPER, "cgroup-reaper", originals.name, *map(str, groups)]
+                subprocess.run(reaper, stdin=lifetime, stdout=originals, stderr=subprocess.DEVNULL, cwd="/", check=True)
+                _prepare_host(nodes, originals)
+            for group in groups:
+                remove(filter(_is_abandoned, group.parent.glob(f"{_PREFIX}*")))
+                _create(group, min(nodes, 100))
+        except OSError as error:
+            raise ProvisionError("cannot create the lab's cgroups", observed=str(error)) from None
+        on_error.pop_all()
     return groups, writer
 
 
@@ -105,6 +108,35 @@ def remove(groups: Iterable[Path]) -> None:
         for directory, _, _ in os.walk(group, topdown=False):
             with contextlib.suppress(OSError):
                 Path(directory).rmdir()
+
+
+def _prepare_host(nodes: int, originals: TextIO) -> None:
+    """Enable the controllers of cgroup v2, and raise the limit of inotify instances, which is 128 on many hosts."""
+    delegated = ROOT / "cgroup.subtree_control"
+    if delegated.exists():
+        for controller in sorted(_V2_CONTROLLERS - _words(delegated)):
+            _change(delegated, f"-{controller}", f"+{controller}", originals)
+    # A node's daemons take about 15. With cgroup v2, containerd takes one more for each container, to see OOM kills.
+    needed = 128 + nodes * (64 if delegated.exists() else 20)
+    if (limit := int(INOTIFY_LIMIT.read_text())) < needed:
+        _change(INOTIFY_LIMIT, str(limit), "8192", originals)  # enough for several labs
+
+
+def _change(file: Path, old: str, new: str, originals: TextIO) -> None:
+    originals.write(f"{old} {file}\n")
+    try:
+        file.write_text(new)
+    except OSError as error:
+        raise ProvisionError(
+            "cannot change a setting that the nodes need",
+            where=str(file),
+            observed=str(error.strerror),
+            remedy=f"on the host: echo {new} | sudo tee {file}",
+        ) from None
+
+
+def _words(file: Path) -> set[str]:
+    return set(file.read_text().split())
 
 
 def _create(group: Path, weight: int) -> None:

@@ -1,30 +1,29 @@
-"""Check that this host can run a lab."""
+"""Check that this host can run a lab.
+
+`python -m lab.runtime.host` runs the checks that no installation can fix. It needs only the standard library, so that
+tools/setup.sh can run it first.
+"""
 
 from __future__ import annotations
 
 import os
+import platform
+import shlex
 import shutil
 import subprocess
 import sys
 from functools import cache
+from pathlib import Path
 
+from lab.runtime import cgroups
 from provision.errors import ProvisionError
 
-_SBIN_DIRECTORIES = ("/usr/local/sbin", "/usr/sbin", "/sbin")
-_TOOLS = {
-    "unshare": "util-linux",
-    "nsenter": "util-linux",
-    "ip": "iproute2",
-    "nft": "nftables",
-    "ping": "iputils-ping",
-    "dnsmasq": "dnsmasq-base",
-    "ssh": "openssh-client",
-}
 NAMESPACES = ("--net", "--mount", "--pid", "--fork", "--kill-child", "--propagation", "private")
 """The `unshare` options of a lab's container."""
 
-
-_DEMO = "; `meshproof demo` shows the reports without a lab"
+_AS_ROOT = Path(__file__).parents[2] / "tools/as-root.sh"
+_SBIN_DIRECTORIES = ("/usr/local/sbin", "/usr/sbin", "/sbin")
+_DEMO = "; `meshproof demo` (in a clone: `make demo`) shows the reports without a lab"
 
 
 class LabUnavailableError(ProvisionError):
@@ -33,39 +32,81 @@ class LabUnavailableError(ProvisionError):
 
 @cache
 def check_host() -> None:
-    """Raise LabUnavailableError if a required program is missing, or namespaces cannot be created."""
-    if sys.platform != "linux":
-        raise LabUnavailableError(
-            "the lab needs Linux network namespaces",
-            observed=f"platform {sys.platform}",
-            remedy="use a Linux virtual machine, or attach to existing clusters with --env" + _DEMO,
-        )
-    missing = {tool: package for tool, package in _TOOLS.items() if not shutil.which(tool, path=search_path())}
+    """Raise LabUnavailableError unless the platform, the privileges and the installed programs suffice for a lab."""
+    _check_machine()
+    missing = {name: each for name, each in programs("lab").items() if not shutil.which(name, path=search_path())}
     if missing:
+        packages = sorted({package for each in missing.values() for package in each})
         raise LabUnavailableError(
-            f"the lab needs tools that are not installed: {', '.join(missing)}",
-            remedy=f"make setup, or sudo apt-get install {' '.join(sorted(set(missing.values())))}",
+            f"the lab needs programs that are not installed: {', '.join(missing)}",
+            remedy=f"make setup, or apt-get install {' '.join(packages)}",
         )
-    if error := "not root" if os.geteuid() else _try_unshare():
-        raise LabUnavailableError(
-            "cannot create network namespaces on this host",
-            observed=error,
-            remedy="run as root (in Docker: --privileged)" + _DEMO,
-        )
+
+
+def sudo_command() -> str:
+    """Return the shell word that runs a command as root: in a clone, a script that leaves no files of root's in it."""
+    return shlex.quote(str(_AS_ROOT)) if _AS_ROOT.exists() else "sudo"
+
+
+def programs(*users: str) -> dict[str, list[str]]:
+    """Return the Debian packages of each program that programs.txt declares for the users, such as "lab"."""
+    rows = map(str.split, Path(__file__).with_name("programs.txt").read_text().splitlines())
+    return {name: row[2:] for row in rows if row and row[0] in users for name in row[1].split("|")}
 
 
 def search_path() -> str:
-    """Return $PATH plus the sbin directories, which an unprivileged user's $PATH may lack."""
-    return os.pathsep.join((os.environ.get("PATH", "/usr/bin:/bin"), *_SBIN_DIRECTORIES))
+    """Return $PATH, plus the sbin directories if it has none, as after `su`."""
+    path = os.environ.get("PATH", "/usr/bin:/bin").split(os.pathsep)
+    return os.pathsep.join(path if any(each.endswith("/sbin") for each in path) else (*path, *_SBIN_DIRECTORIES))
 
 
-def _try_unshare() -> str | None:
-    """Create and use the namespaces once. Return the error output, or None on success."""
-    script = "mount -t tmpfs tmpfs /run && ip link set lo up"
-    result = subprocess.run(
-        ["unshare", *NAMESPACES, "sh", "-c", script],
-        capture_output=True,
-        text=True,
-        env={**os.environ, "PATH": search_path()},
+def _check_machine() -> None:
+    if (platform.system(), platform.machine()) != ("Linux", "x86_64"):
+        raise LabUnavailableError(
+            "the lab cannot run on this platform",
+            expected="Linux x86_64",
+            observed=f"{platform.system()} {platform.machine()}",
+            remedy="use such a machine or virtual machine" + _DEMO,
+        )
+    _check_root()
+    try:
+        _try_namespaces()
+        cgroups.parents(Path("/proc/self/cgroup").read_text())
+    except OSError as error:
+        raise LabUnavailableError(
+            "the lab cannot create namespaces and cgroups here",
+            observed=str(error),
+            cause="this is a container",
+            remedy="use a virtual machine, or `docker run --privileged --cgroupns=host`" + _DEMO,
+        ) from None
+
+
+def _check_root() -> None:
+    """Raise LabUnavailableError unless this process runs as root. The remedy is its own command line under sudo."""
+    if os.geteuid() == 0:
+        return
+    script = Path(sys.executable).with_name("meshproof")
+    command = [str(script), *sys.argv[1:]] if sys.argv[0] == "-c" else [sys.executable, *sys.orig_argv[1:]]
+    raise LabUnavailableError(
+        "the lab needs root",
+        remedy=f"{sudo_command()} {shlex.join(command)}\n{'':12}without sudo, run it as root{_DEMO}",
     )
-    return None if result.returncode == 0 else " ".join(result.stderr.split()) or f"exit code {result.returncode}"
+
+
+def _try_namespaces() -> None:
+    """Create the lab's namespaces once, with a new /proc. Raises OSError with the output of `unshare`."""
+    result = subprocess.run(["unshare", *NAMESPACES, "--mount-proc", "true"], capture_output=True, text=True)
+    if result.returncode:
+        raise OSError(" ".join(result.stderr.split()))
+    # In a rootless or system container, root can create namespaces but no devices, which the nodes need.
+    users = Path("/proc/self/uid_map")
+    if users.exists() and users.read_text().split() != ["0", "0", str(2**32 - 1)]:
+        raise OSError("root is confined to a user namespace")
+
+
+if __name__ == "__main__":
+    try:
+        _check_machine()
+    except LabUnavailableError as error:
+        sys.stderr.write(f"{error}\n")
+        sys.exit(error.exit_code)

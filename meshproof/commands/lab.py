@@ -16,6 +16,7 @@ import click
 from analysis.core.suggestions import did_you_mean
 from lab import state
 from lab.access import LabAccess, LabPod, environment
+from lab.runtime.host import sudo_command
 from lab.runtime.stages import Stage
 from lab.topology import TOPOLOGIES, LabTopology
 from meshproof.output import StatusLine, json_option
@@ -77,10 +78,11 @@ def up(profile: str, name: str, **options: Any) -> None:
     region = topology.regions[0]
     # The printed commands must work even if the virtual environment is not active.
     program = "meshproof" if shutil.which("meshproof") else f"{sys.executable} -m meshproof"
+    shell = f"  {sudo_command()} bash   # unless this is a root shell\n" if "SUDO_USER" in os.environ else ""
     click.echo(
         f"{name} is up after {time.monotonic() - start_time:.1f} s: "
         f"{len(topology.regions)} regions, {len(topology.nodes)} nodes\n\n"
-        f"  export KUBECONFIG={folder.admin_kubeconfig}\n"
+        f"{shell}  export KUBECONFIG={folder.admin_kubeconfig}\n"
         f"  kubectl --context {region.name} get pods -A\n"
         f"  {program} run {folder.environment}\n"
         f"  {program} lab exec {name} {region.name}/{region.nodes[-1].alias} -- ip route\n"

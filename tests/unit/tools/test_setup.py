@@ -17,46 +17,58 @@ ROOT = Path(__file__).resolve().parents[3]
 FAKE_PYTHON = """\
 #!/bin/sh
 [ "$1" = -c ] && exit 0
+[ "$1" = -B ] && exec test ! -e unsuitable-machine
+[ "$2" = lab.kubeadm.rootfs ] && exit 0
+[ "$3" = config ] && exec cat pip.conf
 echo "$@" >>"$(dirname "$0")/../../calls"
 [ ! -e "$(dirname "$0")/../../offline" ]
 """
+FILES = {
+    ".venv/bin/python": FAKE_PYTHON,
+    "requirements.txt": "a==1\n",
+    "requirements-dev.txt": "b==1\n",
+    "lab/runtime/programs.txt": "lab for-lab for-lab\ntest for-test for-test\nbrowser b|for-html for-html\n",
+    "tools/as-root.sh": '#!/bin/sh\ntouch privileged\n[ "$1" != --if-possible ] || shift\nexec "$@"\n',
+    "tools/install-packages.sh": "[ ! -e no-root ] && cd bin && for name; do install /dev/null $name; done\n",
+    "bin/apt-get": "",
+    "pip.conf": "global.index-url='https://example.test'",
+    ".venv/bin/uv": "#!/bin/sh\n[ ! -e uv-fails ] && touch uv-installed\n",
+}
 
 
 @pytest.fixture
 def checkout(tmp_path: Path) -> Path:
-    """A checkout whose virtual environment has a fake Python that logs its arguments."""
-    (tmp_path / "tools").mkdir()
+    """A checkout with a fake Python that logs its arguments, and a fake apt that installs a program for each user."""
+    for name, content in FILES.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(content)
+        (tmp_path / name).chmod(0o755)
     shutil.copy(ROOT / "tools" / "setup.sh", tmp_path / "tools")
-    (tmp_path / "requirements.txt").write_text("a==1\n")
-    (tmp_path / "requirements-dev.txt").write_text("b==1\n")
-    python = tmp_path / ".venv" / "bin" / "python"
-    python.parent.mkdir(parents=True)
-    python.write_text(FAKE_PYTHON)
-    python.chmod(0o755)
+    shutil.copy(ROOT / "Makefile", tmp_path)
     return tmp_path
 
 
-def run_setup(checkout: Path, *arguments: str) -> tuple[int, list[str]]:
-    """Run setup.sh and return its exit code and pip invocations."""
+def run(checkout: Path, *command: str) -> tuple[int, list[str]]:
+    """Run a command in the checkout and return its exit code and pip invocations."""
     calls = checkout / "calls"
-    calls.unlink(missing_ok=True)
-    # Stub the system tools, so that the test installs nothing on the host.
-    tools = checkout / "bin"
-    tools.mkdir(exist_ok=True)
-    for name in ("wg", "wireguard-go"):
-        (tools / name).touch(mode=0o755)
-    for name in ("ip", "nft", "bird", "birdc", "ping", "dnsmasq", "pdns_recursor", "unshare", "nsenter", "setpriv"):
-        (tools / name).touch(mode=0o755)
-    for name in ("mmdebstrap", "ssh", "etcd", "etcdctl", "postgres"):
-        (tools / name).touch(mode=0o755)
+    calls.write_text("")
     result = subprocess.run(
-        [checkout / "tools" / "setup.sh", *arguments],
-        env=os.environ | {"PATH": f"{tools}:{os.environ['PATH']}"},
+        command,
+        cwd=checkout,
+        env={"PATH": f"{checkout / 'bin'}:{os.environ['PATH']}"},
         stdin=subprocess.DEVNULL,
         capture_output=True,
         check=False,
     )
-    return result.returncode, calls.read_text().splitlines() if calls.exists() else []
+    return result.returncode, [call for call in calls.read_text().splitlines() if call.startswith("-m pip")]
+
+
+def run_setup(checkout: Path, *arguments: str) -> tuple[int, list[str]]:
+    return run(checkout, "tools/setup.sh", *arguments)
+
+
+def installed(checkout: Path) -> set[str]:
+    return {file.name for file in checkout.glob("bin/for-*")}
 
 
 def test_second_run_installs_nothing(checkout: Path) -> None:
@@ -66,13 +78,37 @@ def test_second_run_installs_nothing(checkout: Path) -> None:
     assert run_setup(checkout, "--dev") == (0, [])
 
 
-@pytest.mark.parametrize(("mode", "installed"), [("--test", True), ("--dev", False)])
-def test_only_tests_install_a_browser(checkout: Path, mode: str, installed: bool) -> None:
-    script = checkout / "tools/setup.sh"
-    text = script.read_text().replace("have chrom", "have no-chrom").replace("have google", "have no-google")
-    script.write_text(text.replace("install_packages() {", 'install_packages() { touch "$@"; return'))
+@pytest.mark.parametrize(
+    ("mode", "programs"),
+    [("", {"for-lab"}), ("--test", {"for-lab", "for-test", "for-html"}), ("--dev", set()), ("--no-lab", set())],
+)
+def test_mode_installs_its_programs(checkout: Path, mode: str, programs: set[str]) -> None:
     assert run_setup(checkout, mode)[0] == 0
-    assert (checkout / "chromium-headless-shell").exists() == installed
+    assert installed(checkout) == programs
+
+
+@pytest.mark.parametrize("obstacle", ["unsuitable-machine", "no-root"])
+def test_installs_nothing_for_a_lab_that_cannot_start(checkout: Path, obstacle: str) -> None:
+    (checkout / obstacle).touch()
+    assert run_setup(checkout) == (1, [])
+    assert installed(checkout) == set()
+
+
+def test_tests_are_set_up_without_a_lab(checkout: Path) -> None:
+    (checkout / "unsuitable-machine").touch()
+    (checkout / "no-root").touch()
+    code, calls = run_setup(checkout, "--test")
+    assert (code, len(calls)) == (0, 2)
+
+
+@pytest.mark.parametrize(("index", "fails", "uv"), [(False, False, True), (True, False, False), (False, True, False)])
+def test_uses_uv_unless_pip_has_an_index_or_uv_fails(checkout: Path, index: bool, fails: bool, uv: bool) -> None:
+    if not index:
+        (checkout / "pip.conf").write_text("global.timeout='60'")
+    if fails:
+        (checkout / "uv-fails").touch()
+    code, calls = run_setup(checkout)
+    assert (code, (checkout / "uv-installed").exists(), bool(calls)) == (0, uv, not uv)
 
 
 def test_default_omits_development_tools(checkout: Path) -> None:
@@ -102,16 +138,13 @@ def test_retries_failed_installation(checkout: Path) -> None:
 )
 def test_only_a_lab_installs_system_packages(checkout: Path, environment: str, content: str, lab: bool) -> None:
     (checkout / "prod.yaml").write_text(content)
-    script = checkout / "tools/setup.sh"
-    script.write_text(script.read_text().replace("TOOLS='", "TOOLS='no-such-tool:its-package "))
-    (checkout / "bin").mkdir()
-    for name in ("bin/sudo", "bin/apt-get", "tools/install-packages.sh"):
-        (checkout / name).write_text("#!/bin/sh\ntouch privileged\n")
-        (checkout / name).chmod(0o755)
-    code, (call,) = run_setup(checkout, "--env", environment)
-    assert (checkout / "privileged").exists() == call.endswith("-r requirements.txt") == bool(code) == lab
+    code, (call,) = run(checkout, "make", "verify", f"ENV={environment}")
+    assert code == 0
+    assert (
+        (checkout / "privileged").exists() == call.endswith("-r requirements.txt") == bool(installed(checkout)) == lab
+    )
     assert os.access(checkout / ".venv/bin/meshproof", os.X_OK)
-    assert run_setup(checkout, "--env", environment)[1] == []
+    assert run(checkout, "make", "verify", f"ENV={environment}") == (0, [])
 
 
 @pytest.mark.parametrize(("lock", "omitted"), [("requirements.txt", {"dev", "docs"}), ("requirements-dev.txt", set())])

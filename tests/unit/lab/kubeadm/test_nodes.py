@@ -6,28 +6,8 @@ import sys
 import pytest
 
 from lab.kubeadm import images, ipip, workloads
-from lab.runtime import cgroups
 from lab.topology import aws_calico, azure_cilium, kubeadm
 from provision.errors import ProvisionError
-
-
-def test_cgroup_v1_uses_caller_cgroup(tmp_path):
-    mounted = [tmp_path / each for each in ("cpu,cpuacct/ci", "cpuset", "memory", "pids", "systemd/ci")]
-    for directory in mounted:
-        directory.mkdir(parents=True)
-    membership = "6:rdma:/\n5:cpu,cpuacct:/ci\n4:cpuset:/\n3:memory:/docker/1\n2:pids:/\n1:name=systemd:/ci\n0::/\n"
-
-    assert cgroups.parents(membership, tmp_path) == mounted
-
-
-def test_cgroup_v2_requires_controllers(tmp_path):
-    (tmp_path / "cgroup.controllers").touch()
-    (tmp_path / "cgroup.subtree_control").write_text("cpuset cpu io memory pids")
-    assert cgroups.parents("0::/user.slice", tmp_path) == [tmp_path]
-
-    (tmp_path / "cgroup.subtree_control").write_text("memory pids")
-    with pytest.raises(ProvisionError, match=r"echo \+cpu \+cpuset"):
-        cgroups.parents("0::/user.slice", tmp_path)
 
 
 @pytest.mark.parametrize(("build", "count"), [(kubeadm, 4), (aws_calico, 7), (azure_cilium, 7)])

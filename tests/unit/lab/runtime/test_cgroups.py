@@ -1,0 +1,64 @@
+"""A lab's cgroups and host settings, on directories in place of the kernel's."""
+
+import os
+from datetime import timedelta
+
+import pytest
+
+from lab.faults.control import wait_for
+from lab.runtime import cgroups
+
+
+@pytest.fixture
+def root(tmp_path, monkeypatch):
+    """A cgroup v2 root without the cpu controller, on a host with the default inotify limit."""
+    files = {"cgroup.controllers": "cpuset cpu io memory pids", "cgroup.subtree_control": "memory pids", "limit": "128"}
+    for name, content in files.items():
+        (tmp_path / name).write_text(content)
+    monkeypatch.setattr(cgroups, "ROOT", tmp_path)
+    monkeypatch.setattr(cgroups, "INOTIFY_LIMIT", tmp_path / "limit")
+    monkeypatch.setattr(cgroups, "ORIGINAL_SETTINGS", tmp_path / "originals")
+    return tmp_path
+
+
+def test_v1_uses_caller_cgroup(tmp_path):
+    mounted = [tmp_path / each for each in ("cpu,cpuacct/ci", "cpuset", "memory", "pids", "systemd/ci")]
+    for directory in mounted:
+        directory.mkdir(parents=True)
+    membership = "6:rdma:/\n5:cpu,cpuacct:/ci\n4:cpuset:/\n3:memory:/docker/1\n2:pids:/\n1:name=systemd:/ci\n0::/\n"
+
+    assert cgroups.parents(membership, tmp_path) == mounted
+
+
+def test_v2_requires_controllers(root):
+    assert cgroups.parents("0::/user.slice", root) == [root]
+
+    (root / "cgroup.controllers").write_text("cpuset cpu pids")
+    with pytest.raises(OSError, match="lacks the controllers memory"):
+        cgroups.parents("0::/user.slice", root)
+
+
+def test_v2_rejects_the_cgroup_of_a_container(root):
+    (root / "cgroup.type").write_text("domain")
+    (root / "cgroup.procs").write_text("1\n")
+    with pytest.raises(OSError, match="container's own cgroup"):
+        cgroups.parents("0::/", root)
+
+
+def test_last_lab_restores_the_host_settings(root):
+    def settings():
+        return [(root / name).read_text().strip() for name in ("cgroup.subtree_control", "limit")]
+
+    (first,), first_lifetime = cgroups.create(6)
+    assert settings() == ["+cpu", "8192"]
+    (root / "cgroup.subtree_control").write_text("cpu memory pids")
+    (second,), second_lifetime = cgroups.create(6)
+
+    os.close(first_lifetime)
+    wait_for(lambda: not first.exists(), timedelta(minutes=1), "the first lab's reaper")
+    assert settings() == ["cpu memory pids", "8192"]
+
+    os.close(second_lifetime)
+    wait_for(lambda: not (root / "originals").read_text(), timedelta(minutes=1), "the second lab's reaper")
+    assert settings() == ["-cpu", "128"]
+    assert not second.exists()
