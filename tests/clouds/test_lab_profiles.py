@@ -12,7 +12,7 @@ import pytest
 
 from analysis.parsers.bird import parse_protocols, parse_routes
 from lab.faults.control import LabControl
-from lab.faults.steps.calico.bird import BIRDCL
+from lab.faults.steps.calico.bird import birdcl
 from lab.topology import TOPOLOGIES, aws_calico
 from provision.lab_options import AWS_CALICO
 from tests.cases.real_calico.captured_mesh import capture
@@ -21,7 +21,7 @@ from tests.shared_lab import LabSpec
 pytestmark = pytest.mark.timeout(900)
 on_calico = pytest.mark.parametrize("lab", [AWS_CALICO], indirect=True)
 
-REFLECTOR, WORKER = "us-east-1/node-1", "us-east-1/node-2"
+REFLECTOR, WORKER = aws_calico("captured").regions[0].nodes
 """The captures are from the same two nodes of a mesh with the same addresses."""
 REGIONS = aws_calico("captured").plan.regions
 
@@ -80,7 +80,7 @@ def test_bgp_routes_equal_those_of_real_calico(lab):
         best = (route for route in parse_routes(output) if route.best and route.protocol.startswith("Node_"))
         return Counter((destination(route.prefix), route.protocol) for route in best)
 
-    assert learned(lab.run(WORKER, [*BIRDCL, "show", "route"]).out) == learned(capture("bird-route.txt"))
+    assert learned(birdcl(lab, WORKER, "show", "route")) == learned(capture("bird-route.txt"))
 
 
 @on_calico
@@ -92,5 +92,5 @@ def test_bgp_sessions_equal_those_of_real_calico(lab):
             if (bgp := each.bgp)
         }
 
-    output = lab.run(REFLECTOR, [*BIRDCL, "show", "protocols", "all"]).out
+    output = birdcl(lab, REFLECTOR, "show", "protocols", "all")
     assert sessions(output) == sessions(capture("bird-protocols-all.txt"))
