@@ -13,6 +13,7 @@ import pytest
 from analysis.parsers.bird import parse_protocols, parse_routes
 from lab.faults.control import LabControl
 from lab.faults.steps.calico.bird import birdcl
+from lab.faults.steps.node import node_location
 from lab.topology import TOPOLOGIES, aws_calico
 from provision.lab_options import AWS_CALICO
 from tests.cases.real_calico.captured_mesh import capture
@@ -71,7 +72,7 @@ def fib(ip_route):
 
 @on_calico
 def test_kernel_routes_equal_those_of_real_calico(lab):
-    assert fib(lab.run(WORKER, ["ip", "route"]).out) == fib(capture("ip-route.txt"))
+    assert fib(lab.run(node_location(WORKER), ["ip", "route"]).out) == fib(capture("ip-route.txt"))
 
 
 @on_calico
