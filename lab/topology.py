@@ -99,7 +99,7 @@ AWS, AZURE = "aws", "azure"
 _PUBLIC_ADDRESSES = IPv4Network("198.18.0.0/16")
 """Part of the RFC 2544 benchmarking block; each region has a /24."""
 
-_BULK_BYTES = 4 << 20
+_BULK_BYTES = 1 << 20
 _DNS_CHANGE = timedelta(seconds=10)
 """The lab's DNS TTL is a fifth of that in the published Corefiles, so changes propagate sooner."""
 

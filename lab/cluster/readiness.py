@@ -69,8 +69,6 @@ def await_mesh(folder: LabFolder, topology: LabTopology, timeout: timedelta = ST
     for node in topology.nodes:
         deadline.wait_for(mesh.check_node, topology, node)
     for region in topology.regions:
-        # Wait for the database too: probe pods would compete for CPU with Patroni's bootstrap, which does not recover
-        # from a lost lease.
         cluster = AdminReader(folder, region.name, f"https://127.0.0.1:{API_SERVER_PORT + region.index}")
         if plan.operator:
             deadline.wait_for(check_operator, cluster, plan.namespace(region.name))

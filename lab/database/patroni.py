@@ -18,6 +18,7 @@ _NODE_CN = "node"
 """Common name of the members' certificates."""
 
 _REPLICATION, _REWIND = "replicator", "rewind"
+"""Patroni compares timelines as the second role, also without pg_rewind."""
 
 
 @dataclass(frozen=True)
@@ -125,10 +126,8 @@ def _dynamic_configuration() -> dict[str, Any]:
         # With two, the loss of any region would stop all writes.
         "synchronous_node_count": 1,
         "postgresql": {
-            "use_pg_rewind": True,
-            # Reinitialize a member that cannot be rewound, or it would never start. Its divergent writes were not
-            # acknowledged.
-            "remove_data_directory_on_rewind_failure": True,
+            # Replace the data of a former primary, whose divergent writes were not acknowledged. A compressed base
+            # backup is smaller than the WAL that pg_rewind would copy.
             "remove_data_directory_on_diverged_timelines": True,
             "use_slots": True,
             "parameters": {
@@ -136,7 +135,7 @@ def _dynamic_configuration() -> dict[str, Any]:
                 "max_wal_senders": 8,
                 "max_replication_slots": 8,
                 "max_worker_processes": 4,
-                "wal_log_hints": "on",
+                "wal_log_hints": "off",
                 "wal_keep_size": "16MB",
             },
         },
@@ -170,8 +169,9 @@ def _parameters(folders: MemberPaths) -> dict[str, Any]:
         # Loading the JIT compiler takes longer than any statement here.
         "jit": "off",
         "shared_buffers": "32MB",
-        # pg_rewind copies all WAL files of the new primary.
-        "max_wal_size": "16MB",
+        # Both reduce the WAL that crosses the peerings: a checkpoint is followed by full-page images.
+        "max_wal_size": "64MB",
+        "wal_compression": "lz4",
         "min_wal_size": "2MB",
         "wal_sender_timeout": "3s",
         "wal_receiver_timeout": "3s",

@@ -68,11 +68,11 @@ class LabContainer:
         try:
             with netns.inside(INTERNET):  # the steps' threads inherit it and end before it is left
                 self._bootstrap()
-                self._supervisor.record(Stage.API)
                 if self._settings.until == InstallStage.WORKLOADS:
                     addons.install(self._folder, self._topology, "cni")
                     workloads.install(self._folder)
                     addons.install(self._folder, self._topology, "cockroachdb", "policy")
+            self._supervisor.record(Stage.API)
             if self._settings.until == InstallStage.WORKLOADS:
                 readiness.await_mesh(self._folder, self._topology)
         except (ProvisionError, readiness.NotReadyError, UnreadableError) as error:

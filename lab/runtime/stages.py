@@ -16,7 +16,7 @@ class Stage(str, Enum):
     """The underlay's namespaces, links and routes exist."""
 
     API = "api"
-    """Every API server is ready."""
+    """Every API server is ready, and has the lab's objects."""
 
     READY = "ready"
     """Routing has converged, DNS resolves and the pods are Ready."""

@@ -52,7 +52,7 @@ class LabProvider:
         progress: Progress,
         needs: frozenset[Capability] = frozenset(),
     ) -> Fleet:
-        """Start a lab in `folder`, or find the named one, and wait until it is ready.
+        """Start a lab in `folder`, or find the named one, and wait for its API servers.
 
         Raises:
             LabUnavailableError: this machine cannot run labs.
@@ -112,7 +112,14 @@ class LabProvider:
         return load_environment(lab.folder.environment)
 
     def wait_ready(self, fleet: Fleet, timeout: timedelta) -> None:
-        """Return at once: `up` has waited for BGP sessions, routes, pods and DNS."""
+        """Wait until BGP sessions, routes, pods and DNS have converged once.
+
+        The lab's own start-up deadline applies instead of `timeout`, so that it can report what was missing.
+
+        Raises:
+            ProvisionError: the lab timed out or exited.
+        """
+        await_stage(_lab(fleet), Stage.READY, progress=NoProgress())
 
     def down(self, fleet: Fleet) -> None:
         """Stop a temporary lab of this process and keep its logs. Raises `ProvisionError` if it does not exit."""
@@ -162,7 +169,7 @@ class LabProvider:
                 observed=", ".join(region.name for region in actual),
                 remedy=f"use {lab.folder.environment}, which was written for this lab",
             )
-        await_stage(lab, Stage.READY, progress=NoProgress())
+        await_stage(lab, Stage.API, progress=NoProgress())
         return lab
 
     @staticmethod
@@ -176,7 +183,7 @@ class LabProvider:
         topology = _topology(environment, settings, database=Capability.DATABASE in needs)
         lab = launch(topology, LabFolder(folder), progress=progress)
         try:
-            await_stage(lab, Stage.READY, progress=progress)
+            await_stage(lab, Stage.API, progress=progress)
         except BaseException:
             state.stop(lab)
             raise

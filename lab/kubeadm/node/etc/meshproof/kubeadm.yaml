@@ -1,10 +1,13 @@
 # How a lab node differs from a cloud instance. The bootstrap stage merges this into its kubeadm configuration.
 InitConfiguration:
   patches: {directory: /etc/meshproof/patches}
-  # A node cannot read the configuration of the host's kernel: Debian's has no /proc/config.gz.
-  nodeRegistration: {ignorePreflightErrors: [SystemVerification]}
+  nodeRegistration: &registration
+    # A node cannot read the configuration of the host's kernel: Debian's has no /proc/config.gz.
+    ignorePreflightErrors: [SystemVerification]
+    # Nothing reads cAdvisor's statistics.
+    kubeletExtraArgs: [{name: housekeeping-interval, value: 1m}]
 JoinConfiguration:
-  nodeRegistration: {ignorePreflightErrors: [SystemVerification]}
+  nodeRegistration: *registration
 ClusterConfiguration:
   imageRepository: lab.test
   dns: {imageTag: v1.8.4}
