@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from kubernetes import client, config
@@ -104,7 +105,8 @@ def test_resolves_external_name(resolve):
 @pytest.mark.changes_lab
 def test_external_resolution_recovers_with_gateway(lab, resolve):
     def codes():  # enough queries to reach every replica
-        return {resolve("www.example.net", server=SECOND_DNS)[0] for _ in range(8)}
+        with ThreadPoolExecutor(8) as pool:
+            return set(pool.map(lambda _: resolve("www.example.net", server=SECOND_DNS)[0], range(8)))
 
     control = LabControl(lab.state.name)
     detached = next(fault for fault in CATALOGUES["aws-calico"]() if fault.name == "internet-gateway-detached")

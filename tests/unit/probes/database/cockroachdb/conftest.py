@@ -40,6 +40,8 @@ class LocalDialer:
 class ConsoleHandler(BaseHTTPRequestHandler):
     """Serves the fake cluster's console responses."""
 
+    disable_nagle_algorithm = True  # the headers and the body are separate writes
+
     def __init__(self, page, *args):
         self._page = page
         super().__init__(*args)
