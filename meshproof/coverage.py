@@ -16,10 +16,10 @@ from typing import NoReturn
 
 from analysis.core.catalogue import load_catalogue, missing_capability_verdict
 from analysis.core.fleet import Capability, Fleet
-from analysis.core.plan import Plan
 from analysis.core.verdict import Outcome, Verdict, not_tested
 from gathering.cache import FAMILIES
 from meshproof import ROOT
+from probes.observers.mtu.encapsulation import crafting_skip_reason
 from reporting.aggregation import RunResults, aggregate_results
 from reporting.results import CheckResult
 from scenarios.survival.experiments import missing_outage_verdict
@@ -42,6 +42,9 @@ class _NeedsObservationError(Exception):
 
 
 class _Placeholder:
+    def __init__(self, **known: object) -> None:
+        vars(self).update(known)
+
     def _use(self, *_: object) -> NoReturn:
         raise _NeedsObservationError
 
@@ -97,13 +100,14 @@ def _skip_verdict(check: _Check, fleet: Fleet, all_outages: bool) -> Verdict | N
     verdict = load_catalogue().get(check.requirement).skip_verdict(fleet, needs)
     if verdict is None and "outages" in inspect.signature(check.function).parameters:
         verdict = missing_outage_verdict(check.requirement, fleet, all_outages=all_outages)
-    return verdict or _skipped_by_plan(check.function, fleet.plan)
+    return verdict or _skipped_by_plan(check.function, fleet)
 
 
-def _skipped_by_plan(check: Callable[..., None], plan: Plan) -> Verdict | None:
+def _skipped_by_plan(check: Callable[..., None], fleet: Fleet) -> Verdict | None:
     verdicts: list[Verdict] = []
     families = {name: _Placeholder() for name in FAMILIES}
-    fixtures = {"plan": plan, "facts": SimpleNamespace(**families), "require": verdicts.append}
+    families["encapsulation"] = _Placeholder(skip_reason=crafting_skip_reason(fleet))
+    fixtures = {"plan": fleet.plan, "facts": SimpleNamespace(**families), "require": verdicts.append}
     with suppress(_NeedsObservationError):
         check(*(fixtures.get(name, _Placeholder()) for name in inspect.signature(check).parameters))
     return next((each for each in verdicts if each.outcome in (Outcome.NOT_APPLICABLE, Outcome.NOT_TESTED)), None)

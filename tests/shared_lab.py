@@ -121,7 +121,7 @@ def skip_without_lab(reason):
     pytest.skip(f"{_SKIPPED}{reason}")
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="session")
 def home(tmp_path_factory):
     """$MESHPROOF_HOME, private unless the tests use running labs. Skips the test if this host cannot run labs."""
     from lab.runtime import host

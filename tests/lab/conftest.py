@@ -2,8 +2,10 @@
 
 import subprocess
 import sys
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from ipaddress import ip_address
+from itertools import permutations
 from subprocess import PIPE
 
 import pytest
@@ -12,6 +14,7 @@ from kubernetes import client
 from lab.access import LabAccess, environment
 from lab.faults import CATALOGUES
 from lab.faults.control import LabControl
+from lab.faults.model import PlantedFault
 from meshproof import ROOT
 from provision.environment.file import load_environment
 from provision.outages.journal import journal_of
@@ -63,15 +66,35 @@ def outages(lab, provider, fleet):
     assert not journal_of(fleet).path.exists()
 
 
-@pytest.fixture(scope="module")
-def assert_detected(lab, tmp_path_factory):
-    """Plant the named fault, run the checks of its requirement, heal it, and wait until the lab is healthy."""
-    trials = TrialLab(lab.state.name, tmp_path_factory.mktemp("trials"), narrow=True)
-    faults = {fault.name: fault for fault in CATALOGUES[lab.state.profile]()}
+@pytest.fixture
+def trials(lab, tmp_path):
+    return TrialLab(lab.state.name, tmp_path, narrow=True)
 
-    def run(name):
-        trial = trials.run_trial(faults[name])
-        assert trial.passed, trial.error or trial.verdicts
+
+@pytest.fixture(scope="module")
+def faults(lab):
+    """The catalogue of the lab's profile, by name."""
+    return {fault.name: fault for fault in CATALOGUES[lab.state.profile]()}
+
+
+@pytest.fixture
+def assert_detected(trials, faults, control):
+    """Plant unrelated faults together, so that one run verifies that each violates its requirement."""
+
+    def run(*names):
+        sample = [faults[name] for name in names]
+        for fault, other in permutations(sample, 2):
+            assert fault.requirement not in {other.requirement, *other.follows}, f"{other.name} masks {fault.name}"
+        with ExitStack() as heal:
+            for fault in sample:
+                planted = PlantedFault(fault, control)
+                heal.callback(planted.heal)
+                planted.apply()
+                assert eventually(partial(fault.confirm, control)), f"{fault.name} has no effect"
+            result = trials.run_suites(*(f"--requirement={fault.requirement}" for fault in sample))
+        assert result.failing == {fault.requirement: "violated" for fault in sample}
+        for fault in sample:
+            assert not fault.place or result.places(fault.requirement) == [fault.place]
 
     return run
 

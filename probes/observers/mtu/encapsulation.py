@@ -24,7 +24,7 @@ from itertools import combinations
 from typing import Any, TypeAlias
 
 from analysis.core.cidr import covers
-from analysis.core.fleet import Capability, VantageKind, VantagePoint
+from analysis.core.fleet import Capability, Fleet, VantageKind, VantagePoint
 from analysis.core.plan import Encapsulation, Encryption
 from analysis.core.sampling import (
     choose_sample,
@@ -85,6 +85,12 @@ AgentHost: TypeAlias = ProbePod | VantagePoint
 AgentResponses: TypeAlias = dict[AgentHost, tuple[dict[str, Any], ...] | ProbeError]
 
 
+def crafting_skip_reason(fleet: Fleet) -> str:
+    """Return why tunnel packets cannot be crafted, or "". IP-in-IP needs a raw socket, as captures do."""
+    is_ipip = fleet.plan.encapsulation is Encapsulation.IPIP
+    return NEEDS_RAW_SOCKET if is_ipip and Capability.PACKET_CAPTURE not in fleet.capabilities else ""
+
+
 @dataclass(frozen=True)
 class MarkedProbe:
     """A UDP probe between pods of different regions. `number` is its index in the source's batch."""
@@ -135,8 +141,7 @@ class _EncapsulationObserver:
         fleet = self.mesh.fleet
         self.encapsulation = fleet.plan.encapsulation
         self.may_capture = Capability.PACKET_CAPTURE in fleet.capabilities
-        # IP-in-IP needs a raw socket, and so the same NET_RAW capability as capturing.
-        self.may_craft = self.may_capture or self.encapsulation is not Encapsulation.IPIP
+        self.may_craft = not crafting_skip_reason(fleet)
         self.pods = {(pod.region, pod.node): pod for pod in first_on_each_node(self.probe_set)}
         self.hosts = [pod for pod in self.probe_set.on_hosts() if (pod.region, pod.node) in self.pods]
         self.sample = choose_sample(self.pods, fleet.full_mesh_limit, self.mesh.run_id)
@@ -181,7 +186,7 @@ class _EncapsulationObserver:
                 ),
             ),
             external_hosts=tuple(vantage.name for vantage in self.external_hosts),
-            skip_reason="" if self.may_craft else NEEDS_RAW_SOCKET,
+            skip_reason=crafting_skip_reason(self.mesh.fleet),
             gaps=tuple(self.gaps),
             node_sample=self.sample,
         )

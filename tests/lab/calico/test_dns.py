@@ -11,13 +11,11 @@ from kubernetes import client, config
 from kubernetes.stream import stream
 
 from lab.access import LabAccess, environment
-from lab.faults import CATALOGUES
-from lab.faults.control import LabControl
 from lab.faults.model import PlantedFault
 from tests.lab.polling import eventually
 
 EAST, SECOND = "us-east-1", "us-east-2"
-EAST_DNS, SECOND_DNS = "172.20.0.10", "172.21.0.10"
+EAST_DNS, THIRD_DNS = "172.20.0.10", "172.22.0.10"
 MEMBERS = f"cockroachdb.{SECOND}.svc.cluster.local"
 
 QUERY = """\
@@ -103,14 +101,12 @@ def test_resolves_external_name(resolve):
 
 
 @pytest.mark.changes_lab
-def test_external_resolution_recovers_with_gateway(lab, resolve):
+def test_external_resolution_recovers_with_default_route(control, faults, resolve):
     def codes():  # enough queries to reach every replica
         with ThreadPoolExecutor(8) as pool:
-            return set(pool.map(lambda _: resolve("www.example.net", server=SECOND_DNS)[0], range(8)))
+            return set(pool.map(lambda _: resolve("www.example.net", server=THIRD_DNS)[0], range(8)))
 
-    control = LabControl(lab.state.name)
-    detached = next(fault for fault in CATALOGUES["aws-calico"]() if fault.name == "internet-gateway-detached")
-    planted = PlantedFault(detached, control)
+    planted = PlantedFault(faults["no-default-route"], control)
     try:
         planted.apply()
         assert eventually(lambda: codes() == {"SERVFAIL"})

@@ -1,4 +1,4 @@
-"""Samples of `make prove` and `make sweep`. cilium/test_faults.py has the faults of the other areas."""
+"""Samples of `make prove` and `make sweep`."""
 
 import subprocess
 import sys
@@ -7,28 +7,28 @@ import pytest
 
 from meshproof import ROOT
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.changes_lab, pytest.mark.timeout(300)]
 
 
-@pytest.mark.parametrize(
-    "name",
-    [
-        "overlapping-pools",
+def test_trial_kills_fault(trials, faults):
+    trial = trials.run_trial(faults["overlapping-pools"])
+
+    assert trial.passed, trial.error or trial.verdicts
+
+
+def test_faults_are_detected(assert_detected):
+    assert_detected(
         "ssh-open-to-the-world",
         "local-service-cidr-in-fib",
-        "neighbour-dropped",
+        "egress-not-masqueraded",
         "federation-account-may-write",
         "policy-selector-matches-nothing",
         "duplicate-pod-record",
         "tls-ca-key-in-secret",
         "database-pdb-too-permissive",
-    ],
-)
-def test_fault_is_detected(assert_detected, name):
-    assert_detected(name)
+    )
 
 
-@pytest.mark.changes_lab
 def test_failed_requests_flip_no_verdict(lab, tmp_path):
     areas = ("NET-ADDR", "NET-ROUTE", "MESH-CP")
     faults = ("stale-peer-address", "local-service-cidr-in-fib", "second-plugin", "wrong-block-size")

@@ -3,7 +3,6 @@
 import pytest
 
 
-@pytest.mark.timeout(300)
-@pytest.mark.parametrize("name", ["tunnel-map-entry-missing", "flannel-left-behind", "kvstore-foreign-entries"])
-def test_fault_is_detected(assert_detected, name):
-    assert_detected(name)
+@pytest.mark.changes_lab
+def test_faults_are_detected(assert_detected):
+    assert_detected("tunnel-map-entry-missing", "flannel-left-behind", "kvstore-foreign-entries")
