@@ -72,7 +72,7 @@ def find_targets(
 
 
 def find_database_pods(handle: ClusterHandle, database: DatabasePlan, limit: int | None = None) -> TargetPods:
-    """Return a region's database pods, or the first `limit`.
+    """Return a region's database pods, or the first `limit` by name.
 
     Raises:
         OutageError: there is none, one has no controller or an ephemeral store, or an API request failed.
@@ -80,7 +80,8 @@ def find_database_pods(handle: ClusterHandle, database: DatabasePlan, limit: int
     namespace = database.namespace(handle.region)
     with connected(handle, OutageError) as api:
         pods, version = list_pods(api, namespace, "")
-        targets = tuple(select_database_pods(api, database, pods)[:limit])
+        members = select_database_pods(api, database, pods)
+    targets = tuple(sorted(members, key=lambda pod: pod["metadata"]["name"])[:limit])
     where = f"{handle.region}: {namespace}"
     if not targets:
         raise OutageError("no matching pod", where=where, expected=f"pods of Service {database.service}")

@@ -7,8 +7,10 @@ Deleting a pod sends SIGTERM first. Since Kubernetes 1.22, even a force-deleted 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
 from datetime import timedelta
+
+from tenacity import Retrying, retry_if_not_result, stop_after_delay
 
 from analysis.core.fleet import ClusterHandle
 from kube.cluster import KubeObject
@@ -17,17 +19,21 @@ from kube.exec import ExecStream, deadline_in
 from provision.connection import connected
 from provision.outages import OutageError
 from provision.outages.pods import TargetPods
+from provision.outages.replicas import POLL_BACKOFF, pods_path
 
 EXEC_TIMEOUT = timedelta(seconds=10)
 """Applies separately to starting a shell and to running the script."""
 
 READY = "ready"
 
-SCRIPT = f"echo {READY}; read -r go || exit; kill -s KILL -- -1; kill -s ABRT 1"
+REFUSED, KILLED = 1, 137
+"""The exit codes of `SCRIPT` if its signal is denied, and if the shell dies with its container."""
+
+SCRIPT = f"echo {READY}; read -r go || exit; kill -s KILL -- -1; kill -s ABRT 1 || exit {REFUSED}; read -r end"
 """Kills every process in the container, unless the stream is closed first because the outage was aborted.
 
 Within its PID namespace, PID 1 receives only signals that it handles, so not SIGKILL. The Go runtime handles SIGABRT by
-exiting immediately.
+exiting immediately. The shell then blocks, and ends only with its container.
 """
 
 
@@ -35,17 +41,58 @@ def kill_all(targets: Iterable[TargetPods]) -> None:
     """Kill the database container of every pod at once. The kubelets restart them.
 
     Raises:
-        OutageError: a pod has no shell or uses hostPID; nothing is killed.
+        OutageError: a pod has no shell or uses hostPID, and nothing is killed; or a container did not die.
     """
+    pods = [(each.handle, pod, each.container(pod)) for each in targets for pod in each.pods]
     with ExitStack() as stack:
-        shells = [
-            stack.enter_context(_shell(each.handle, pod, each.container(pod))) for each in targets for pod in each.pods
-        ]
+        shells = [stack.enter_context(_shell(*each)) for each in pods]
         for shell in shells:
             shell.write(b"go\n", deadline_in(EXEC_TIMEOUT))
-        for shell in shells:
-            with suppress(ProbeError):  # the stream may end with its container, without a status
-                shell.wait(deadline_in(EXEC_TIMEOUT))
+        deadline = deadline_in(EXEC_TIMEOUT)
+        for shell, each in zip(shells, pods, strict=True):
+            _confirm_death(shell, deadline, *each)
+
+
+def _confirm_death(shell: ExecStream, deadline: float, handle: ClusterHandle, pod: KubeObject, container: str) -> None:
+    """Raise OutageError unless the container died. It would otherwise get SIGTERM next, and drain.
+
+    The shell's exit code is known at once. The pod's status lags, and by then the container has restarted.
+    """
+    try:
+        result = shell.wait(deadline)
+        code, output = result.exit_code, "; ".join(result.stderr.decode("utf-8", "replace").strip().splitlines())
+    except ProbeError as error:  # the stream may end with its container, without a status
+        code, output = None, str(error)
+    if code == KILLED or (code != REFUSED and _has_died(handle, pod, container)):
+        return
+    raise OutageError(
+        f"container {container} survived the kill: {output or 'no output'}",
+        where=f"{handle.region}: pod {pod['metadata']['name']} in namespace {pod['metadata']['namespace']}",
+        cause="AppArmor or a missing capability denies the signals, or PID 1 is a supervisor",
+    )
+
+
+def _has_died(handle: ClusterHandle, pod: KubeObject, container: str) -> bool:
+    """Poll until the kubelet reports that the container has terminated or restarted since `pod` was read."""
+
+    def status(of: KubeObject) -> KubeObject:
+        return next(
+            (each for each in of.get("status", {}).get("containerStatuses", ()) if each["name"] == container), {}
+        )
+
+    def died() -> bool:
+        now = status(api.get(f"{pods_path(pod['metadata']['namespace'])}/{pod['metadata']['name']}"))
+        stopped = bool(now.get("state")) and "running" not in now["state"]
+        return stopped or now.get("restartCount", 0) > status(pod).get("restartCount", 0)
+
+    attempts = Retrying(
+        wait=POLL_BACKOFF,
+        stop=stop_after_delay(EXEC_TIMEOUT.total_seconds()),
+        retry=retry_if_not_result(bool),
+        retry_error_callback=lambda _state: False,
+    )
+    with connected(handle, OutageError) as api:
+        return attempts(died)
 
 
 @contextmanager

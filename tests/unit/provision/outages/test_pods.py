@@ -2,12 +2,14 @@
 
 import subprocess
 from dataclasses import replace
+from datetime import timedelta
 
 import pytest
 
 from analysis.core.fleet import Capability, OutageMode
 from analysis.formation.members import database_of
 from kube.errors import ApiError, ExecFailed
+from kube.exec import ExecResult
 from provision.outages import OutageError, OutageRequest, kubernetes, pods, replicas, sigkill
 from provision.outages.journal import journal_of
 from provision.outages.journaled import JournaledOutages
@@ -25,8 +27,8 @@ def owned_by(kind):
 class FakeShell:
     """A fake exec stream."""
 
-    def __init__(self, name, log, output):
-        self.name, self.log, self.output = name, log, output
+    def __init__(self, name, log, output, result):
+        self.name, self.log, self.output, self.result = name, log, output, result
 
     def first_line(self, deadline):
         return self.output
@@ -35,7 +37,9 @@ class FakeShell:
         self.log.append(f"killed {self.name}")
 
     def wait(self, deadline):
-        raise ExecFailed("no status")
+        if self.result is None:
+            raise ExecFailed("no status")
+        return self.result
 
     def close(self):
         pass
@@ -52,6 +56,7 @@ class FakeApi:
         self.namespace, self.names = plan.namespace(EAST), [f"{plan.service}-{number}" for number in range(3)]
         self.replicas, self.log, self.without_shell, self.spec = 3, [], "", {}
         self.operators, self.pod_owner, self.stateful_set_owner = 1, "StatefulSet", ""
+        self.kill_result, self.after_kill = ExecResult(137, b"", b"sh: kill: No such process"), {}
 
     def pod(self, name):
         metadata = {"name": name, "namespace": self.namespace, "uid": name, **owned_by(self.pod_owner)}
@@ -70,6 +75,8 @@ class FakeApi:
         if path == self.scale:
             spec = {"replicas": self.replicas} if self.replicas else {}
             return {"metadata": {}, "spec": spec, "status": {"selector": SELECTOR}}
+        if path.startswith(f"{self.base}/"):
+            return {"status": {"containerStatuses": [{"name": "db", "state": {"running": {}}} | self.after_kill]}}
         assert (path, parameters) == (self.base, {"labelSelector": ""})
         return {"items": [self.pod(name) for name in self.names], "metadata": {"resourceVersion": "1"}}
 
@@ -92,7 +99,7 @@ class FakeApi:
 
     def start(self, _namespace, name, _command, *, within, container):
         assert container == "db"
-        return FakeShell(name, self.log, "" if name == self.without_shell else sigkill.READY)
+        return FakeShell(name, self.log, "" if name == self.without_shell else sigkill.READY, self.kill_result)
 
 
 @pytest.fixture
@@ -136,6 +143,31 @@ def test_kills_nothing_if_a_pod_has_no_shell(api, outages):
     with pytest.raises(OutageError, match="no output"):
         outages.begin(OutageRequest(OutageMode.PODS, (EAST,)))
     assert api.log == []
+
+
+@pytest.mark.parametrize("mode", [OutageMode.PODS, OutageMode.POD_EACH])
+@pytest.mark.parametrize(
+    ("result", "message"),
+    [(ExecResult(1, b"", b"sh: kill: (1) - Permission denied\n"), "Permission denied"), (None, "no status")],
+)
+def test_container_that_survives_is_not_shut_down_instead(api, outages, monkeypatch, mode, result, message):
+    monkeypatch.setattr(sigkill, "EXEC_TIMEOUT", timedelta(0))
+    api.kill_result = result
+    with pytest.raises(OutageError, match=f"survived the kill: .*{message}"):
+        outages.begin(OutageRequest(mode, (EAST,)))
+    assert all(line.startswith("killed") for line in api.log)
+
+
+@pytest.mark.parametrize("status", [{"restartCount": 1}, {"state": {"terminated": {"exitCode": 2}}}])
+def test_kubelet_confirms_a_kill_without_exit_code(api, outages, status):
+    api.kill_result, api.after_kill = None, status
+    outages.begin(OutageRequest(OutageMode.PODS, (EAST,)))
+    assert api.replicas == 0
+
+
+def test_script_reports_a_denied_signal():
+    script = sigkill.SCRIPT.replace("kill", "false")
+    assert subprocess.run(["sh", "-c", script], input=b"go\n\n", check=False).returncode == sigkill.REFUSED
 
 
 def test_rejects_host_pid(api, outages):
