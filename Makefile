@@ -42,7 +42,7 @@ verify: ## Verify ENV and write reports; fails unless the gate passes (docs/refe
 verify-all: ## Verify a lab of every profile in turn, with every outage; SHOULD requirements count too
 	@tools/setup.sh
 	@for profile in aws-calico azure-cilium kubeadm kubeadm-operator; do \
-		$(AS_ROOT) $(PYTEST) suites/ -n auto --env lab:$$profile --gate all --outages all $(ARGS) || exit; \
+		$(AS_ROOT) $(PYTEST) suites/ -n auto --env lab:$$profile --gate all --outages all --accept-quorum-loss all $(ARGS) || exit; \
 	done
 
 test: ## Run the project's tests, which include a sample of the faults

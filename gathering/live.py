@@ -48,7 +48,7 @@ NODE_POLL_INTERVAL = timedelta(milliseconds=100)
 
 
 class LiveSource:
-    """A source of facts backed by running clusters and probe pods."""
+    """A source of facts backed by running clusters and probe pods, whose lifetime `outage_time` extends."""
 
     live = True
 
@@ -59,6 +59,7 @@ class LiveSource:
         keep: bool = False,
         disruption: str | None = None,
         policy_sweep: str = "sample",
+        outage_time: Callable[[Fleet], timedelta] = lambda _fleet: timedelta(0),
     ) -> None:
         self.environment = environment.name
         self.title = f"{environment.name} (provider {environment.provider.kind}, profile {environment.profile})"
@@ -66,6 +67,7 @@ class LiveSource:
         self._keep = keep
         self._disruption = disruption
         self._policy_sweep = policy_sweep
+        self._outage_time = outage_time
         self._undo: list[Callable[[], None]] = []
         self._heal: Callable[[], object] = tuple
         self._mesh: Mesh | None = None
@@ -182,7 +184,7 @@ class LiveSource:
         from probes.runtime import deploy, preflight
 
         try:
-            mesh = self.mesh(run, fleet)
+            mesh, ttl = self.mesh(run, fleet), deploy.POD_TTL + self._outage_time(fleet)
             progress.stage("RBAC permissions")
             preflight.check(mesh)
             deploy.delete_expired(mesh)
@@ -190,7 +192,7 @@ class LiveSource:
             wait_for_nodes(mesh, environment_ready)
             progress.stage("probe pods")
             journal = journal_probes(fleet, deploy.run_label(run.id))
-            deployed = deploy.create_probe_pods(mesh, fleet.probes_per_node)
+            deployed = deploy.create_probe_pods(mesh, fleet.probes_per_node, ttl)
 
             def remove() -> None:
                 deploy.remove(mesh, deployed)

@@ -322,7 +322,7 @@ class LabTopology:
             services_routed=self.cni is not Cni.CILIUM_CLUSTERMESH,
             budgets=Budgets(
                 dns_change=_DNS_CHANGE,
-                rejoin=_REJOIN,
+                rejoin=3 * _REJOIN if self.real_cni else _REJOIN,  # real agents take minutes after a reboot
                 rto=_RTO,
                 rtt=timedelta(milliseconds=25),
                 rtt_spread=timedelta(milliseconds=5),

@@ -24,6 +24,20 @@ REPORT_OPTIONS = (
     click.Option(["--reports"], type=click.Path(file_okay=False), default="reports", help="Where to write reports."),
 )
 
+OUTAGE_OPTIONS = (
+    click.Option(
+        ["--outages"], type=click.Choice(["needed", "all"]), help="With all, inject every mode in each region."
+    ),
+    click.Option(["--outage"], metavar="NAME", multiple=True, help="Inject only this outage. Repeatable."),
+    click.Option(["--region"], metavar="NAME", help="Inject outages only into this region."),
+    click.Option(
+        ["--accept-quorum-loss"],
+        metavar="DATABASE|system|all",
+        multiple=True,
+        help="Inject an outage although it makes this data unavailable. Repeatable.",
+    ),
+)
+
 
 def exec_pytest(options: Mapping[str, str | bool | tuple[str, ...] | None], arguments: Sequence[str]) -> NoReturn:
     """Replace this process with pytest, so that it receives signals directly and sets the exit code."""

@@ -25,7 +25,7 @@ from reporting.diagnosis import contradictions_of, root_cause_data
 from reporting.gate import Gate
 from reporting.loader import read_optional
 from reporting.model import AreaTotals, CheckEntry, Compliance, EnvironmentInfo, RequirementEntry, count_verdicts
-from reporting.outages import outages_data
+from reporting.outages import outages_data, survival_data
 from storage.evidence import EvidenceRecord, describe_file
 from storage.facts import facts_file
 from storage.manifest import Manifest, Provenance
@@ -131,6 +131,7 @@ def _data(report: Report) -> dict[str, Any]:
         "root_cause": root_cause_data(gate.results),
         "contradictions": report.contradictions,
         "outages": outages_data(fleet.plan, run) if fleet else [],
+        "survival": survival_data(fleet.plan, run) if fleet else [],
     }
 
 

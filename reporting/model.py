@@ -165,6 +165,15 @@ class ServiceImpact(_Model):
     errors: str = Field(description="Client errors, counted by category.")
 
 
+class SurvivalEntry(_Model):
+    """Whether a database survives the loss of a region, as predicted from its replica placement."""
+
+    database: str
+    region: str
+    survives: bool | None = Field(description="Null if unknown.")
+    why: str
+
+
 class NetworkImpact(_Model):
     """A loss of paths, routes or DNS records between two regions, in seconds from the start of the outage."""
 
@@ -188,6 +197,8 @@ class OutageEntry(_Model):
     service: tuple[ServiceImpact, ...]
     network: tuple[NetworkImpact, ...]
     files: tuple[str, ...] = Field(description="The timeline, the operation table and the network table.")
+    data_rto_s: dict[str, float] = Field(default={}, description="By table and canary, in the surviving regions.")
+    ranges_unavailable: int | None = Field(default=None, description="The maximum in the surviving regions.")
 
 
 class Compliance(_Model):
@@ -205,6 +216,7 @@ class Compliance(_Model):
     root_cause: RootCauseEntry | None
     contradictions: tuple[Contradiction, ...]
     outages: tuple[OutageEntry, ...]
+    survival: tuple[SurvivalEntry, ...] = ()
     drift: Drift | None = Field(default=None, description="The changes since the baseline; null if there is none.")
 
     def requirement(self, identifier: str) -> RequirementEntry:

@@ -8,10 +8,15 @@ from pathlib import Path
 from typing import Any
 
 from analysis.core.plan import Plan
-from analysis.facts import Milestone, Outage
+from analysis.facts import Database, Milestone, Outage
+from analysis.formation.placement import survival_table
+from analysis.survival.availability import measure_data
 from analysis.survival.downtime import downtime_rows
 from analysis.survival.network import find_interruptions, network_samples
-from storage.facts import read_outages
+from analysis.survival.outages import surviving_regions
+from analysis.survival.user_data import unavailable_ranges
+from reporting.loader import read_optional
+from storage.facts import facts_file, read_outages
 from storage.files import write_text
 from storage.run_folder import Run
 
@@ -49,7 +54,7 @@ def history_as_csv(outage: Outage) -> str:
     writer = csv.writer(text, lineterminator="\n")
     writer.writerow(HEADER)
     origin = outage.at(Milestone.INJECTING) or outage.origin
-    for operation in (*outage.operations, *outage.finals, *outage.rereads):
+    for operation in (*outage.operations, *outage.finals, *outage.rereads, *outage.canaries):
         values = " ".join(map(str, operation.value or operation.output))
         times = f"{operation.invoked - origin:.3f}", f"{operation.completed - origin:.3f}"
         writer.writerow(
@@ -86,8 +91,17 @@ def outages_data(plan: Plan, run: Run) -> list[dict[str, Any]]:
     return [_outage_data(plan, outage, run.folder) for outage in read_outages(run.facts)]
 
 
+def survival_data(plan: Plan, run: Run) -> list[dict[str, Any]]:
+    """Return the `survival` list of compliance.json: a cell for each database and region."""
+    database = read_optional(facts_file(run.facts, "database"), Database)
+    table = survival_table(plan, database) if database else ()
+    return [{"database": x.database, "region": x.region, "survives": x.survives, "why": x.why} for x in table]
+
+
 def _outage_data(plan: Plan, outage: Outage, folder: Path) -> dict[str, Any]:
-    rows = downtime_rows(plan, outage)
+    rows, survivors = downtime_rows(plan, outage), surviving_regions(plan, outage)
+    worst = {x.data: _rounded(x.downtime) for x in sorted(measure_data(outage, survivors), key=lambda x: x.downtime)}
+    totals = unavailable_ranges(outage.ranges, survivors, outage.origin, outage.origin + outage.seconds)
     return {
         "name": outage.name,
         "mode": outage.mode.value,
@@ -119,6 +133,8 @@ def _outage_data(plan: Plan, outage: Outage, folder: Path) -> dict[str, Any]:
             for interruption in find_interruptions(outage)
         ],
         "files": [str(path.relative_to(folder)) for path in _files(outage, folder / REPORTS) if path.exists()],
+        "data_rto_s": dict(sorted(worst.items())),
+        "ranges_unavailable": max((total for _, total in totals), default=None),
     }
 
 

@@ -302,7 +302,7 @@ class TrialLab:
         ports = () if is_policy_fault else ("--policy-sweep", "none")
         if self._narrow or fault.requirement.startswith(SURVIVAL_AREA):
             outages = "all" if load_catalogue().get(fault.requirement).needs_all_outages else "needed"
-            return ("--requirement", fault.requirement, "--outages", outages, *ports)
+            return ("--requirement", fault.requirement, "--outages", outages, "--accept-quorum-loss=all", *ports)
         checks_policy = is_policy_fault or crc32(fault.name.encode()) % POLICY_SAMPLE_INTERVAL == 0
         without = () if checks_policy else ("--without", POLICY_AREA)
         return ("-p", "tools.trial_selection", "--disruptive-of", fault.requirement, *ports, *without)

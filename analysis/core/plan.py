@@ -214,6 +214,15 @@ class EgressTarget:
 
 
 @dataclass(frozen=True)
+class Canary:
+    """A read-only query of the user's data that clients in every region repeat during an outage."""
+
+    name: str
+    database: str
+    query: str
+
+
+@dataclass(frozen=True)
 class DatabasePlan:
     """The design of the multi-region database.
 
@@ -232,6 +241,8 @@ class DatabasePlan:
         client_secret: the Secret with the root client certificate.
         certificate_folder: the mount path of the certificates.
         must_survive: SQL databases that must survive the loss of a region.
+        single_region: "DATABASE" or "DATABASE.TABLE" that deliberately depends on one region.
+        query_timeout: the limit for a status query, such as the listing of all ranges.
         domains: (region, cluster domain) pairs, except for `cluster.local`. `Plan` copies them from its regions.
         clusterset_ids: (region, `RegionPlan.clusterset_id`) pairs, likewise.
     """
@@ -252,6 +263,9 @@ class DatabasePlan:
     client_secret: str = "cockroachdb.client.root"  # noqa: S105 - likewise
     certificate_folder: str = "/cockroach/cockroach-certs"
     must_survive: tuple[str, ...] = ()
+    single_region: tuple[str, ...] = ()
+    canaries: tuple[Canary, ...] = ()
+    query_timeout: timedelta = timedelta(minutes=1)
     domains: tuple[tuple[str, str], ...] = ()
     clusterset_ids: tuple[tuple[str, str], ...] = ()
 
@@ -389,6 +403,14 @@ class AllowedFlow:
 
 
 @dataclass(frozen=True)
+class ExternalFlow:
+    """TCP connections that database pods may open to any address of a CIDR, such as those for telemetry."""
+
+    cidr: IPv4Network
+    ports: tuple[int, ...]
+
+
+@dataclass(frozen=True)
 class PolicyPlan:
     """The intended network policy. Traffic to or from database pods that is not listed must be denied.
 
@@ -403,6 +425,7 @@ class PolicyPlan:
     allow: tuple[AllowedFlow, ...]
     region_label: str = "geography"
     namespace: str = ""
+    external: tuple[ExternalFlow, ...] = ()
 
     def role(self, name: str) -> PolicyRole:
         """Return the role with this name. Raises KeyError if it is unknown."""
@@ -469,6 +492,7 @@ class Plan:
         bulk_bytes: the size of a bulk transfer between two regions (T-BULK).
         traffic_limit: the most bytes for measuring loss, latency, throughput and the database's ports.
         soak: the minimum time for which idle connections are held; None means as long as the run takes.
+        outage_hold: the minimum duration of a region's outage; None means the engine's default.
         cross_subnet: traffic within a subnet is not encapsulated (Calico's CrossSubnet mode).
         federation: Calico clusters are federated by RemoteClusterConfigurations.
         typha: False if Calico runs without Typha.
@@ -509,6 +533,7 @@ class Plan:
     waivers: tuple[Waiver, ...] = ()
     traffic_limit: int = 4_000_000_000
     soak: timedelta | None = None
+    outage_hold: timedelta | None = None
 
     def __post_init__(self) -> None:
         """Derive the database's DNS names from the regions, so that the two cannot disagree."""

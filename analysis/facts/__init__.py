@@ -80,11 +80,13 @@ from analysis.facts.inventory import ExcludedNode, Inventory, Node, Pod, Service
 from analysis.facts.mtu import BulkTransfer, Mtu, OversizeFailure, PathMtu
 from analysis.facts.outage import (
     DnsSample,
+    Impact,
     Milestone,
     Outage,
     OutageEvent,
     PathSample,
     PodTermination,
+    RangeSample,
     ReadinessSample,
     RouteSample,
 )
@@ -235,6 +237,7 @@ __all__ = [
     "IdentityCount",
     "IdleConnections",
     "IdleSample",
+    "Impact",
     "InitAttempt",
     "Instance",
     "InternetGateway",
@@ -295,6 +298,7 @@ __all__ = [
     "ProbeScope",
     "ProbeSelection",
     "QueryPurpose",
+    "RangeSample",
     "ReachabilityMatrix",
     "ReadinessSample",
     "RegionPairPerformance",

@@ -117,6 +117,7 @@ class Placement:
         moving: the range has learner replicas.
         system: the entire cluster depends on this unit, as on the meta and liveness ranges.
         shared_with: further owners. Since v23.1 adjacent tables, even of different databases, may share a range.
+        dropped: it holds only dropped tables and awaits garbage collection; None if the SQL user cannot tell.
     """
 
     unit: str
@@ -126,6 +127,7 @@ class Placement:
     moving: bool = False
     system: bool = False
     shared_with: tuple[str, ...] = ()
+    dropped: bool | None = False
 
     @property
     def owners(self) -> tuple[str, ...]:
@@ -234,6 +236,7 @@ class Database:
         synchronous: whether commits always wait for a standby (PostgreSQL); None if unknown or unsupported.
         accepts_region_goal: whether a temporary database accepted `SURVIVE REGION FAILURE`; None if unknown.
         pods: (region, name) of the database pods, if they were listed.
+        licence_notices: the server's announcements that it will throttle transactions.
         gaps: `Gap.parts` names the incomplete fields.
     """
 
@@ -256,3 +259,4 @@ class Database:
     accepts_region_goal: bool | None = None
     pods: tuple[tuple[str, str], ...] = ()
     gaps: tuple[Gap, ...] = ()
+    licence_notices: tuple[str, ...] = ()

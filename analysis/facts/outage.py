@@ -101,6 +101,36 @@ class ReadinessSample:
 
 
 @dataclass(frozen=True)
+class RangeSample:
+    """The `ranges_unavailable` metric of a CockroachDB node, read from `region`."""
+
+    at: float
+    region: str
+    node: str
+    unavailable: int
+
+
+@dataclass(frozen=True)
+class Impact:
+    """The loss of quorum that the replica placement predicts for an outage.
+
+    Attributes:
+        lost: (database, its ranges that lose quorum). All system ranges count as the database "system".
+        ranges: the number of ranges that lose quorum, including those of dropped tables.
+        unknown: why the prediction is incomplete, or "".
+    """
+
+    lost: tuple[tuple[str, tuple[str, ...]], ...] = ()
+    ranges: int = 0
+    unknown: str = ""
+
+    @property
+    def databases(self) -> tuple[str, ...]:
+        """The names in `lost`."""
+        return tuple(name for name, _ in self.lost)
+
+
+@dataclass(frozen=True)
 class PodTermination:
     """The termination of a database pod.
 
@@ -134,6 +164,8 @@ class Outage:
         after: the database pods at the end.
         seconds: the duration of the experiment.
         remarks: notes shown below the timeline.
+        impact: the prediction made just before the fault; None in older recordings.
+        canaries: the history of the queries in `database.canaries`.
     """
 
     name: str
@@ -158,6 +190,9 @@ class Outage:
     seconds: float = 0.0
     remarks: tuple[str, ...] = ()
     gaps: tuple[Gap, ...] = ()
+    impact: Impact | None = None
+    ranges: tuple[RangeSample, ...] = ()
+    canaries: tuple[Operation, ...] = ()
 
     def at(self, milestone: Milestone) -> float | None:
         """Return the time of a milestone, or None if it was not reached."""

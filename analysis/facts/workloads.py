@@ -22,6 +22,7 @@ class StatefulSet:
         mounts: (volume name, mount path) in the database container.
         variables: literal environment variables in the join list and cluster name. Others may be secret.
         explicit_class: every volume claim template sets `storageClassName`.
+        liveness_timeout: `timeoutSeconds` of the database container's liveness probe; None without one.
     """
 
     region: str
@@ -37,6 +38,7 @@ class StatefulSet:
     mounts: tuple[tuple[str, str], ...] = ()
     variables: tuple[tuple[str, str], ...] = ()
     explicit_class: bool = False
+    liveness_timeout: float | None = None
 
 
 @dataclass(frozen=True)

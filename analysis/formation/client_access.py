@@ -12,8 +12,12 @@ from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import Database, Gateway
 from analysis.facts.findings import gap_findings
 from analysis.formation.members import database_of, database_region_gaps, host_of, planned_members
+from analysis.formation.refusals import explain_refusal
 
 OK = 200
+
+_NO_ANSWER = "the Service has no Ready endpoint, or traffic to it is blocked"
+_NO_SESSION = "the server answered, but is starting, is draining or has lost quorum"
 
 
 def judge_sql_endpoints(plan: Plan, database: Database) -> Verdict:
@@ -21,23 +25,24 @@ def judge_sql_endpoints(plan: Plan, database: Database) -> Verdict:
     public = database_of(plan).public_service
     gateways = [gateway for gateway in database.gateways if host_of(gateway.endpoint).partition(".")[0] == public]
     gateways = gateways or list(database.gateways)  # database.access.addresses may replace the Services
+    violations: list[Finding] = []
+    gaps = gap_findings(database.gaps, "gateways") or database_region_gaps(
+        plan, (gateway.region for gateway in gateways), "a connection to its SQL endpoint"
+    )
+    for gateway in (gateway for gateway in gateways if not gateway.node):
+        subject, expected = f"{gateway.region}: {gateway.endpoint}", "an SQL connection"
+        if refusal := explain_refusal(gateway.detail):
+            gaps.append(Finding(subject, expected, refusal))
+        else:
+            cause = _NO_SESSION if "SQLSTATE" in gateway.detail else _NO_ANSWER
+            violations.append(Finding(subject, expected, gateway.detail or "no response", cause))
     return conclude(
         expected=f"{public}:{database_of(plan).sql_port} accepts SQL connections in every region",
         examined=len(gateways),
         what="SQL endpoints",
         measured=format_groups(((gateway.endpoint, gateway.node) for gateway in gateways), "node"),
-        violations=[
-            Finding(
-                f"{gateway.region}: {gateway.endpoint}",
-                "an SQL connection",
-                gateway.detail or "no response",
-                "the Service has no Ready endpoint, or traffic to it is blocked",
-            )
-            for gateway in gateways
-            if not gateway.node
-        ],
-        gaps=gap_findings(database.gaps, "gateways")
-        or database_region_gaps(plan, (gateway.region for gateway in gateways), "a connection to its SQL endpoint"),
+        violations=violations,
+        gaps=gaps,
         warnings=[
             f"a client in {gateway.region} was served by {gateway.node} in {gateway.node_region}"
             for gateway in gateways
@@ -62,7 +67,9 @@ def judge_reads_and_writes(plan: Plan, database: Database) -> Verdict:
             subject = f"clients in {region.name}"
             if True in outcomes:
                 continue
-            if False in outcomes:
+            if refusal := explain_refusal(detail):
+                gaps.append(Finding(subject, f"successful {operation}", refusal))
+            elif False in outcomes:
                 violations.append(Finding(subject, f"successful {operation}", detail or f"all {operation} failed"))
             elif not gaps:
                 gaps.append(Finding(subject, f"results of {operation}", detail or "not attempted"))
@@ -75,6 +82,7 @@ def judge_reads_and_writes(plan: Plan, database: Database) -> Verdict:
         ),
         violations=violations,
         gaps=gaps,
+        warnings=[f"the cluster announces licence throttling: {notice}" for notice in database.licence_notices],
     )
 
 
@@ -91,7 +99,7 @@ def judge_read_after_write(plan: Plan, database: Database) -> Verdict:
             cause = "the read is stale, or went to a different database cluster"
             violations.append(Finding(subject, "the committed row", f"row not found{delay}", cause))
         elif (read is None and not gaps) or (read and read.seen is None):
-            reason = read.detail if read and read.detail else "not attempted"
+            reason = explain_refusal(read.detail) or read.detail if read and read.detail else "not attempted"
             gaps.append(Finding(subject, "a completed write and read", reason))
     return conclude(
         expected="a row committed in one region is immediately visible in every other",
@@ -117,7 +125,9 @@ def judge_large_rows(plan: Plan, database: Database) -> Verdict:
             continue
         subject = f"written in {read.written_in}, read in {read.read_in}"
         error = read.detail or "the row is missing or differs"
-        if not read.seen and (read.written_in, read.read_in) not in controls:
+        if refusal := explain_refusal(error):
+            gaps.append(Finding(subject, "an intact large row", refusal))
+        elif not read.seen and (read.written_in, read.read_in) not in controls:
             gaps.append(Finding(subject, "an intact large row", f"{error}; the small control row also failed"))
         elif not read.seen:
             violations.append(

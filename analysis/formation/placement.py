@@ -61,17 +61,106 @@ def replica_layout(placement: Placement) -> ReplicaLayout:
     return ReplicaLayout(tuple(sorted(voters.items())), tuple(sorted(non_voting)))
 
 
-def critical_regions(layout: ReplicaLayout, *, primary: bool) -> tuple[str, ...]:
-    """Return the regions whose loss makes a unit with this layout unavailable.
+def keeps_quorum(layout: ReplicaLayout, lost_voters: int, *, primary: bool) -> bool:
+    """Return whether a unit stays available without that many voters, and without those of unknown region.
 
-    A voter of unknown region counts as lost with every region. With `primary`, one voter suffices instead of a
-    majority.
+    With `primary`, one voter suffices instead of a majority.
     """
     voters = dict(layout.voters)
     needed = 1 if primary else sum(voters.values()) // 2 + 1
-    known = sum(voters.values()) - voters.get("", 0)
-    regions = sorted({*voters, *layout.non_voting} - {""}) or [""]
-    return tuple(region for region in regions if known - voters.get(region, 0) < needed)
+    return sum(voters.values()) - voters.get("", 0) - lost_voters >= needed
+
+
+def critical_regions(layout: ReplicaLayout, *, primary: bool) -> tuple[str, ...]:
+    """Return the regions, among those with a replica, whose loss makes a unit with this layout unavailable."""
+    voters, regions = dict(layout.voters), sorted(layout.regions) or [""]
+    return tuple(region for region in regions if not keeps_quorum(layout, voters.get(region, 0), primary=primary))
+
+
+def placement_gaps(plan: Plan, database: Database) -> list[Finding]:
+    """Return the reasons why the placement cannot show what the loss of a planned region does."""
+    reported = {replica.region for unit in database.placement for replica in unit.replicas} - {""}
+    planned = {region.name for region in plan.regions}
+    gaps = gap_findings(database.gaps, "placement")
+    if reported - planned and planned - reported:
+        observed = f"the localities name {format_list(sorted(reported - planned))}, which the environment file lacks"
+        gaps.append(Finding("placement", "the regions of the environment file", observed))
+    return gaps or ([] if database.placement else [Finding("placement", "to be observed", "no range is listed")])
+
+
+@dataclass(frozen=True)
+class Survival:
+    """Whether a database survives the loss of a region, and why.
+
+    Attributes:
+        survives: None if unknown.
+        declared: it fails only through data in `database.single_region`.
+    """
+
+    database: str
+    region: str
+    survives: bool | None
+    why: str
+    declared: bool = False
+
+
+def survival_table(plan: Plan, database: Database) -> list[Survival]:
+    """Predict from the current voters whether each database survives the loss of each region."""
+    gaps = placement_gaps(plan, database)
+    table: list[Survival] = []
+    groups = group_by_layout(unit for unit in database.placement if not unit.dropped)
+    for goal in database.goals:
+        needed = [
+            (layout, own)
+            for layout, units in groups
+            if (own := [x for x in units if x.system or x.dropped is None or goal.database in x.databases])
+        ]
+        table += (_survival(plan, database, goal, region.name, needed, gaps) for region in plan.regions)
+    return table
+
+
+def _survival(
+    plan: Plan,
+    database: Database,
+    goal: SurvivalGoal,
+    region: str,
+    groups: Sequence[tuple[ReplicaLayout, Sequence[Placement]]],
+    gaps: Sequence[Finding],
+) -> Survival:
+    """Decide one cell from `groups`: the database's own units and the system's, by layout."""
+    name, setting = goal.database, f"survival goal {goal.goal}" if goal.goal else "no survival goal"
+    lost = [
+        (unit, layout)
+        for layout, units in groups
+        if not keeps_quorum(layout, dict(layout.voters).get(region, 0), primary=has_primary(database))
+        for unit in units
+    ]
+    if stable := [each for each in lost if not each[0].moving and each[0].dropped is False]:
+        unit, layout = min(stable, key=lambda each: _is_declared(plan, each[0], name))
+        declared = _is_declared(plan, unit, name)
+        reasons = (
+            "declared in database.single_region" if declared else "",
+            "all databases depend on the system ranges" if unit.system and not has_primary(database) else setting,
+            _placement_cause(layout, [unit], MIN_REGIONS, database.zones),
+            f"{pluralize(len(stable), 'range')} without quorum, such as {unit.unit} of {unit.owner} ({layout})",
+        )
+        return Survival(name, region, False, "; ".join(filter(None, reasons)), declared)
+    if goal.goal == ZONE and goal.primary in (region, ""):
+        why = f"{setting}, with this primary region"
+        return Survival(name, region, False, why, name in database_of(plan).single_region)
+    if gaps or lost:
+        return Survival(name, region, None, gaps[0].observed if gaps else "a range is moving, or its table is hidden")
+    if not any(has_primary(database) or name in unit.databases for _, units in groups for unit in units):
+        # A database without tables has no range. Its goal decides where the first one is placed.
+        return Survival(name, region, True if goal.goal else None, f"{setting}; no range is listed for it")
+    return Survival(name, region, True, f"{setting}; a quorum of its voters is in other regions")
+
+
+def _is_declared(plan: Plan, unit: Placement, only: str = "") -> bool:
+    """Return whether `database.single_region` covers all data of a unit, or all that belongs to the database `only`."""
+    declared = set(database_of(plan).single_region)
+    owners = [(owner, owner.partition(".")[0]) for owner in unit.owners]
+    return not unit.system and all(declared & {owner, name} for owner, name in owners if only in ("", name))
 
 
 def judge_range_health(database: Database) -> Verdict:
@@ -111,15 +200,20 @@ def judge_range_health(database: Database) -> Verdict:
 def judge_replica_placement(plan: Plan, database: Database) -> Verdict:
     """DB-FORM-014: verify that replicas span the regions and tolerate the loss of any one."""
     min_regions = min(MIN_REGIONS, len(plan.regions))
-    zonal = {goal.database for goal in database.goals if goal.goal == ZONE}
-    stable = [placement for placement in database.placement if not placement.moving]
+    zonal = {goal.database for goal in database.goals if goal.goal == ZONE} - set(database_of(plan).must_survive)
+    judged = [unit for unit in database.placement if not unit.dropped and not _is_declared(plan, unit)]
+    stable = [unit for unit in judged if not unit.moving]
     violations: list[Finding] = []
-    gaps = [*gap_findings(database.gaps, "placement", "synchronous"), *_rebalancing_gaps(database.placement)]
+    gaps = [*gap_findings(database.gaps, "placement", "synchronous"), *_rebalancing_gaps(judged)]
     goals_unknown = gap_findings(database.gaps, "goals")
-    for layout, units in _group_by_layout(stable):
+    for layout, group in group_by_layout(stable):
+        units = [unit for unit in group if unit.dropped is False]
         must_survive = [unit for unit in units if unit.system or not (goals_unknown or unit.databases <= zonal)]
         critical = critical_regions(layout, primary=has_primary(database))
-        if len(layout.regions) < min_regions:
+        if not units:
+            observed = f"{layout}; only an admin can tell a dropped table from a hidden one"
+            gaps += [Finding(_subject(group, critical), "a known table", observed)] if critical else []
+        elif len(layout.regions) < min_regions:
             violations.append(_too_few_regions_finding(layout, units, min_regions, database.zones))
         elif must_survive and critical:
             violations.append(_quorum_loss_finding(layout, must_survive, critical))
@@ -141,15 +235,23 @@ def judge_replica_placement(plan: Plan, database: Database) -> Verdict:
         measured=format_counts((replica.region for unit in stable for replica in unit.replicas), "replicas in"),
         violations=violations,
         gaps=gaps,
+        warnings=[
+            f"{format_list(sorted(names))} need not survive the loss of a region: {reason}"
+            for names, reason in (
+                (zonal, "the survival goal is zone"),
+                (database_of(plan).single_region, "declared in database.single_region"),
+            )
+            if names
+        ],
     )
 
 
 def judge_zone_goals(plan: Plan, database: Database) -> Verdict:
-    """DB-SURV-012: verify the survival goals of `database.must_survive`, and warn of other zone goals."""
+    """DB-SURV-012: verify that `database.must_survive` survives any region, and name the others that do not."""
     expected = "every database in database.must_survive tolerates the loss of a region"
     needed = database_of(plan).must_survive
     goals = {goal.database: goal for goal in database.goals}
-    examined = [goal for goal in goals.values() if goal.goal is not None or goal.database in needed]
+    table = survival_table(plan, database)
     gaps = gap_findings(database.gaps, "goals") or [
         Finding(f"database {name}", "to exist", "listed in database.must_survive but not visible to the SQL user")
         for name in needed
@@ -157,20 +259,19 @@ def judge_zone_goals(plan: Plan, database: Database) -> Verdict:
     ]
     violations: list[Finding] = []
     warnings: list[str] = []
-    for goal in examined:
-        critical = _database_critical_regions(goal, database)
-        subject, impact = f"database {goal.database}", f"its availability depends on {format_list(critical)}"
-        if goal.database in needed and (goal.goal == ZONE or (goal.goal is None and critical)):
+    for name, goal in goals.items():
+        subject, cells = f"database {name}", [cell for cell in table if cell.database == name]
+        lost = [cell for cell in cells if cell.survives is False]
+        undeclared = [cell for cell in lost if not cell.declared]
+        impact = f"its availability depends on {format_list(cell.region for cell in undeclared or lost)}"
+        if name in needed and undeclared:
             observed = f'its goal is "{goal.goal}": {impact}' if goal.goal else f"it has no goal, and {impact}"
-            cause = "zone is the default survival goal" if goal.goal else None
-            violations.append(Finding(subject, 'the survival goal "region"', observed, cause))
-        elif goal.goal == ZONE:
-            warnings.append(f"{subject} cannot survive the loss of a region: {impact}")
-        elif goal.goal is None and (unread := gap_findings(database.gaps, "placement")):
-            gaps += unread
-        elif goal.goal is None and not _units_of(goal.database, database):
-            gaps.append(Finding(subject, "its ranges to be observed", "no range is listed for it"))
-        elif goal.goal is None:
+            violations.append(Finding(subject, "to survive the loss of any region", observed, undeclared[0].why))
+        elif name in needed and (unknown := [cell for cell in cells if cell.survives is None]):
+            gaps.append(Finding(subject, "its ranges to be observed", unknown[0].why))
+        elif lost:
+            warnings.append(f"{subject} cannot survive the loss of a region: {impact} ({(undeclared or lost)[0].why})")
+        elif name in needed and goal.goal is None:
             warnings.append(f"{subject} has no survival goal; only its current placement tolerates a region failure")
     return conclude(
         expected=expected,
@@ -186,20 +287,7 @@ def judge_zone_goals(plan: Plan, database: Database) -> Verdict:
     )
 
 
-def _database_critical_regions(goal: SurvivalGoal, database: Database) -> list[str]:
-    """Return the regions that a database cannot lose, by its placement or else by its goal."""
-    layouts = [replica_layout(unit) for unit in _units_of(goal.database, database)]
-    regions = sorted(
-        {region for layout in layouts for region in critical_regions(layout, primary=has_primary(database))}
-    )
-    return regions or ([goal.primary or "its primary region"] if goal.goal == ZONE else [])
-
-
-def _units_of(name: str, database: Database) -> list[Placement]:
-    return [unit for unit in database.placement if has_primary(database) or name in unit.databases]
-
-
-def _group_by_layout(placements: Iterable[Placement]) -> list[tuple[ReplicaLayout, list[Placement]]]:
+def group_by_layout(placements: Iterable[Placement]) -> list[tuple[ReplicaLayout, list[Placement]]]:
     """Group units by layout: groups with system ranges first, then by descending size."""
     groups: defaultdict[ReplicaLayout, list[Placement]] = defaultdict(list)
     for placement in placements:
@@ -207,17 +295,20 @@ def _group_by_layout(placements: Iterable[Placement]) -> list[tuple[ReplicaLayou
     return sorted(groups.items(), key=lambda group: (not any(p.system for p in group[1]), -len(group[1])))
 
 
+def _placement_cause(
+    layout: ReplicaLayout, units: Sequence[Placement], min_regions: int, zones: Sequence[ZoneConfiguration]
+) -> str:
+    """Return the locality or zone configuration that explains a layout, or ""."""
+    if "" in {*dict(layout.voters), *layout.non_voting}:
+        return "a node's locality has no region tier"
+    targets = (find_restricting_zone(owner, min_regions, zones) for unit in units for owner in unit.owners)
+    return next((f"the zone configuration of {target} allows fewer regions" for target in targets if target), "")
+
+
 def _too_few_regions_finding(
     layout: ReplicaLayout, units: Sequence[Placement], min_regions: int, zones: Sequence[ZoneConfiguration]
 ) -> Finding:
-    if "" in {*dict(layout.voters), *layout.non_voting}:
-        cause = "a node's locality has no region tier"
-    elif target := next(
-        filter(None, (find_restricting_zone(owner, min_regions, zones) for unit in units for owner in unit.owners)), ""
-    ):
-        cause = f"the zone configuration of {target} allows fewer regions"
-    else:
-        cause = "a node was down when the replicas were placed"
+    cause = _placement_cause(layout, units, min_regions, zones) or "a node was down when the replicas were placed"
     return Finding(_subject(units, layout.regions), f"replicas in {min_regions} regions", str(layout), cause)
 
 

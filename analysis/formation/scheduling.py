@@ -13,7 +13,7 @@ from analysis.core.formatting import format_list, pluralize
 from analysis.core.measurements import format_counts, format_groups, format_values
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.facts import DatabasePod, DisruptionBudget, NodeCapacity, StatefulSet, VolumeClaim, Workloads
+from analysis.facts import COCKROACHDB, DatabasePod, DisruptionBudget, NodeCapacity, StatefulSet, VolumeClaim, Workloads
 from analysis.facts.findings import gap_findings
 from analysis.formation.members import (
     PlannedMember,
@@ -27,6 +27,9 @@ from analysis.parsers.cockroach import locate_stores
 BOUND = "Bound"
 GIB = 1 << 30
 
+LENIENT_S = 5
+"""The shortest timeout of a liveness probe that produces no remark."""
+
 
 def judge_pods_ready(plan: Plan, workloads: Workloads) -> Verdict:
     """DB-FORM-004: verify that every region has the planned number of Ready pods."""
@@ -39,6 +42,12 @@ def judge_pods_ready(plan: Plan, workloads: Workloads) -> Verdict:
         measured=f"Ready pods: {describe_replicas(plan)}",
         violations=filter(None, (_readiness_finding(plan, workloads, region) for region in regions)),
         gaps=gap_findings(workloads.gaps, "stateful_sets", "pods"),
+        warnings=[
+            f"{each.region}: the liveness probe of {each.name} times out after {each.liveness_timeout:g} s, so it "
+            "restarts nodes that are merely overloaded, as after a failover: remove it, or make it lenient"
+            for each in workloads.stateful_sets
+            if database_of(plan).engine == COCKROACHDB and (each.liveness_timeout or LENIENT_S) < LENIENT_S
+        ],
     )
 
 

@@ -50,6 +50,19 @@ class OperationType(str, Enum):
 
 READS = frozenset({OperationType.READ_LEDGER, OperationType.READ_BANK, OperationType.READ, OperationType.READ_COUNTER})
 
+TABLE_OPERATIONS = {
+    "ledger": (OperationType.READ_LEDGER, OperationType.APPEND),
+    "bank": (OperationType.READ_BANK, OperationType.TRANSFER),
+    "register": (OperationType.READ, OperationType.WRITE, OperationType.COMPARE_AND_SET),
+    "counter": (OperationType.READ_COUNTER, OperationType.INCREMENT),
+}
+"""The workload's tables, each with its read and then its writes."""
+
+_TABLES = {op_type: table for table, op_types in TABLE_OPERATIONS.items() for op_type in op_types}
+
+CANARY = "canary "
+"""A canary query is a READ of the key CANARY + its name."""
+
 BANK_ACCOUNTS = 8
 BANK_BALANCE = 100
 """The initial balance of each account."""
@@ -80,6 +93,7 @@ class Operation:
         stale: whether this is a deliberately stale read.
         attempt: the attempt number, starting at 1.
         retry_of: the operation number of the first attempt, if this is a retry.
+        node_region: the region of `node`; "" without a session or if unknown; None in older recordings.
     """
 
     number: int
@@ -98,6 +112,17 @@ class Operation:
     stale: bool = False
     attempt: int = 1
     retry_of: int | None = None
+    node_region: str | None = None
+
+    @property
+    def is_canary(self) -> bool:
+        """Whether this is a query of the user's data."""
+        return self.key.startswith(CANARY)
+
+    @property
+    def data(self) -> str:
+        """The name of the workload's table, or "canary NAME"."""
+        return self.key if self.is_canary else _TABLES[self.op_type]
 
     @property
     def declined(self) -> bool:

@@ -6,13 +6,14 @@ import re
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 from itertools import pairwise
 
 from analysis.core.formatting import format_list, pluralize
 from analysis.facts.outage import Milestone, Outage
 from analysis.history.operation import READS, Operation, OperationResult
+from analysis.survival.stalls import longest_stall
 
 JITTER_S = 2.0
 """An interval between acknowledgements up to this length (s) may be scheduling jitter on a busy runner."""
@@ -42,6 +43,7 @@ class Availability:
         attempted: whether an operation was in flight during the downtime.
         healed_acks: the acknowledgements after healing.
         rejoin_downtime: the longest interval without an acknowledgement since healing started (s).
+        data: the table or canary that was down; "" if the downtime is that of the whole workload.
     """
 
     region: str
@@ -55,6 +57,7 @@ class Availability:
     attempted: bool
     healed_acks: int
     rejoin_downtime: float
+    data: str = ""
 
     @property
     def downtime(self) -> float:
@@ -63,8 +66,8 @@ class Availability:
 
     @property
     def subject(self) -> str:
-        """A label such as "writes in us-east-1"."""
-        return f"{self.work.value} in {self.region}"
+        """A label such as "writes in us-east-1" or "writes of ledger in us-east-1"."""
+        return f"{self.work.value}{self.data and f' of {self.data}'} in {self.region}"
 
 
 def select_operations(operations: Iterable[Operation], region: str, work: AccessType) -> list[Operation]:
@@ -79,10 +82,68 @@ def select_operations(operations: Iterable[Operation], region: str, work: Access
     return sorted(selected, key=lambda operation: operation.completed)
 
 
+def by_data(operations: Iterable[Operation], region: str) -> dict[str, list[Operation]]:
+    """Group a region's operations by table or canary, sorted by completion."""
+    groups: dict[str, list[Operation]] = {}
+    for operation in sorted((op for op in operations if op.region == region), key=lambda op: op.completed):
+        groups.setdefault(operation.data, []).append(operation)
+    return groups
+
+
+def longest_table_stall(outage: Outage, region: str, since: float, until: float) -> float:
+    """Return the longest stall (s) of one table for a region's clients. The other tables would hide it."""
+    tables = by_data((op for op in outage.operations if not op.declined), region)
+    return max((longest_stall(operations, since, until) for operations in tables.values()), default=0.0)
+
+
 def measure_availability(
     outage: Outage, region: str, work: AccessType, until: Milestone = Milestone.HEALING
 ) -> Availability | None:
     """Measure a region's availability from injection to `until`; return None if either milestone is missing.
+
+    The downtime is that of the worst table. A table counts only if its operations failed or blocked for longer than
+    the whole workload was down, because a rarely used table also has long intervals between acknowledgements.
+    """
+    worst = whole = _measure(outage, select_operations(outage.operations, region, work), region, work, until)
+    if whole is None or worst is None:
+        return None
+    for table, operations in by_data(outage.operations, region).items():
+        selected = select_operations(operations, region, work)
+        part = _measure(outage, selected, region, work, until) if selected else None
+        if part and part.downtime > worst.downtime and _blocked(operations, part) > whole.downtime:
+            worst = replace(whole, since=part.since, until=part.until, resumed=part.resumed, data=table)
+    healing, ended = outage.at(until), outage.at(Milestone.ENDED)
+    stall = longest_table_stall(outage, region, healing, ended) if healing and ended else 0.0
+    return replace(worst, rejoin_downtime=max(whole.rejoin_downtime, stall))
+
+
+def measure_data(outage: Outage, regions: Iterable[str]) -> list[Availability]:
+    """Measure each table and canary separately, for reads and writes in each region."""
+    return [
+        replace(part, data=name)
+        for region in regions
+        for name, operations in by_data((*outage.operations, *outage.canaries), region).items()
+        for work in AccessType
+        if (selected := select_operations(operations, region, work))
+        and (part := _measure(outage, selected, region, work, Milestone.HEALING))
+    ]
+
+
+def _blocked(operations: Iterable[Operation], pause: Availability) -> float:
+    """Return the time (s) from the first to the last operation that failed or was slow during a pause."""
+    bad = [
+        op
+        for op in operations
+        if op.completed > pause.since and op.invoked < pause.until
+        if is_error(op) or op.completed - op.invoked > JITTER_S
+    ]
+    return min(pause.until, max(op.completed for op in bad)) - min(op.invoked for op in bad) if bad else 0.0
+
+
+def _measure(
+    outage: Outage, operations: Sequence[Operation], region: str, work: AccessType, until: Milestone
+) -> Availability | None:
+    """Measure operations that are sorted by completion.
 
     Downtime is the longest interval between acknowledgements, not the first, because nodes that the fault has not
     reached yet may still respond.
@@ -90,7 +151,6 @@ def measure_availability(
     injected, healing = outage.at(Milestone.INJECTING), outage.at(until)
     if injected is None or healing is None:
         return None
-    operations = select_operations(outage.operations, region, work)
     acknowledged = [operation.completed for operation in operations if operation.result is OperationResult.OK]
     steady = outage.at(Milestone.STEADY)
     first = 0 if steady is None else bisect_left(acknowledged, steady)
@@ -140,10 +200,12 @@ def format_engine(outages: Sequence[Outage]) -> str:
 
 
 def format_context(outages: Sequence[Outage]) -> str:
-    """Format the database version and client errors, which every outage verdict ends with."""
+    """Format the database version, the measured data and the client errors, which every outage verdict ends with."""
     failed = [operation for outage in outages for operation in outage.operations if is_error(operation)]
     summary = f"{pluralize(len(failed), 'client error')}: {format_errors(failed)}" if failed else "no client errors"
-    return f"{format_engine(outages)}; {summary}"
+    canaries = sorted({operation.key for outage in outages for operation in outage.canaries})
+    data = format_list(["a temporary database", *canaries])
+    return f"{format_engine(outages)}; measured on {data}; {summary}"
 
 
 def is_error(operation: Operation) -> bool:

@@ -18,6 +18,7 @@ from analysis.survival.availability import (
     Availability,
     format_errors,
     is_error,
+    longest_table_stall,
     measure_regions,
     select_operations,
 )
@@ -197,7 +198,10 @@ def _measure_stall(outage: Outage, availability: Availability, limit: float) -> 
     assert injected is not None
     assert healing is not None
     operations = select_operations(outage.operations, availability.region, availability.work)
-    stall = longest_stall(operations, injected, healing)
+    stall = max(
+        longest_stall(operations, injected, healing),
+        longest_table_stall(outage, availability.region, injected, healing),
+    )
     subject, expected = f"{outage.name}: {availability.subject}", f"no stall above {limit:g} s"
     before = longest_stall(operations, steady, injected)
     if before > limit:

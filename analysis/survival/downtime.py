@@ -7,7 +7,13 @@ from dataclasses import dataclass
 from analysis.core.fleet import OutageMode
 from analysis.core.plan import Plan
 from analysis.facts.outage import Milestone, Outage
-from analysis.survival.availability import AccessType, format_errors, measure_availability, select_operations
+from analysis.survival.availability import (
+    AccessType,
+    format_errors,
+    longest_table_stall,
+    measure_availability,
+    select_operations,
+)
 from analysis.survival.stalls import longest_stall
 
 HITLESS_MODES = (OutageMode.CONTROL_PLANE, OutageMode.ROUTING)
@@ -70,7 +76,10 @@ def downtime_rows(plan: Plan, outage: Outage) -> tuple[DowntimeRow, ...]:
             if availability is None or injected is None:
                 continue
             operations = select_operations(outage.operations, region, work)
-            stall = longest_stall(operations, injected, outage.at(Milestone.HEALING) or injected)
+            healing = outage.at(Milestone.HEALING) or injected
+            stall = max(
+                longest_stall(operations, injected, healing), longest_table_stall(outage, region, injected, healing)
+            )
             rows.append(
                 DowntimeRow(
                     region=region,

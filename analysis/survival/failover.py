@@ -7,9 +7,11 @@ from collections.abc import Sequence
 from analysis.core.fleet import OutageMode
 from analysis.core.formatting import format_list
 from analysis.core.plan import Plan
-from analysis.core.verdict import Finding, Outcome, Verdict
-from analysis.facts.database import COCKROACHDB, POSTGRESQL, Database
+from analysis.core.verdict import Finding, Outcome, Verdict, not_tested
+from analysis.facts.database import POSTGRESQL, Database
 from analysis.facts.outage import Milestone, Outage
+from analysis.formation.members import database_of
+from analysis.formation.placement import judge_zone_goals
 from analysis.history.operation import OperationResult
 from analysis.survival.availability import (
     MIN_ACKS,
@@ -28,6 +30,7 @@ from analysis.survival.outages import (
     untested_regions,
 )
 from analysis.survival.recovery import judge_durability
+from analysis.survival.user_data import check_user_data
 
 PROCESS_FAILURES = (OutageMode.PODS, OutageMode.POWER, OutageMode.HANG)
 PARTITIONS = (OutageMode.ISOLATION, OutageMode.ONE_WAY)
@@ -55,9 +58,10 @@ def judge_primary_lost(plan: Plan, outages: Sequence[Outage], database: Database
         for outage in select_outages(outages, (*PROCESS_FAILURES, *PARTITIONS), regions=1)
         if outage.primary and outage.primary in outage.regions
     ]
-    return _judge(
-        plan, relevant, "the primary region is lost", _goal_gaps(plan, database), _goal_violations(plan, database)
-    )
+    violations, gaps = _check_goals(plan, database)
+    if outages and not relevant and not violations and all(outage.primary for outage in outages):
+        return not_tested("", "needs an outage of the primary region", opt_in=True)
+    return _judge(plan, relevant, "the primary region is lost", gaps, violations)
 
 
 def judge_client_failover(plan: Plan, outages: Sequence[Outage]) -> Verdict:
@@ -143,21 +147,22 @@ def _judge(
                 all_gaps.append(Finding(subject, expected, observed))
             else:
                 all_gaps += sample_size_gaps(outage, availability)
+    user_data = check_user_data(plan, (outage for outage in relevant if not outage_gaps(outage, "operations")))
     summary = ""
     if measurements:
         slowest = max(measurements, key=lambda availability: availability.downtime)
-        summary = (
-            f"RTO {slowest.downtime:.1f} s (budget {budget:g} s; {slowest.subject}). {_describe_rpo(plan, relevant)}"
-        )
+        canaries = "".join(f", {name} {downtime:.1f} s" for name, downtime in user_data.canaries.items())
+        summary = f"RTO {slowest.downtime:.1f} s (budget {budget:g} s; {slowest.subject}){canaries}. "
+        summary += _describe_rpo(plan, relevant)
     return conclude_outages(
         expected=f"When {condition}, the other regions resume reads and writes within the RTO of {budget:g} s",
         outages=relevant,
         examined=len(measurements),
-        violations=all_violations,
-        gaps=all_gaps,
+        violations=all_violations + user_data.violations,
+        gaps=all_gaps + user_data.gaps,
         what="read and write workloads in surviving regions",
         summary=summary,
-        warnings=warnings,
+        warnings=[*warnings, *user_data.warnings],
     )
 
 
@@ -169,38 +174,26 @@ def _describe_rpo(plan: Plan, outages: Sequence[Outage]) -> str:
     return f"RPO 0: none of {durability.examined} acknowledged writes lost"
 
 
-def _goal_gaps(plan: Plan, database: Database) -> list[Finding]:
-    if database.engine == POSTGRESQL and database.synchronous is None:
-        return [Finding("the database", "synchronous cross-region replication", "replication mode unknown")]
-    reported = {goal.database for goal in database.goals}
-    required = plan.database.must_survive if plan.database else ()
-    if database.engine != COCKROACHDB:
-        return []
-    unknown = [
-        Finding(f"database {name}", "a survival goal", "survival goal unknown")
-        for name in required
-        if name not in reported
-    ]
-    if database.accepts_region_goal is None:
-        unknown.append(Finding("the database", "to accept SURVIVE REGION FAILURE", "the statement could not be run"))
-    return unknown
-
-
-def _goal_violations(plan: Plan, database: Database) -> list[Finding]:
+def _check_goals(plan: Plan, database: Database) -> tuple[list[Finding], list[Finding]]:
+    """Return (violations, gaps) for the configuration. For `must_survive` they are those of DB-SURV-012."""
+    subject = "the database"
     if database.engine == POSTGRESQL:
-        missed = database.synchronous is False
+        expected = "synchronous cross-region replication"
+        if database.synchronous is None:
+            return [], [Finding(subject, expected, "replication mode unknown")]
         cause = "synchronous_mode is off, so a failover can lose acknowledged writes (RPO > 0)"
         observed = "writes are acknowledged before a second region has them"
-        return [Finding("the database", "synchronous cross-region replication", observed, cause)] if missed else []
-    required = plan.database.must_survive if plan.database else ()
-    weaker_goals = [goal for goal in database.goals if goal.database in required and goal.goal != "region"]
-    findings = [
-        Finding(f"database {goal.database}", "survival goal region", f"survival goal {goal.goal or 'none'}")
-        for goal in weaker_goals
-    ]
-    if database.accepts_region_goal is False:
+        return [] if database.synchronous else [Finding(subject, expected, observed, cause)], []
+    violations: list[Finding] = []
+    gaps: list[Finding] = []
+    if database_of(plan).must_survive:
+        goals = judge_zone_goals(plan, database)
+        gaps += goals.gaps if goals.outcome is Outcome.VIOLATED else goals.findings
+        violations += (finding for finding in goals.findings if finding not in gaps)
+    expected = "to accept SURVIVE REGION FAILURE"
+    if database.accepts_region_goal is None:
+        gaps.append(Finding(subject, expected, "the statement could not be run"))
+    elif not database.accepts_region_goal:
         cause = "the cluster has fewer than three regions, or lacks the licence that this version requires"
-        findings.append(
-            Finding("the database", "to accept SURVIVE REGION FAILURE", "SURVIVE REGION FAILURE rejected", cause)
-        )
-    return findings
+        violations.append(Finding(subject, expected, "SURVIVE REGION FAILURE rejected", cause))
+    return violations, gaps

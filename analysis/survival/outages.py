@@ -11,6 +11,7 @@ from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Outcome, Verdict, conclude
 from analysis.facts.findings import gap_findings
 from analysis.facts.outage import Milestone, Outage
+from analysis.formation.refusals import explain_refusal, with_sqlstate
 from analysis.survival.availability import MIN_ACKS, Availability, format_context
 
 REQUIRED_MILESTONES = (
@@ -71,13 +72,22 @@ def conclude_outages(
 
 
 def outage_gaps(outage: Outage, *parts: str) -> list[Finding]:
-    """Return gaps for missing milestones, for the `Outage` fields named in `parts`, and for a leaking partition."""
+    """Return gaps for missing milestones, the fields named in `parts`, a leaking partition and refusals."""
     absent = [
         Finding(outage.name, "a complete timeline", _MISSING.get(milestone, f"no {milestone.value!r} event recorded"))
         for milestone in REQUIRED_MILESTONES
         if outage.at(milestone) is None
     ]
-    return absent + gap_findings(outage.gaps, "events", *parts) + _leaks(outage)
+    refused = _refusals(outage) if "operations" in parts else []
+    return absent + gap_findings(outage.gaps, "events", *parts) + _leaks(outage) + refused
+
+
+def _refusals(outage: Outage) -> list[Finding]:
+    """Report operations that the server refused, as when it is throttled. The fault did not cause those errors."""
+    errors = {op.code: with_sqlstate(op.message, op.code) for op in outage.operations if op.code}
+    return [
+        Finding(outage.name, "an unrestricted workload", why) for why in map(explain_refusal, errors.values()) if why
+    ]
 
 
 def _leaks(outage: Outage) -> list[Finding]:

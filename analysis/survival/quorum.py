@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Sequence
+from dataclasses import replace
 
 from analysis.core.fleet import OutageMode
 from analysis.core.formatting import format_list, pluralize
@@ -11,7 +12,8 @@ from analysis.core.verdict import Finding, Verdict, not_applicable, not_tested
 from analysis.facts.database import Database, Placement
 from analysis.facts.findings import gap_findings
 from analysis.facts.outage import Milestone, Outage
-from analysis.formation.members import has_primary
+from analysis.formation.members import WORKLOADS_DATABASE, has_primary
+from analysis.formation.placement import keeps_quorum, replica_layout
 from analysis.history.operation import OperationResult
 from analysis.survival.availability import (
     MIN_ACKS,
@@ -21,7 +23,8 @@ from analysis.survival.availability import (
     measure_regions,
     select_operations,
 )
-from analysis.survival.outages import complete_outages, conclude_outages, outage_gaps, sample_size_gaps, select_outages
+from analysis.survival.impact import SYSTEM, describe_impact, predict_impact
+from analysis.survival.outages import complete_outages, conclude_outages, sample_size_gaps, select_outages
 from analysis.survival.recovery import history_findings
 
 MIN_WRITE_ATTEMPTS = 3
@@ -80,7 +83,7 @@ def judge_two_regions(plan: Plan, outages: Sequence[Outage], database: Database)
             return conclude_outages(
                 expected=expected, outages=relevant, examined=0, gaps=gaps, what="two-region outages"
             )
-        if quorate := sum(any(_keeps_quorum(group, regions=outage.regions) for outage in relevant) for group in ranges):
+        if quorate := sum(any(_keeps_quorum(group, outage.regions) for outage in relevant) for group in ranges):
             reason = f"the two surviving regions keep a quorum for {quorate} of {len(ranges)} system ranges"
             return not_tested(expected, f"needs a loss of quorum: {reason}", opt_in=True)
     for outage in complete_outages(relevant, gaps, "operations", "finals"):
@@ -111,18 +114,17 @@ def judge_pod_loss_per_region(plan: Plan, outages: Sequence[Outage], database: D
     """DB-SURV-007: verify recovery after one database pod in every region is killed simultaneously."""
     relevant = select_outages(outages, (OutageMode.POD_EACH,))
     violations: list[Finding] = []
-    gaps = gap_findings(database.gaps, "placement", "nodes") if relevant else []
+    gaps: list[Finding] = []
     all_measurements: list[Availability] = []
     remarks: list[str] = []
-    if relevant and not database.placement:
-        gaps.append(_PLACEMENT_UNKNOWN)
-    for outage in relevant:
-        unknown = outage_gaps(outage, "operations", "before", "after")
-        gaps += unknown
-        if unknown or not database.placement:
+    for outage in complete_outages(relevant, gaps, "operations", "before", "after"):
+        pods = tuple((pod.region, pod.name) for pod in outage.before)
+        impact = outage.impact or predict_impact(plan, replace(database, pods=pods), outage.mode, outage.regions)
+        if impact.unknown:
+            gaps.append(_PLACEMENT_UNKNOWN)
             continue
-        inquorate = _without_quorum(outage, database, all)
-        undetermined = not inquorate and _without_quorum(outage, database, any)
+        inquorate = (SYSTEM if has_primary(database) else WORKLOADS_DATABASE) in impact.databases
+        undetermined = SYSTEM in impact.databases  # the workload needs some system ranges, and not others
         budget = plan.budgets.rejoin if inquorate else plan.budgets.rto
         limit = budget.total_seconds()
         measurements = measure_regions(outage, [region.name for region in plan.regions], until=Milestone.ENDED)
@@ -141,20 +143,13 @@ def judge_pod_loss_per_region(plan: Plan, outages: Sequence[Outage], database: D
             else:
                 gaps += sample_size_gaps(outage, availability)
         longest = max((availability.downtime for availability in measurements), default=0.0)
-        quorum_note = (
-            f"{len(inquorate)}/{len(database.placement)} replication groups lost quorum ({format_list(inquorate)})"
-            if inquorate
-            else "no replication group lost quorum"
-        )
-        if undetermined:
-            quorum_note = "quorum loss is unknown, because pods were renamed"
-        remarks.append(f"{outage.name}: RTO {longest:.1f} s (budget {limit:g} s); {quorum_note}")
+        remarks.append(f"{outage.name}: RTO {longest:.1f} s (budget {limit:g} s); {describe_impact(impact)}")
         anomalies, undecided = history_findings([outage])
         violations += anomalies
         gaps += undecided
     return conclude_outages(
         expected="With one database pod of every region killed at once, service resumes within "
-        f"{plan.budgets.rto.total_seconds():g} s ({plan.budgets.rejoin.total_seconds():g} s if a range lost quorum), "
+        f"{plan.budgets.rto.total_seconds():g} s ({plan.budgets.rejoin.total_seconds():g} s if its range lost quorum), "
         "with no data lost",
         outages=relevant,
         examined=len(all_measurements),
@@ -169,7 +164,8 @@ def judge_pod_loss_per_region(plan: Plan, outages: Sequence[Outage], database: D
 def _check_minority_writes(outage: Outage, region: str) -> tuple[list[Finding], list[Finding]]:
     """Return (violations, gaps) for writes both invoked and acknowledged while the fault was in effect.
 
-    A write that overlaps injection or healing may have committed with a quorum.
+    A write that overlaps injection or healing may have committed with a quorum. One that reached no node of the region
+    shows nothing about them, and is no attempt.
     """
     injected, effective, healing = (
         outage.at(milestone) for milestone in (Milestone.INJECTING, Milestone.EFFECTIVE, Milestone.HEALING)
@@ -189,8 +185,11 @@ def _check_minority_writes(outage: Outage, region: str) -> tuple[list[Finding], 
             f"(operation {first.number}{f', by {first.node}' if first.node else ''})"
         )
         return [Finding(subject, expected, observed, _SPLIT_BRAIN)], []
-    if before < MIN_ACKS or len(attempted) < MIN_WRITE_ATTEMPTS:
-        observed = f"too few writes: {before} acknowledged before the fault, {len(attempted)} attempted during it"
+    reached = sum(
+        write.node_region is None or (write.node_region == region and write.completed < healing) for write in attempted
+    )
+    if before < MIN_ACKS or reached < MIN_WRITE_ATTEMPTS:
+        observed = f"too few writes: {before} acknowledged before the fault, {reached} attempted at its nodes during it"
         return [], [
             Finding(
                 subject, f"{MIN_ACKS} acknowledged before the fault, {MIN_WRITE_ATTEMPTS} attempted during it", observed
@@ -257,26 +256,6 @@ def _check_writes_resume(outage: Outage, region: str, limit: float) -> tuple[lis
     return [], []
 
 
-def _without_quorum(outage: Outage, database: Database, quantifier: Callable[[Iterable[bool]], bool]) -> list[str]:
-    """Return the replication groups that lost their quorum with the killed pods.
-
-    An operator may have renamed a node's pod in another outage. That node counts as killed if `all` (certainly) or
-    `any` (possibly) of its region's renamed pods were.
-    """
-    remaining = {(pod.region, pod.name, pod.uid) for pod in outage.after}
-    killed = {(end.region, end.pod) for end in outage.ends}
-    killed |= {(pod.region, pod.name) for pod in outage.before if (pod.region, pod.name, pod.uid) not in remaining}
-    before = {(pod.region, pod.name) for pod in outage.before}
-    pods = {node.name: (node.region, node.advertised.partition(":")[0].split(".")[0]) for node in database.nodes}
-    renamed, nodes = before - set(pods.values()), set()
-    for name, pod in pods.items():
-        candidates = [each for each in renamed if each[0] == pod[0] and pod not in before] or [pod]
-        if quantifier(each in killed for each in candidates):
-            nodes.add(name)
-    return [f"{group.unit} of {group.owner}" for group in database.placement if not _keeps_quorum(group, nodes=nodes)]
-
-
-def _keeps_quorum(group: Placement, *, nodes: Collection[str] = (), regions: Collection[str] = ()) -> bool:
-    """Return whether a majority of voters remains without these nodes and regions."""
-    voters = [replica for replica in group.replicas if replica.voter]
-    return 2 * sum(voter.node not in nodes and voter.region not in regions for voter in voters) > len(voters)
+def _keeps_quorum(group: Placement, regions: Sequence[str]) -> bool:
+    lost = sum(replica.voter and replica.region in regions for replica in group.replicas)
+    return keeps_quorum(replica_layout(group), lost, primary=False)

@@ -9,6 +9,7 @@ from analysis.core.fleet import OutageMode
 from analysis.core.formatting import format_list, pluralize, qualify_name
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict
+from analysis.facts.database import COCKROACHDB
 from analysis.facts.findings import gap_findings
 from analysis.facts.outage import Milestone, Outage
 from analysis.history.anomaly import Anomaly, AnomalyKind
@@ -194,7 +195,10 @@ _READ_BY = {
 
 
 def _post_recovery_gaps(outage: Outage, recovered: float) -> list[Finding]:
-    """Return gaps for restored regions without a successful read or write after recovery."""
+    """Return gaps for restored regions without a successful read or write after recovery.
+
+    Every CockroachDB node serves clients, so only an acknowledgement from a restored node counts.
+    """
     return [
         Finding(f"{outage.name}: {work.value} in {region}", "an acknowledgement", "none acknowledged after recovery")
         for region in outage.regions
@@ -205,7 +209,7 @@ def _post_recovery_gaps(outage: Outage, recovered: float) -> list[Finding]:
                 *select_operations(outage.operations, region, work),
                 *(outage.finals if work is AccessType.READS else ()),
             )
-            if op.region == region
+            if op.region == region and (outage.engine != COCKROACHDB or op.node_region in (region, None))
         )
     ]
 

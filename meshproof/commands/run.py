@@ -4,14 +4,13 @@ from typing import Any
 
 import click
 
-from meshproof.pytest_runner import PASS_THROUGH, REPORT_OPTIONS, exec_pytest
+from meshproof.pytest_runner import OUTAGE_OPTIONS, PASS_THROUGH, REPORT_OPTIONS, exec_pytest
 
 
-@click.command(context_settings=PASS_THROUGH, params=[*REPORT_OPTIONS])
+@click.command(context_settings=PASS_THROUGH, params=[*REPORT_OPTIONS, *OUTAGE_OPTIONS])
 @click.argument("arguments", nargs=-1, type=click.Path(readable=False), metavar="FILE|lab:PROFILE [PYTEST_OPTION]...")
 @click.option("--env", type=click.Path(), help="The environment, as an option instead of an argument.")
 @click.option("--allow-disruption", metavar="NAME", help="Run disruptive checks too. NAME is the environment's name.")
-@click.option("--outages", type=click.Choice(["needed", "all"]), help="With all, inject every mode in each region.")
 @click.option(
     "--policy-sweep",
     type=click.Choice(["none", "sample", "all"]),

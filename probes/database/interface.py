@@ -11,9 +11,14 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Protocol
 
+from analysis.core.plan import Canary
+from analysis.facts import COCKROACHDB, POSTGRESQL, RangeSample, ReadinessSample
 from analysis.facts import Database as DatabaseFacts
-from analysis.facts import ReadinessSample
+from analysis.formation.refusals import with_sqlstate
 from analysis.history.operation import OperationResult, OperationType
+
+OPERATION_TIMEOUTS = {COCKROACHDB: timedelta(seconds=10), POSTGRESQL: timedelta(seconds=3)}
+"""A client abandons an operation after this time, and its result is unknown."""
 
 
 @dataclass(frozen=True)
@@ -23,12 +28,10 @@ class EngineTimings:
     Attributes:
         failover: the longest unavailability after the loss of a region.
         settle: the longest time from a region's return to full replication.
-        operation_timeout: a client abandons an operation after this time, and its result is unknown.
     """
 
     failover: timedelta
     settle: timedelta
-    operation_timeout: timedelta
 
 
 @dataclass(frozen=True)
@@ -55,6 +58,9 @@ class DatabaseSession(Protocol):
     node: str
     """The gateway node's name; "" if unknown."""
 
+    node_region: str
+    """The gateway node's region; "" if unknown."""
+
     def run(self, act: OperationType, key: str, value: tuple[int, ...], *, within: timedelta) -> OperationResponse:
         """Run one workload operation. Database and network errors are returned, not raised."""
 
@@ -71,11 +77,20 @@ class DatabaseAdapter(Protocol):
     def observe(self) -> DatabaseFacts:
         """Collect the fact family "database". Failed queries become gaps; unlisted pods raise ProbeError."""
 
-    def connect(self, region: str, *, within: timedelta) -> DatabaseSession:
-        """Open a session for consistent reads and writes from a region.
+    def connect(self, region: str, *, within: timedelta, local: bool = False) -> DatabaseSession:
+        """Open a session for consistent reads and writes from a region; with `local`, to any node of that region.
 
         Raises:
             SessionError: the connection failed or timed out, so no operation was sent.
+        """
+
+    def connect_canary(self, region: str, canary: Canary, *, within: timedelta) -> DatabaseSession:
+        """Open a read-only session in which every operation runs the canary's query. Raises SessionError."""
+
+    def read_placement(self) -> DatabaseFacts:
+        """Read the current placement, nodes and pods. The workload's database is named `WORKLOADS_DATABASE`.
+
+        Failed queries become gaps; unlisted pods raise ProbeError.
         """
 
     def prepare(self, keys: Sequence[str]) -> str:
@@ -100,15 +115,18 @@ class DatabaseAdapter(Protocol):
     def sample_readiness(self, region: str) -> Sequence[ReadinessSample]:
         """Sample the readiness of a region's pods from inside that region."""
 
+    def sample_ranges(self, region: str) -> Sequence[RangeSample]:
+        """Sample the number of unavailable ranges from inside a region, if the engine has any. Raises DatabaseError."""
+
     def close(self) -> None:
         """Close all connections and tunnels."""
 
 
 class DatabaseError(Exception):
-    """A request other than a workload operation failed. `code` is the SQLSTATE, or ""."""
+    """A request other than a workload operation failed. `code` is the SQLSTATE, which the text repeats, or ""."""
 
     def __init__(self, message: str, code: str = "") -> None:
-        super().__init__(message)
+        super().__init__(with_sqlstate(message, code))
         self.code = code
 
 

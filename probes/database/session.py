@@ -20,6 +20,7 @@ from psycopg.conninfo import make_conninfo
 from psycopg.pq import TransactionStatus
 
 from analysis.core.fleet import DatabaseAccess
+from analysis.formation.refusals import THROTTLED
 from analysis.history.operation import READS, OperationResult, OperationType
 from analysis.history.outcome import SqlFailure, TransactionPhase, classify_result
 from kube.redaction import register
@@ -34,6 +35,18 @@ INTERRUPT_INTERVAL_S = 0.5
 MAX_MESSAGE_LENGTH = 300
 ADDRESS_PREFIX = re.compile(r"connection (?:failed|is bad): connection to server at .*?, port \d+ failed: ")
 APPLICATION_NAME = "meshproof"
+
+_LOGIN_ERRORS = {
+    "28P01": r"password authentication failed|no password supplied|password is expired",
+    "28000": r"authentication (failed|rejected)|hba\S* entry|login privilege|permitted to log in|role .* does not exist"
+    r"|valid client certificate|alert (bad certificate|unknown ca|certificate)",
+    "42501": r"permission denied|does not have \w+ privilege",
+    "53300": r"too many (clients|connections)|connection slots",
+    "XXC02": THROTTLED,
+    "57P03": r"database system is|not accepting clients",
+    "08004": r"\b(FATAL|ERROR): ",
+}
+"""The SQLSTATE of a failed login by its message, because libpq reports none. The last is any other rejection."""
 
 
 def login_parameters(access: DatabaseAccess) -> dict[str, str]:
@@ -87,7 +100,9 @@ def open_connection(
     except psycopg.Error as error:
         if time.monotonic() >= deadline:
             raise SessionError(f"{host}: no connection within {deadline - started:.1f} s") from error
-        raise SessionError(f"{host}: {_error_message(error)}", error.sqlstate or "") from error
+        message = _error_message(error)
+        code = next((code for code, pattern in _LOGIN_ERRORS.items() if re.search(pattern, message)), "")
+        raise SessionError(f"{host}: {message}", code) from error
     connection = DeadlineConnection(pgconn)
     connection.deadline = deadline
     connection.autocommit = True
@@ -96,12 +111,13 @@ def open_connection(
 
 
 class SqlSession:
-    """A `DatabaseSession` over psycopg. Not thread-safe. `node` is the gateway node's name, or "" if unknown."""
+    """A `DatabaseSession` over psycopg. Not thread-safe. `notices` has the server's since the last operation."""
 
-    def __init__(self, connection: DeadlineConnection, node: str = "") -> None:
+    def __init__(self, connection: DeadlineConnection, node: str = "", node_region: str = "") -> None:
         self.node = node
+        self.node_region = node_region
         self._connection = connection
-        self._notices: list[str] = []
+        self.notices: list[str] = []
         connection.add_notice_handler(self._record_notice)
 
     def run(self, act: OperationType, key: str, value: tuple[int, ...], *, within: timedelta) -> OperationResponse:
@@ -110,7 +126,7 @@ class SqlSession:
             return OperationResponse(
                 OperationResult.FAILED, message="the session is closed", node=self.node, broken=True
             )
-        self._notices.clear()
+        self.notices.clear()
         self._connection.deadline = time.monotonic() + within.total_seconds()
         sql = build_script(act, key, value)
         read = act in READS
@@ -144,7 +160,7 @@ class SqlSession:
         self._connection.close()
 
     def _record_notice(self, notice: psycopg.errors.Diagnostic) -> None:
-        self._notices += filter(None, (notice.message_primary, notice.message_detail))
+        self.notices += filter(None, (notice.message_primary, notice.message_detail))
 
     def _run_autocommit(self, sql: SqlScript, read: bool) -> OperationResponse:
         [statement] = sql.statements
@@ -213,9 +229,9 @@ class SqlSession:
     def _build_response(
         self, phase: TransactionPhase, problem: SqlFailure | None, read: bool, values: tuple[int, ...] = ()
     ) -> OperationResponse:
-        result = classify_result(phase, problem, read=read, notices=tuple(self._notices))
+        result = classify_result(phase, problem, read=read, notices=tuple(self.notices))
         error = problem or (
-            SqlFailure("", self._notices[0]) if result is OperationResult.UNKNOWN else SqlFailure("", "")
+            SqlFailure("", self.notices[0]) if result is OperationResult.UNKNOWN else SqlFailure("", "")
         )
         return OperationResponse(
             result,
@@ -225,6 +241,39 @@ class SqlSession:
             self.node,
             self._connection.closed,
         )
+
+
+class CanarySession:
+    """A `DatabaseSession` that runs one query of the user's. Neither rows nor error texts are kept: both hold data.
+
+    Raises:
+        SessionError: the session could not be made read-only.
+    """
+
+    def __init__(self, session: SqlSession, query: str, within: timedelta) -> None:
+        self.node, self.node_region = session.node, session.node_region
+        self._session, self._query = session, query
+        # Without a limit on the server, each abandoned query would keep running there.
+        limit = f"SET statement_timeout = '{within.total_seconds():g}s'"
+        try:
+            for statement in ("SET default_transaction_read_only = on", limit):
+                session.query(statement, within=within)
+        except DatabaseError as error:
+            session.close()
+            raise SessionError(str(error), error.code) from error
+
+    def run(self, act: OperationType, key: str, value: tuple[int, ...], *, within: timedelta) -> OperationResponse:
+        """Run the query, whatever the operation."""
+        try:
+            self._session.query(self._query, within=within)
+        except DatabaseError as error:
+            message = "" if error.code else str(error)
+            return OperationResponse(OperationResult.FAILED, (), error.code, message, self.node, broken=not error.code)
+        return OperationResponse(OperationResult.OK, node=self.node)
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._session.close()
 
 
 def _error_message(error: psycopg.Error) -> str:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeAlias
 
-from analysis.history.operation import BANK_ACCOUNTS, BANK_BALANCE, OperationType
+from analysis.history.operation import BANK_ACCOUNTS, BANK_BALANCE, INSUFFICIENT, MISMATCH, OperationType
 
 ADMIN_DATABASE = "postgres"
 """Exists by default in both engines."""
@@ -25,9 +25,6 @@ TABLES = (
 OPEN_ACCOUNT = "INSERT INTO bank VALUES (%s, %s, %s)"
 
 BEGIN, COMMIT, ROLLBACK = "BEGIN ISOLATION LEVEL SERIALIZABLE", "COMMIT", "ROLLBACK"
-
-INSUFFICIENT, MISMATCH = "insufficient", "mismatch"
-"""Reasons for which an operation has no effect without an SQL error."""
 
 Values: TypeAlias = tuple[int | str, ...]
 Rows: TypeAlias = list[tuple[Any, ...]]

@@ -16,7 +16,7 @@ from kube.errors import ProbeError
 from kube.nodes import excluding_label, is_leaving, is_new
 from probes.observers.load_balancers import balancer_addresses
 from probes.quantity import parse_quantity
-from probes.runtime.deploy import OWNED, POD_TTL, RUN, expired, ipv4_of, is_ready
+from probes.runtime.deploy import OWNED, RUN, expired, ipv4_of, is_ready
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
 
@@ -72,7 +72,7 @@ def exclusion_reason(region: RegionPlan, node: KubeObject, probe_set: ProbeSet) 
         return label
     if any((pod.region, pod.node) == (region.name, node["metadata"]["name"]) for pod in probe_set.pods):
         return None
-    deployed = datetime.fromisoformat(probe_set.expires) - POD_TTL
+    deployed = datetime.fromisoformat(probe_set.expires) - probe_set.ttl
     return "autoscaling" if is_leaving(node) or is_new(node, deployed) else None
 
 

@@ -34,13 +34,13 @@ from probes.runtime.agent_client import Operation, run_agent
 from probes.runtime.mesh import Mesh, concurrently, region_pool
 from probes.runtime.namespace import ensure_namespace, release_namespace
 from probes.runtime.polling import poll
+from probes.runtime.probe_pods import POD_TTL as POD_TTL
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 T = TypeVar("T")
 
 EXPIRES = "meshproof/expires"
 CONTAINER = "probe"
-POD_TTL = timedelta(hours=1)
 POD_READY_TIMEOUT = timedelta(seconds=90)
 LISTEN_TIMEOUT = timedelta(seconds=5)
 SERVICE_ACCOUNT_TIMEOUT = timedelta(seconds=10)
@@ -79,10 +79,10 @@ def deploy(mesh: Mesh, per_node: int = 1) -> ProbeSet:
         raise
 
 
-def create_probe_pods(mesh: Mesh, per_node: int = 1) -> ProbeSet:
-    """Create the probe pods without waiting for them. Raises ProbeError if none can be created."""
+def create_probe_pods(mesh: Mesh, per_node: int = 1, ttl: timedelta = POD_TTL) -> ProbeSet:
+    """Create probe pods that exit after `ttl`, without waiting for them. Raises ProbeError if none can be created."""
     run = run_label(mesh.run_id)
-    expires = (datetime.now(UTC) + POD_TTL).isoformat(timespec="seconds")
+    expires = (datetime.now(UTC) + ttl).isoformat(timespec="seconds")
     gaps: list[Gap] = []
     planned: list[ProbePod] = []
     created_namespaces = []
@@ -99,14 +99,14 @@ def create_probe_pods(mesh: Mesh, per_node: int = 1) -> ProbeSet:
     for pod, outcome in mesh.each(
         planned,
         lambda pod: pod.region,
-        lambda cluster, pod: create(cluster, pod, pod_manifest(mesh.fleet, pod, run, expires)),
+        lambda cluster, pod: create(cluster, pod, pod_manifest(mesh.fleet, pod, run, expires, ttl)),
     ):
         if isinstance(outcome, ProbeError):
             gaps.append(Gap(pod.region, f"probe pod {pod.name} on node {pod.node}", str(outcome)))
         else:
             created.append(pod)
     probe_set = ProbeSet(
-        run, mesh.fleet.probe_namespace, expires, tuple(created), tuple(created_namespaces), tuple(gaps)
+        run, mesh.fleet.probe_namespace, expires, tuple(created), tuple(created_namespaces), tuple(gaps), ttl=ttl
     )
     if not created:
         with suppress(ProbeError):
@@ -242,7 +242,7 @@ def grant_net_raw(spec: KubeObject) -> None:
     spec["containers"][0]["securityContext"]["capabilities"]["add"] = ["NET_RAW"]
 
 
-def pod_manifest(fleet: Fleet, pod: ProbePod, run: str, expires: str) -> KubeObject:
+def pod_manifest(fleet: Fleet, pod: ProbePod, run: str, expires: str, ttl: timedelta = POD_TTL) -> KubeObject:
     """Build a probe Pod that is bound to its node and, unless it uses hostNetwork, meets Pod Security "restricted".
 
     A hostNetwork pod cannot set `ping_group_range`, so it needs CAP_NET_RAW for ICMP.
@@ -250,7 +250,7 @@ def pod_manifest(fleet: Fleet, pod: ProbePod, run: str, expires: str) -> KubeObj
     container: KubeObject = {
         "name": CONTAINER,
         "image": fleet.probe_image,
-        "command": ["python3", "-I", "-S", "-c", INIT_SCRIPT, str(int(POD_TTL.total_seconds()))],
+        "command": ["python3", "-I", "-S", "-c", INIT_SCRIPT, str(int(ttl.total_seconds()))],
         # No CPU limit: throttling would be measured as network latency.
         "resources": {"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"memory": "256Mi"}},
         "securityContext": {
@@ -262,7 +262,7 @@ def pod_manifest(fleet: Fleet, pod: ProbePod, run: str, expires: str) -> KubeObj
     spec: KubeObject = {
         "nodeName": pod.node,
         "restartPolicy": "OnFailure",  # restarts after a node reboot
-        "activeDeadlineSeconds": int(POD_TTL.total_seconds()),
+        "activeDeadlineSeconds": int(ttl.total_seconds()),
         "terminationGracePeriodSeconds": GRACE_SECONDS,
         "automountServiceAccountToken": False,
         "enableServiceLinks": False,
@@ -377,7 +377,7 @@ def owned_by(pod: KubeObject, name: str, **annotations: str) -> KubeObject:
 
 def _start_region(cluster: Cluster, probe_set: ProbeSet, within: timedelta) -> list[tuple[ProbePod, _ReadyPod | str]]:
     pods = [pod for pod in probe_set.pods if pod.region == cluster.region]
-    ttl = min(datetime.fromisoformat(probe_set.expires) - datetime.now(UTC), POD_TTL)
+    ttl = min(datetime.fromisoformat(probe_set.expires) - datetime.now(UTC), probe_set.ttl)
     return start_when_ready(cluster, pods, probe_set.run, within, partial(_start_listeners, ttl=ttl))
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from datetime import timedelta
 from ipaddress import IPv4Address, IPv6Address
 
 from analysis.core.cidr import IpAddress
@@ -12,6 +13,8 @@ from kube.errors import ProbeError
 from kube.labels import OWNED as OWNED
 from kube.labels import ROLE as ROLE
 from kube.labels import RUN as RUN
+
+POD_TTL = timedelta(hours=1)
 
 
 @dataclass(frozen=True)
@@ -93,6 +96,7 @@ class ProbeSet:
         created_namespaces: regions whose probe namespace was created by a run, and is deleted by the last one.
         gaps: nodes that have no probe, and why.
         retries: the number of exec retries during startup.
+        ttl: the pods' lifetime.
     """
 
     run: str
@@ -102,6 +106,7 @@ class ProbeSet:
     created_namespaces: tuple[str, ...] = ()
     gaps: tuple[Gap, ...] = ()
     retries: int = 0
+    ttl: timedelta = POD_TTL
 
     def on_pods(self) -> tuple[ProbePod, ...]:
         """Return the probes in the pod network."""

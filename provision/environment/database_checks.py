@@ -41,6 +41,8 @@ def check_database(environment: Environment) -> Iterator[Problem]:
     for index, name in enumerate(database.must_survive):
         if name in database.must_survive[:index]:
             yield Problem((*at, "must_survive", index), "is listed twice", "each database once", name)
+        if name in database.single_region:
+            yield Problem((*at, "must_survive", index), "is also in single_region", "a database in only one list", name)
     if database.access:
         yield from _check_access(database.access, (*at, "access"))
 

@@ -59,7 +59,9 @@ def _check_flows(policy: PolicyIntent) -> Iterator[Problem]:
     for index, flow in enumerate(policy.allow):
         at: Location = ("policy", "allow", index)
         ends = (("from", flow.source), ("to", flow.target))
-        unknown = [(key, role) for key, role in ends if role not in known]
+        unknown = [(key, role) for key, role in ends if role not in known and not (key == "to" and flow.cidr)]
+        if flow.cidr and (flow.regions or flow.same_region):
+            yield Problem(at, "limits a CIDR to regions", "neither regions nor same_region", flow.target)
         for key, role in unknown:
             yield Problem((*at, key), "is not one of the roles", one_of(role, roles), role)
         if not unknown and DATABASE not in (flow.source, flow.target):

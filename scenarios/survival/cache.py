@@ -12,7 +12,7 @@ from filelock import FileLock
 
 from analysis.core.errors import RequirementInconclusive
 from analysis.facts import Outage
-from scenarios.survival.experiments import Experiment, next_experiment
+from scenarios.survival.experiments import Experiment
 from scenarios.survival.runner import PreconditionError
 from storage.facts import GATHERING, OUTAGE_PREFIX, facts_file, read_facts, write_facts
 from storage.files import write_json
@@ -35,17 +35,9 @@ class OutageCache:
         folder: the run's facts directory.
         selected: the experiments that the run needs, in execution order.
         open_runner: provides the function that runs them.
-        primary_region: returns the database's current primary region, or "". Must not raise.
     """
 
-    def __init__(
-        self,
-        folder: Path,
-        selected: Sequence[Experiment],
-        open_runner: RunnerFactory,
-        primary_region: Callable[[], str] = str,
-    ) -> None:
-        self._primary_region = primary_region
+    def __init__(self, folder: Path, selected: Sequence[Experiment], open_runner: RunnerFactory) -> None:
         self._folder = folder
         self._selected = selected
         self._open_runner = open_runner
@@ -84,8 +76,7 @@ class OutageCache:
         ]
         with self._open_runner(pending) as run_experiment:
             while pending:
-                experiment = next_experiment(pending, self._primary_region)
-                pending = [each for each in pending if each is not experiment]
+                experiment, *pending = pending
                 marker = self._folder / f"{OUTAGE_PREFIX}{experiment.name}{GATHERING}"
                 marker.touch()
                 try:

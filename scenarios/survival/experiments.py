@@ -5,7 +5,7 @@ Requirements share outages to keep the disruption short. They run back to back, 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum
 
@@ -14,6 +14,7 @@ from analysis.core.fleet import Fleet, OutageMode
 from analysis.core.plan import Plan
 from analysis.core.verdict import Verdict, not_tested
 from analysis.facts import Gap, Outage
+from provision.errors import ProvisionError
 from provision.outages import PARTITION_MODES
 
 
@@ -59,6 +60,47 @@ class Experiment:
         }[self.targets]
 
 
+@dataclass(frozen=True)
+class OutageSelection:
+    """The command-line options that choose a run's outages.
+
+    Attributes:
+        everything: `--outages all`.
+        names: `--outage`.
+        region: `--region`, or "".
+    """
+
+    everything: bool = False
+    names: tuple[str, ...] = ()
+    region: str = ""
+
+    @property
+    def is_narrow(self) -> bool:
+        """Whether the user named the outages or their region, and so expects no other disruption."""
+        return bool(self.names or self.region)
+
+    def experiments(self, fleet: Fleet) -> tuple[Experiment, ...]:
+        """Return the selected experiments in execution order. Raises `ProvisionError` if an option matches none."""
+        default, extended = (plan_experiments(fleet.plan, fleet.outage_modes, all_outages=x) for x in (False, True))
+        if not self.is_narrow:
+            return extended if self.everything else default
+        if self.region not in ("", *(regions := [region.name for region in fleet.plan.regions])):
+            raise ProvisionError("no such region", where=f"--region {self.region}", expected=", ".join(regions))
+        known = {each.name: each for each in (*extended, *default) if self.region in ("", each.region)}
+        for name in self.names or ("",):
+            if not known or name not in ("", *known):
+                raise ProvisionError(
+                    "no such outage",
+                    where=f"--outage {name}" if name else f"--region {self.region}",
+                    expected=", ".join(known) or "--allow-disruption NAME, and a database section",
+                )
+        if self.names:
+            return tuple(each for each in known.values() if each.name in self.names)
+        if self.everything:
+            return tuple(known.values())
+        return tuple(known[f"{each.mode.value}-{self.region}"] for each in default)
+
+
 def plan_experiments(plan: Plan, modes: Iterable[OutageMode], *, all_outages: bool) -> tuple[Experiment, ...]:
     """Return the experiments that `modes` supports, in execution order.
 
@@ -89,18 +131,6 @@ def plan_experiments(plan: Plan, modes: Iterable[OutageMode], *, all_outages: bo
 
 def _of_primary(mode: OutageMode) -> Experiment:
     return Experiment(f"{mode.value}-primary", mode, TargetRegions.PRIMARY)
-
-
-def next_experiment(pending: Sequence[Experiment], primary_region: Callable[[], str]) -> Experiment:
-    """Return the first pending experiment, but kill the pods of the primary's region after those of the others.
-
-    The series then causes one failover instead of up to one per region. If `primary_region` returns "", the first
-    region is assumed.
-    """
-    kills = [each for each in pending if each.mode is OutageMode.PODS and each.targets is TargetRegions.NAMED]
-    if len(kills) > 1 and pending[0] is kills[0] and primary_region() in ("", kills[0].region):
-        return kills[1]
-    return pending[0]
 
 
 def experiments_for(requirement: str, experiments: Iterable[Experiment]) -> tuple[Experiment, ...]:

@@ -12,9 +12,9 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Collection
-from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
+from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -23,8 +23,7 @@ from analysis.history.operation import READS, Operation, OperationResult, Operat
 if TYPE_CHECKING:
     from probes.database.interface import OperationResponse
 
-POLL_INTERVAL_S = 0.2
-"""The polling interval when no operation completes: a condition may depend on elapsed time alone."""
+POLL_INTERVAL_S = 0.05
 
 
 class HistoryRecorder:
@@ -33,15 +32,16 @@ class HistoryRecorder:
     def __init__(self, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_CLOEXEC, 0o644)
-        self._changed = threading.Condition()
+        self._lock = threading.Lock()
         self._operations: list[Operation] = []
+        self._last_acks: dict[tuple[str, str, bool], Operation] = {}
         self._number = 0
 
     def invoke(
         self, client: int, region: str, op_type: OperationType, key: str, value: Callable[[int], tuple[int, ...]]
     ) -> Operation:
         """Record an invocation before it is sent. `value` builds the arguments from the unique operation number."""
-        with self._changed:
+        with self._lock:
             self._number += 1
             number, now = self._number, time.monotonic()
             invocation = Operation(
@@ -52,9 +52,9 @@ class HistoryRecorder:
             )
         return invocation
 
-    def complete(self, invocation: Operation, response: OperationResponse) -> Operation:
+    def complete(self, invocation: Operation, response: OperationResponse, node_region: str = "") -> Operation:
         """Record a completion and return the completed operation."""
-        with self._changed:
+        with self._lock:
             completion = replace(
                 invocation,
                 completed=time.monotonic(),
@@ -63,11 +63,13 @@ class HistoryRecorder:
                 code=response.code,
                 message=response.message,
                 node=response.node,
+                node_region=node_region,
             )
             outcome = {name: getattr(completion, name) for name in COMPLETION_FIELDS}
             self._write(done=completion.number, at=completion.completed, **outcome)
             self._operations.append(completion)
-            self._changed.notify_all()
+            if completion.result is OperationResult.OK:
+                self._last_acks[completion.region, completion.data, completion.op_type in READS] = completion
         return completion
 
     def close(self) -> None:
@@ -80,75 +82,43 @@ class HistoryRecorder:
 
     def operations(self) -> tuple[Operation, ...]:
         """Return the completed operations in order of invocation."""
-        with self._changed:
+        with self._lock:
             return tuple(sorted(self._operations, key=lambda operation: operation.number))
 
+    def completed_since(self, since: float) -> list[Operation]:
+        """Return the operations that completed since that time, the latest first."""
+        with self._lock:
+            return list(takewhile(lambda operation: operation.completed >= since, reversed(self._operations)))
+
+    def last_acks(self, regions: Collection[str]) -> list[Operation]:
+        """Return the latest acknowledged read and write of each table and canary, for each of these regions."""
+        with self._lock:
+            return [operation for operation in self._last_acks.values() if operation.region in regions]
+
     def min_acknowledged(self, regions: Collection[str], since: float) -> int:
-        """Count successful reads and writes invoked since `since` in each region, and return the lowest count."""
+        """Count the workload's successful reads and writes invoked since `since` by region; return the lowest count."""
         counts = Counter(
-            (operation.region, operation.op_type in READS)
-            for operation in self._succeeded(regions)
-            if operation.invoked >= since
+            (op.region, op.op_type in READS)
+            for op in self.completed_since(since)
+            if op.result is OperationResult.OK and op.invoked >= since and not op.is_canary
         )
         return min((counts[region, reads] for region in regions for reads in (True, False)), default=0)
 
-    def min_write_attempts(self, regions: Collection[str], since: float) -> int:
-        """Count completed writes invoked since `since` in each region, and return the lowest count."""
-        with self._changed:
-            counts = Counter(op.region for op in self._operations if op.op_type not in READS and op.invoked >= since)
-        return min((counts[region] for region in regions), default=0)
-
     def seconds_since_write(self, regions: Collection[str], since: float) -> float:
         """Return the seconds since the last acknowledged write in `regions`, or since `since` if that is later."""
-        ack_times = [op.completed for op in self._succeeded(regions) if op.op_type not in READS]
+        ack_times = [op.completed for op in self.last_acks(regions) if op.op_type not in READS]
         return time.monotonic() - max([since, *ack_times])
 
     def wait(self, until: Callable[[], bool], within: timedelta) -> bool:
-        """Wait for a condition, evaluating it after every completion; return False on timeout."""
+        """Poll a condition; return False on timeout."""
         deadline = time.monotonic() + within.total_seconds()
         while not until():
             remaining = deadline - time.monotonic()
             if remaining <= 0:
                 return False
-            with self._changed:
-                self._changed.wait(min(remaining, POLL_INTERVAL_S))
+            time.sleep(min(remaining, POLL_INTERVAL_S))
         return True
 
-    def _succeeded(self, regions: Collection[str]) -> list[Operation]:
-        with self._changed:
-            return [op for op in self._operations if op.result is OperationResult.OK and op.region in regions]
 
-
-COMPLETION_FIELDS = ("result", "output", "code", "message", "node")
+COMPLETION_FIELDS = ("result", "output", "code", "message", "node", "node_region")
 """The fields of an operation that its completion sets."""
-
-
-def read_history(path: Path) -> tuple[Operation, ...]:
-    """Parse a possibly truncated history file into operations, in order of invocation."""
-    operations: dict[int, Operation] = {}
-    last = 0.0
-    for text in path.read_text(encoding="utf-8").splitlines():
-        line: dict[str, Any] = {}
-        with suppress(ValueError):  # a power loss can truncate the last line
-            line = json.loads(text)
-        last = line.get("at", last)
-        if number := line.get("sent"):
-            fields = (
-                number,
-                line["client"],
-                line["region"],
-                OperationType(line["op_type"]),
-                line["key"],
-                tuple(line["value"]),
-            )
-            operations[number] = Operation(
-                *fields, (), last, float("inf"), OperationResult.UNKNOWN, message=NO_COMPLETION
-            )
-        elif number := line.get("done"):
-            outcome = {name: line[name] for name in COMPLETION_FIELDS}
-            outcome |= {"result": OperationResult(line["result"]), "output": tuple(line["output"])}
-            operations[number] = replace(operations[number], completed=last, **outcome)
-    return tuple(replace(op, completed=min(op.completed, last)) for op in operations.values())
-
-
-NO_COMPLETION = "no completion recorded"

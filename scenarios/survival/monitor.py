@@ -1,4 +1,4 @@
-"""Sample TCP connectivity, routes, DNS and database pod readiness from every region during an outage."""
+"""Sample TCP connectivity, routes, DNS, pod readiness and unavailable ranges from every region during an outage."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from analysis.core.cidr import covers
 from analysis.core.formatting import format_list, pluralize
 from analysis.core.plan import DATABASE, Cni, PolicyPlan, RegionPlan
 from analysis.dns.zones import headless_name
-from analysis.facts import DatabasePod, DnsSample, Gap, PathSample, ReadinessSample, RouteSample
+from analysis.facts import DatabasePod, DnsSample, Gap, PathSample, RangeSample, ReadinessSample, RouteSample
 from analysis.formation.members import database_of
 
 if TYPE_CHECKING:
@@ -31,6 +31,9 @@ ROUNDS_PER_DNS_QUERY = 4
 
 READINESS_INTERVAL = timedelta(seconds=1)
 ROUTES_INTERVAL = timedelta(seconds=2)
+RANGES_INTERVAL = timedelta(seconds=5)
+"""Nodes refresh the metric every 10 s, and the page that has it is megabytes long."""
+
 RETRY_DELAY = timedelta(seconds=1)
 LOG_LINES = 10_000
 """Large, because rejected connections flood the database log."""
@@ -47,6 +50,7 @@ class MonitorSamples:
     routes: list[RouteSample] = field(default_factory=list)
     names: list[DnsSample] = field(default_factory=list)
     readiness: list[ReadinessSample] = field(default_factory=list)
+    ranges: list[RangeSample] = field(default_factory=list)
     gaps: list[Gap] = field(default_factory=list)
     remarks: list[str] = field(default_factory=list)
 
@@ -54,7 +58,7 @@ class MonitorSamples:
         """Return whether the field named `part` has no sample from `region`."""
         if part == "paths":
             return all(sample.source != region for sample in self.paths)
-        return all(item.region != region for item in (self.routes if part == "routes" else self.readiness))
+        return all(item.region != region for item in getattr(self, part))
 
 
 class OutageMonitor(Protocol):
@@ -105,6 +109,7 @@ class ProbeMonitor:
                 (region, ("readiness",), self._repeat(self._sample_readiness, READINESS_INTERVAL))
                 for region in self._pods
             ),
+            *((region, ("ranges",), self._repeat(self._sample_ranges, RANGES_INTERVAL)) for region in self._pods),
         ]
         self._threads = [threading.Thread(target=self._sample_until_stopped, args=task, daemon=True) for task in tasks]
         for thread in self._threads:
@@ -193,6 +198,9 @@ class ProbeMonitor:
 
     def _sample_readiness(self, region: str) -> None:
         self._samples.readiness.extend(self._database.sample_readiness(region))
+
+    def _sample_ranges(self, region: str) -> None:
+        self._samples.ranges.extend(self._database.sample_ranges(region))
 
     def _sample_routes(self, region: str) -> None:
         from probes.observers.cilium.forwarding import tunnelled_prefixes

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -16,14 +15,22 @@ from typing import TYPE_CHECKING
 from analysis.core.fleet import OutageMode
 from analysis.core.formatting import format_list
 from analysis.core.plan import Plan
-from analysis.facts import Gap, Milestone, Outage, OutageEvent, PodTermination
-from analysis.history.operation import Operation, OperationType
-from analysis.survival.availability import AccessType, select_operations
+from analysis.facts import COCKROACHDB, DatabasePod, Gap, Impact, Milestone, Outage, OutageEvent, PodTermination
+from analysis.formation.members import database_of
+from analysis.formation.refusals import explain_refusal, with_sqlstate
+from analysis.history.operation import TABLE_OPERATIONS, Operation, OperationResult, OperationType
+from analysis.survival.availability import AccessType, is_error, select_operations
 from analysis.survival.downtime import exceeds_budget
+from analysis.survival.impact import describe_impact, missing_acceptance, predict_impact
+from analysis.survival.quorum import MIN_WRITE_ATTEMPTS
 from analysis.survival.stalls import longest_stall
+from analysis.survival.user_data import longest_excess, spared_canaries, unavailable_ranges
+from probes.database.concurrency import map_concurrently
+from probes.database.interface import OPERATION_TIMEOUTS, DatabaseError, SessionError
 from probes.runtime.polling import poll
+from scenarios.survival.durations import OVERRUN, FaultDurations, takes_majority
 from scenarios.survival.history import HistoryRecorder
-from scenarios.survival.workload import SqlWorkload, WorkloadKeys, WorkloadRate
+from scenarios.survival.workload import SqlWorkload, WorkloadKeys, WorkloadRate, no_arguments
 from storage.files import write_text
 
 if TYPE_CHECKING:
@@ -40,6 +47,9 @@ DATA_PLANE_INTACT = frozenset({OutageMode.CONTROL_PLANE, OutageMode.ROUTING, Out
 _BASELINE_ATTEMPTS = 3
 """The limit on attempts to record a baseline without a stall."""
 
+_HOLD_STEPS = 4
+"""The number of times that clients open new sessions while an outage is held."""
+
 CLIENT_FAILOVER_MODES = frozenset({OutageMode.PODS, OutageMode.POD_EACH}) | DATA_PLANE_INTACT
 """The modes that leave the target's network intact, so that its clients can fail over to remote pods."""
 
@@ -53,20 +63,16 @@ class ExperimentTiming:
         steady_hitless: the length of the baseline for faults that must cause no stall.
         min_fault: the duration of such a fault.
         quiet: the time without an acknowledged write after which writes count as stopped.
-        overrun: the observation time past a budget, so that a verdict can report the excess.
         min_acks: the successful reads, and writes, required per region and phase.
         min_recovered_acks: the same, after full replication is restored.
-        tries: the write attempts required in each region without a quorum.
     """
 
     steady: timedelta = timedelta(seconds=1)
     steady_hitless: timedelta = timedelta(seconds=2)
     min_fault: timedelta = timedelta(seconds=5)
     quiet: timedelta = timedelta(seconds=6)
-    overrun: timedelta = timedelta(seconds=2)
     min_acks: int = 8
     min_recovered_acks: int = 2
-    tries: int = 4
 
 
 @dataclass(frozen=True)
@@ -76,6 +82,7 @@ class ExperimentContext:
     Attributes:
         version: the database version, for the report.
         folder: the directory for histories (NAME.jsonl) and pod logs.
+        accepted: the databases whose loss of quorum the user has accepted.
     """
 
     plan: Plan
@@ -86,10 +93,15 @@ class ExperimentContext:
     folder: Path
     rate: WorkloadRate = field(default_factory=WorkloadRate)
     timing: ExperimentTiming = field(default_factory=ExperimentTiming)
+    accepted: frozenset[str] = frozenset()
 
 
 class PreconditionError(Exception):
     """The database is unhealthy before an experiment. No fault was injected."""
+
+
+class QuorumLossError(Exception):
+    """An outage would cost data its quorum, which the user has not accepted. No fault was injected."""
 
 
 class OutageRunner:
@@ -110,7 +122,6 @@ class OutageRunner:
     def __exit__(self, *_: object) -> None:
         """Stop the clients and drop their data, unless the database has not recovered and could not drop it."""
         from kube.errors import ProbeError
-        from probes.database.interface import DatabaseError
 
         if self._workload is not None:
             self._workload.stop()
@@ -123,6 +134,7 @@ class OutageRunner:
 
         Raises:
             PreconditionError: the database was under-replicated or unavailable before the fault.
+            QuorumLossError: the outage was refused.
             DatabaseError: the workload's tables could not be created.
             OutageError: the fault could not be injected or healed.
             ProbeError: the database pods could not be listed.
@@ -136,14 +148,13 @@ class OutageRunner:
 
     def _run(self, experiment: Experiment) -> Outage:
         context, database = self._context, self._context.database
-        # Do not wait again for a database that has already exceeded its rejoin budget.
+        # Do not wait again for a database that did not recover from the last outage.
         _require_healthy(database, database.limits.settle if self._recovered else timedelta(0))
         if self._workload is None:
             self._remark = database.prepare([key for keys in self._keys.values() for key in keys.all])
             names = [region.name for region in context.plan.regions]
-            self._workload = SqlWorkload(
-                partial(_connect, database), names, database.limits.operation_timeout, context.rate
-            )
+            canaries, timeout = database_of(context.plan).canaries, OPERATION_TIMEOUTS[database.engine]
+            self._workload = SqlWorkload(database, names, canaries, timeout, context.rate)
         remarks = [self._remark] if self._remark else []
         keys = self._keys[experiment]
         outage = _ExperimentRun(experiment, keys, context, self._workload, remarks, tuple(self._used_keys)).run()
@@ -176,6 +187,11 @@ class _ExperimentRun:
         self._earlier = earlier
         self._health_error = ""
         self._terminations: tuple[PodTermination, ...] = ()
+        self._durations = FaultDurations.of(context.plan, experiment)
+        self._takes_majority = takes_majority(context.plan, experiment)
+        self._timeout = OPERATION_TIMEOUTS[context.database.engine]
+        self._multi_active = context.database.engine == COCKROACHDB
+        self._impact = Impact()
 
     def run(self) -> Outage:
         context, experiment = self._context, self._experiment
@@ -183,11 +199,13 @@ class _ExperimentRun:
         with self._recording() as history:
             samples = context.monitor.start()
             self._read(history, self._regions[:1], self._keys.initial_reads)
+            self._workload.local = self._multi_active
             self._workload.start(self._keys, history)
             self._record_baseline(history)
             before, primary = context.monitor.pods(), context.database.primary_region()
             targets = experiment.regions(context.plan, primary)
             history.wait(lambda: all(any_ready(samples, region) for region in targets), context.timing.min_fault)
+            self._predict(targets, before)
             self._inject_and_heal(history, samples, targets)
             self._wait_for_recovery(history)
             self._workload.pause()
@@ -200,7 +218,7 @@ class _ExperimentRun:
             # Writes from earlier outages must survive this one too.
             ledgers = [(OperationType.READ_LEDGER, keys.ledger) for keys in self._earlier]
             rereads = self._read(history, readable, ledgers) if ledgers else []
-        after = context.monitor.pods()
+        after = self._pods_after()
         return Outage(
             experiment.name,
             context.database.engine,
@@ -211,7 +229,7 @@ class _ExperimentRun:
             started,
             wall,
             tuple(self._events),
-            operations,
+            tuple(operation for operation in operations if not operation.is_canary),
             tuple(finals),
             tuple(rereads),
             tuple(samples.paths),
@@ -224,7 +242,31 @@ class _ExperimentRun:
             round(time.monotonic() - started, 3),
             (*self._remarks, *samples.remarks),
             (*samples.gaps, *self._gaps),
+            self._impact,
+            tuple(samples.ranges),
+            tuple(operation for operation in operations if operation.is_canary),
         )
+
+    def _predict(self, targets: Sequence[str], pods: Sequence[DatabasePod]) -> None:
+        """Predict the loss of quorum from the current placement. Raises QuorumLossError unless it is accepted."""
+        context = self._context
+        placement = replace(context.database.read_placement(), pods=tuple((pod.region, pod.name) for pod in pods))
+        self._impact = predict_impact(context.plan, placement, self._experiment.mode, targets)
+        if options := missing_acceptance(self._impact, context.accepted):
+            raise QuorumLossError(
+                f"refused for {format_list(targets)}, and no fault was injected: {describe_impact(self._impact)}; "
+                f"to accept that, pass {options}"
+            )
+
+    def _pods_after(self) -> tuple[DatabasePod, ...]:
+        """List the pods, or record a gap: an API server that has not returned must not cost the whole record."""
+        from kube.errors import ProbeError
+
+        try:
+            return self._context.monitor.pods()
+        except ProbeError as error:
+            self._gaps.append(Gap("", "the database pods after the outage", str(error), ("after",)))
+            return ()
 
     def _record_baseline(self, history: HistoryRecorder) -> None:
         """Record a baseline in which all regions are available and the database is fully replicated.
@@ -254,50 +296,135 @@ class _ExperimentRun:
         timing = self._context.timing
         duration = timing.steady_hitless if self._experiment.mode in DATA_PLANE_INTACT else timing.steady
         within = self._context.database.limits.failover + duration
-        since = time.monotonic()
+        since = started = time.monotonic()
+        canaries = len(database_of(self._context.plan).canaries)
+
+        def is_available(region: str) -> bool:
+            tables = [op for op in history.last_acks([region]) if not op.is_canary]
+            tried = {op.key for op in history.completed_since(started) if op.is_canary and op.region == region}
+            complete = len(tables) == len(AccessType) * len(TABLE_OPERATIONS) and len(tried) == canaries
+            return complete and history.min_acknowledged([region], since) >= timing.min_acks
+
         if history.wait(lambda: history.min_acknowledged(self._regions, since) > 0, within):
             since = time.monotonic()
 
             def steady() -> bool:
                 lasted = time.monotonic() - since >= duration.total_seconds()
-                return lasted and history.min_acknowledged(self._regions, since) >= timing.min_acks
+                return lasted and all(map(is_available, self._regions))
 
             if history.wait(steady, within):
                 return since
-        unavailable = [name for name in self._regions if history.min_acknowledged([name], since) < timing.min_acks]
+        unavailable = [name for name in self._regions if not is_available(name)]
+        failed = (op for op in history.completed_since(started) if is_error(op) and op.region in unavailable)
+        error = next((with_sqlstate(op.message, op.code) for op in failed if not op.is_canary), "none")
         raise PreconditionError(
             f"clients in {format_list(unavailable)} reached no steady state within {within.total_seconds():g} s; "
-            "no fault was injected"
+            f"no fault was injected (last error: {explain_refusal(error) or error})"
         )
 
     def _inject_and_heal(self, history: HistoryRecorder, samples: MonitorSamples, targets: Sequence[str]) -> None:
-        """Inject the fault, wait for enough samples or the RTO budget, and heal it."""
+        """Inject the fault, observe it, and heal it."""
         from provision.outages import OutageRequest
 
-        plan, timing = self._context.plan, self._context.timing
-        timeout = plan.budgets.rto + timing.overrun
-        # The dead man's switch must fire only if the runner dies, so it outlasts the longest experiment.
-        longest = 2 * timeout + (plan.budgets.rejoin if self._loses_quorum(targets) else timedelta(0))
-        order = OutageRequest(self._experiment.mode, tuple(targets), ttl=timedelta(minutes=2) + longest)
-        try:
-            self._mark(Milestone.INJECTING)
-            self._terminations = self._context.outages.begin(order)
-            since = self._mark(Milestone.EFFECTIVE)
-            history.wait(lambda: self._has_enough_samples(history, samples, targets, since), timeout)
-            if order.mode is OutageMode.PODS:
-                self._gaps += reverted_outage_gaps(samples, targets, since)
-            if self._loses_quorum(targets):
-                self._restore_quorum(history, targets)
-        finally:
-            if self._events[-1].milestone is not Milestone.HEALING_REMAINDER:
-                self._mark(Milestone.HEALING)
-            self._context.outages.heal()
-            self._mark(Milestone.HEALED)
+        order = OutageRequest(self._experiment.mode, tuple(targets), ttl=self._durations.ttl)
+        survivors = [name for name in self._regions if name not in targets]
+        minority = survivors if self._takes_majority else targets if order.mode is OutageMode.ISOLATION else ()
+        with ExitStack() as stack:
+            sessions = self._open_minority_sessions(minority, stack)
+            self._workload.local = False
+            try:
+                self._mark(Milestone.INJECTING)
+                self._terminations = self._context.outages.begin(order)
+                since = self._mark(Milestone.EFFECTIVE)
+                writers = self._start_minority_writes(history, sessions, stack)
+                self._observe(history, samples, targets, since, writers)
+                if order.mode is OutageMode.PODS:
+                    self._gaps += reverted_outage_gaps(samples, targets, since)
+                if self._takes_majority:
+                    self._restore_quorum(history, targets)
+            finally:
+                if self._events[-1].milestone is not Milestone.HEALING_REMAINDER:
+                    self._mark(Milestone.HEALING)
+                self._context.outages.heal()
+                self._mark(Milestone.HEALED)
 
-    def _loses_quorum(self, targets: Sequence[str]) -> bool:
-        mode = self._experiment.mode
-        loses_regions = mode not in CLIENT_FAILOVER_MODES or (mode is OutageMode.PODS and len(targets) > 1)
-        return loses_regions and 2 * len(targets) >= len(self._regions)
+    def _open_minority_sessions(
+        self, regions: Sequence[str], stack: ExitStack
+    ) -> list[tuple[str, timedelta, DatabaseSession]]:
+        """Return (region, the delay of its one write, session) for nodes that are about to lose their quorum.
+
+        Such a node accepts no login, and the workload's sessions end with the first statement that blocks.
+        """
+        step = self._durations.hold / _HOLD_STEPS
+        delays = [timedelta(0)] * MIN_WRITE_ATTEMPTS + [step * number for number in range(1, _HOLD_STEPS) if step]
+
+        def connect(attempt: tuple[str, timedelta]) -> DatabaseSession:
+            return stack.enter_context(
+                closing(self._context.database.connect(attempt[0], within=self._timeout, local=True))
+            )
+
+        attempts = [(region, delay) for region in regions for delay in delays]
+        return [(*attempt, session) for attempt, session in map_concurrently(connect, attempts)]
+
+    def _start_minority_writes(
+        self, history: HistoryRecorder, sessions: Iterable[tuple[str, timedelta, DatabaseSession]], stack: ExitStack
+    ) -> list[threading.Thread]:
+        """Start a thread for each session's write. Closing `stack` cancels those that are not yet due."""
+        cancelled, append = threading.Event(), (OperationType.APPEND, self._keys.ledger, lambda number: (number,))
+
+        def write(region: str, delay: timedelta, session: DatabaseSession) -> None:
+            if not cancelled.wait(delay.total_seconds()):
+                self._workload.run(region, session, history, [append], self._timeout)
+
+        threads = [threading.Thread(target=write, args=each, name="minority-write", daemon=True) for each in sessions]
+        for thread in threads:
+            thread.start()
+            stack.callback(thread.join)
+        stack.callback(cancelled.set)
+        return threads
+
+    def _observe(
+        self,
+        history: HistoryRecorder,
+        samples: MonitorSamples,
+        targets: Sequence[str],
+        since: float,
+        writers: Sequence[threading.Thread],
+    ) -> None:
+        """Hold the fault, then wait for enough samples on new sessions. Stop as soon as the RTO budget is exceeded."""
+        plan, durations = self._context.plan, self._durations
+        survivors = [name for name in self._regions if name not in targets]
+        spared = spared_canaries(plan, self._impact)
+
+        def last_acks() -> list[Operation]:
+            return [op for op in history.last_acks(survivors) if not op.is_canary or op.key in spared]
+
+        def exceeded() -> bool:
+            oldest = min((op.completed for op in last_acks()), default=time.monotonic())
+            totals = unavailable_ranges(list(samples.ranges), survivors, since, time.monotonic())
+            excess = longest_excess(totals, self._impact.ranges)
+            return max(time.monotonic() - max(since, oldest), excess) > durations.patience.total_seconds()
+
+        for _ in range(_HOLD_STEPS):
+            if history.wait(exceeded, durations.hold / _HOLD_STEPS):
+                return
+            if self._experiment.mode not in DATA_PLANE_INTACT:
+                self._workload.reconnect()  # a login needs system ranges that an open session does not
+        held = time.monotonic()
+
+        def done() -> bool:
+            if any(writer.is_alive() for writer in writers):
+                return False
+            if self._takes_majority:
+                return self._has_stopped(history, samples, survivors, since)
+            sampled = {sample.region for sample in list(samples.ranges) if sample.at >= since}
+            return (
+                all(op.invoked >= held for op in last_acks())
+                and (not self._multi_active or sampled.issuperset(survivors))
+                and self._has_enough_samples(history, samples, targets, held)
+            )
+
+        history.wait(lambda: done() or exceeded(), durations.patience)
 
     def _restore_quorum(self, history: HistoryRecorder, targets: Sequence[str]) -> None:
         """Restore one region, which restores quorum, and wait for service before the others are restored."""
@@ -310,38 +437,41 @@ class _ExperimentRun:
         )
         self._mark(Milestone.HEALING_REMAINDER)
 
+    def _has_stopped(
+        self, history: HistoryRecorder, samples: MonitorSamples, survivors: Sequence[str], since: float
+    ) -> bool:
+        """Return whether the survivors have visibly lost their quorum."""
+        quiet = history.seconds_since_write(self._regions, since) >= self._context.timing.quiet.total_seconds()
+        # A pod that has lost only its peers may stay ready, because it can still serve reads.
+        return quiet and (self._experiment.mode is OutageMode.PODS or all_unready(samples, survivors, since))
+
     def _has_enough_samples(
         self, history: HistoryRecorder, samples: MonitorSamples, targets: Sequence[str], since: float
     ) -> bool:
         """Return whether the judges have enough samples for the fault to be healed."""
         mode, timing = self._experiment.mode, self._context.timing
         survivors = [name for name in self._regions if name not in targets]
-        if self._loses_quorum(targets):
-            writes_stopped = history.seconds_since_write(self._regions, since) >= timing.quiet.total_seconds()
-            # A pod that has lost only its peers may stay ready, because it can still serve reads.
-            settled = mode is OutageMode.PODS or all_unready(samples, survivors, since)
-            return writes_stopped and history.min_write_attempts(survivors, since) >= timing.tries and settled
         if mode in DATA_PLANE_INTACT and time.monotonic() - since < timing.min_fault.total_seconds():
             return False
         available = self._regions if mode in CLIENT_FAILOVER_MODES else survivors
         if history.min_acknowledged(available, since) < timing.min_acks:
             return False
-        if mode is OutageMode.ISOLATION:
-            return history.min_write_attempts(targets, since) >= timing.tries and all_unready(samples, targets, since)
-        return True
+        return mode is not OutageMode.ISOLATION or all_unready(samples, targets, since)
 
     def _wait_for_recovery(self, history: HistoryRecorder) -> None:
+        """Wait for full replication, also past its budget: data loss matters most after the hardest outage."""
         budgets, timing, healed = self._context.plan.budgets, self._context.timing, time.monotonic()
-        self._health_error = poll(
-            self._context.database.unhealthy_reason,
-            until=lambda health_error: not health_error,
-            within=budgets.rejoin + timing.overrun,
-        )
+        database = self._context.database
+        within = budgets.rejoin + OVERRUN + database.limits.settle
+        self._health_error = poll(database.unhealthy_reason, until=lambda error: not error, within=within)
         if self._health_error:
             self._remarks.append(
-                f"not fully replicated {budgets.rejoin.total_seconds():g} s after healing: {self._health_error}"
+                f"not fully replicated {within.total_seconds():g} s after healing: {self._health_error}"
             )
             return
+        if self._multi_active:
+            self._workload.local = True
+            self._workload.reconnect()
         recovered = self._mark(Milestone.RECOVERED)
         # DB-SURV-004 needs acknowledgements in the restored regions after recovery, not only during it.
         history.wait(
@@ -356,34 +486,30 @@ class _ExperimentRun:
         self, history: HistoryRecorder, regions: Sequence[str], queries: Sequence[tuple[OperationType, str]]
     ) -> list[Operation]:
         """Run the reads from all regions concurrently. A region that cannot connect is recorded as a gap."""
-        with ThreadPoolExecutor(max_workers=len(self._regions), thread_name_prefix="reader") as pool:
-            reads = list(pool.map(lambda region: self._read_from(region, history, queries), regions))
-        return sorted(chain.from_iterable(reads), key=lambda operation: operation.number)
+        reads = map_concurrently(lambda region: self._read_from(region, history, queries), regions)
+        return sorted(chain.from_iterable(each for _, each in reads), key=lambda operation: operation.number)
 
     def _read_from(
         self, region: str, history: HistoryRecorder, queries: Sequence[tuple[OperationType, str]]
     ) -> list[Operation]:
-        session = self._session(region)
-        if session is None:
-            return []
-        with closing(session):
-            return self._workload.read(region, session, history, queries, self._context.database.limits.failover)
+        """Repeat the reads until all succeed. The region's probe pod may restart later than its database pods."""
+        database, requests = self._context.database, [(*query, no_arguments) for query in queries]
 
-    def _session(self, region: str) -> DatabaseSession | None:
-        """Connect from a region, or record a gap. Retry only if the database recovered within its budget."""
-        from probes.database.interface import SessionError
-
-        def attempt() -> DatabaseSession | str:
+        def attempt() -> list[Operation] | str:
             try:
-                return _connect(self._context.database, region)
+                with closing(database.connect(region, within=self._timeout)) as session:
+                    return self._workload.run(region, session, history, requests, database.limits.failover)
             except SessionError as error:
                 return str(error)
 
-        within = timedelta(0) if self._health_error else self._context.database.limits.settle
-        result = poll(attempt, until=lambda result: not isinstance(result, str), within=within)
+        result = poll(
+            attempt,
+            until=lambda reads: not isinstance(reads, str) and all(op.result is OperationResult.OK for op in reads),
+            within=database.limits.failover if self._health_error else database.limits.settle,
+        )
         if isinstance(result, str):
             self._gaps.append(Gap(region, "final reads", result, ("finals",)))
-            return None
+            return []
         return result
 
     @contextmanager
@@ -419,10 +545,6 @@ def save_logs(context: ExperimentContext, name: str) -> list[str]:
         else:
             remarks.append(f"log of {pod} unavailable: {tail}")
     return remarks
-
-
-def _connect(database: DatabaseAdapter, region: str) -> DatabaseSession:
-    return database.connect(region, within=database.limits.operation_timeout)
 
 
 def _require_healthy(database: DatabaseAdapter, within: timedelta) -> None:

@@ -1,25 +1,36 @@
-"""Generate ledger, bank, register and counter operations from SQL clients in every region."""
+"""Run ledger, bank, register and counter operations, and the user's canary queries, from every region.
+
+Each table has its own client in each region, so that a table that blocks does not delay the others.
+"""
 
 from __future__ import annotations
 
 import random
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
 from itertools import count, cycle, islice
-from types import MappingProxyType
 from typing import TYPE_CHECKING, TypeAlias
 
-from analysis.history.operation import BANK_ACCOUNTS, Operation, OperationResult, OperationType
+from analysis.core.plan import Canary
+from analysis.history.operation import (
+    BANK_ACCOUNTS,
+    CANARY,
+    TABLE_OPERATIONS,
+    Operation,
+    OperationResult,
+    OperationType,
+)
 
 if TYPE_CHECKING:
-    from probes.database.interface import DatabaseSession
+    from probes.database.interface import DatabaseAdapter, DatabaseSession
     from scenarios.survival.history import HistoryRecorder
 
-    Connect: TypeAlias = Callable[[str], DatabaseSession]
-    """Opens a session from a region, or raises SessionError."""
+Request: TypeAlias = tuple[OperationType, str, Callable[[int], tuple[int, ...]]]
+"""(operation type, key, a function that builds the arguments from the operation number)."""
 
 
 @dataclass(frozen=True)
@@ -59,22 +70,11 @@ class WorkloadKeys:
         )
 
 
-WRITE_WEIGHTS: Mapping[OperationType, int] = MappingProxyType(
-    {
-        OperationType.APPEND: 40,
-        OperationType.TRANSFER: 18,
-        OperationType.WRITE: 16,
-        OperationType.COMPARE_AND_SET: 13,
-        OperationType.INCREMENT: 13,
-    }
-)
-READ_WEIGHTS: Mapping[OperationType, int] = MappingProxyType(
-    {OperationType.READ: 50, OperationType.READ_COUNTER: 25, OperationType.READ_BANK: 17, OperationType.READ_LEDGER: 8}
-)
-"""Weights in percent. Ledger reads are rare because their results are large."""
+SCHEDULE = ("write", "read", "write", "read", "conditional write")
+"""Mostly writes, to detect data loss, but at most two in a row, so that a read outage cannot go unobserved.
 
-SCHEDULE = (WRITE_WEIGHTS, READ_WEIGHTS, WRITE_WEIGHTS, READ_WEIGHTS, WRITE_WEIGHTS)
-"""Mostly writes, to detect data loss, but at most two in a row, so that a read outage cannot go unobserved."""
+A conditional write is followed by one that cannot be declined, which would look like downtime.
+"""
 
 MAX_TRANSFER = 5
 
@@ -84,22 +84,29 @@ class WorkloadRate:
     """The request rate. The defaults are low because the lab's database shares a small host.
 
     Attributes:
-        clients: the number of clients per region.
         interval: the minimum time between two invocations by one client.
+        canary_interval: the same for a canary.
         retry: the delay after a failed connection attempt.
     """
 
-    clients: int = 2
-    interval: timedelta = timedelta(milliseconds=90)
-    retry: timedelta = timedelta(milliseconds=300)
+    interval: timedelta = timedelta(milliseconds=180)
+    canary_interval: timedelta = timedelta(seconds=1)
+    retry: timedelta = timedelta(milliseconds=500)
 
 
 class SqlWorkload:
-    """Client threads that keep their connections across experiments. `timeout` applies to each operation."""
+    """The client threads of all experiments. `timeout` applies to each connection attempt and each operation."""
 
-    def __init__(self, connect: Connect, regions: Sequence[str], timeout: timedelta, rate: WorkloadRate) -> None:
-        self._connect = connect
-        self._client_regions = [region for _ in range(rate.clients) for region in regions]
+    def __init__(
+        self,
+        database: DatabaseAdapter,
+        regions: Sequence[str],
+        canaries: Sequence[Canary],
+        timeout: timedelta,
+        rate: WorkloadRate,
+    ) -> None:
+        self._database = database
+        self._clients = [(region, data) for data in (*TABLE_OPERATIONS, *canaries) for region in regions]
         self._timeout = timeout
         self._rate = rate
         self._changed = threading.Condition()
@@ -108,19 +115,26 @@ class SqlWorkload:
         self._busy = 0
         self._numbers = count(1)
         self._threads: list[threading.Thread] = []
+        self._generation = 0
+        self.local = False
+        """Whether new sessions of the workload must be with a node of the client's own region."""
 
     def start(self, keys: WorkloadKeys, history: HistoryRecorder) -> None:
-        """Start or resume all clients on `keys`, recording their operations in `history`."""
+        """Start or resume all clients on `keys` with new sessions, recording their operations in `history`."""
         with self._changed:
             self._task = _Task(keys, history)
             self._changed.notify_all()
         if not self._threads:
-            for seed, region in enumerate(self._client_regions):
+            for seed, (region, data) in enumerate(self._clients):
                 thread = threading.Thread(
-                    target=self._run_client, args=(region, seed), name=f"client-{region}", daemon=True
+                    target=self._run_client, args=(region, data, seed), name=f"client-{region}", daemon=True
                 )
                 self._threads.append(thread)
                 thread.start()
+
+    def reconnect(self) -> None:
+        """Make every client open a new session for its next operation."""
+        self._generation += 1
 
     def pause(self) -> None:
         """Pause all clients and wait for in-flight operations."""
@@ -137,41 +151,50 @@ class SqlWorkload:
         for thread in self._threads:
             thread.join()
 
-    def read(
+    def run(
         self,
         region: str,
         session: DatabaseSession,
         history: HistoryRecorder,
-        queries: Iterable[tuple[OperationType, str]],
+        requests: Iterable[Request],
         within: timedelta,
     ) -> list[Operation]:
-        """Run (operation type, key) reads sequentially on `session` under a new client number."""
+        """Run requests sequentially on `session` under a new client number."""
         client = next(self._numbers)
-        reads = []
-        for op_type, key in queries:
-            invocation = history.invoke(client, region, op_type, key, no_arguments)
-            reads.append(history.complete(invocation, session.run(op_type, key, (), within=within)))
-        return reads
+        operations = []
+        for op_type, key, value in requests:
+            invocation = history.invoke(client, region, op_type, key, value)
+            response = session.run(op_type, key, invocation.value, within=within)
+            operations.append(history.complete(invocation, response, session.node_region))
+        return operations
 
-    def _run_client(self, region: str, seed: int) -> None:
-        client = _Client(region, self._connect, self._numbers)
+    def _connect(self, region: str, data: str | Canary) -> DatabaseSession:
+        if isinstance(data, Canary):
+            return self._database.connect_canary(region, data, within=self._timeout)
+        return self._database.connect(region, within=self._timeout, local=self.local)
+
+    def _run_client(self, region: str, data: str | Canary, seed: int) -> None:
+        client = _Client(region, partial(self._connect, region, data), self._numbers)
         while task := self._next_task():
             try:
-                self._run_task(client, task, seed)
+                self._run_task(client, task, OperationGenerator(task.keys, data, seed))
             finally:
+                client.close()
                 with self._changed:
                     self._busy -= 1
                     self._changed.notify_all()
-        client.close()
 
-    def _run_task(self, client: _Client, task: _Task, seed: int) -> None:
-        generator = OperationGenerator(task.keys, seed)
-        next_at = time.monotonic()
+    def _run_task(self, client: _Client, task: _Task, generator: OperationGenerator) -> None:
+        interval = self._rate.canary_interval if isinstance(generator.data, Canary) else self._rate.interval
+        next_at, generation = time.monotonic(), self._generation
         while self._wait_for_tick(task, next_at):
-            next_at = time.monotonic() + self._rate.interval.total_seconds()
+            next_at = time.monotonic() + interval.total_seconds()
+            if generation != self._generation:
+                generation = self._generation
+                client.close()
             generator.update(client.execute(task.history, *generator(), within=self._timeout))
             if client.connect_failed:
-                next_at = time.monotonic() + self._rate.retry.total_seconds()
+                next_at = time.monotonic() + max(interval, self._rate.retry).total_seconds()
 
     def _next_task(self) -> _Task | None:
         """Block until a task is assigned; return None once the workload is stopped."""
@@ -200,7 +223,7 @@ class _Client:
         connect_failed: whether the last operation failed to connect.
     """
 
-    def __init__(self, region: str, connect: Connect, numbers: Iterator[int]) -> None:
+    def __init__(self, region: str, connect: Callable[[], DatabaseSession], numbers: Iterator[int]) -> None:
         self._region = region
         self._connect = connect
         self._numbers = numbers
@@ -222,18 +245,19 @@ class _Client:
         invocation = history.invoke(self._number, self._region, op_type, key, value)
         self.connect_failed = False
         try:
-            self._session = self._session or self._connect(self._region)
+            self._session = self._session or self._connect()
         except SessionError as error:  # a definite failure: no statement was sent
             self.connect_failed = True
             return history.complete(
                 invocation, OperationResponse(OperationResult.FAILED, code=error.code, message=str(error))
             )
+        node_region = self._session.node_region
         response = self._session.run(op_type, key, invocation.value, within=within)
         if response.broken or response.result is OperationResult.UNKNOWN:
             self.close()
         if response.result is OperationResult.UNKNOWN:
             self._number = next(self._numbers)
-        return history.complete(invocation, response)
+        return history.complete(invocation, response, node_region)
 
     def close(self) -> None:
         """Close the connection."""
@@ -243,18 +267,21 @@ class _Client:
 
 
 class OperationGenerator:
-    """A seeded generator of one client's operations."""
+    """A seeded generator of one client's operations on `data`: a table of the workload, or a canary."""
 
-    def __init__(self, keys: WorkloadKeys, seed: int) -> None:
+    def __init__(self, keys: WorkloadKeys, data: str | Canary, seed: int) -> None:
+        self.data = data
         self._keys = keys
         self._random = random.Random(seed)  # noqa: S311 - not a secret
         self._schedule = islice(cycle(SCHEDULE), seed % len(SCHEDULE), None)
         self._last_values: dict[str, int] = {}
 
-    def __call__(self) -> tuple[OperationType, str, Callable[[int], tuple[int, ...]]]:
-        """Return (operation type, key, a function that builds the arguments from the operation number)."""
-        weights = next(self._schedule)
-        op_type = self._random.choices(tuple(weights), tuple(weights.values()))[0]
+    def __call__(self) -> Request:
+        """Return the next request."""
+        if isinstance(self.data, Canary):
+            return OperationType.READ, CANARY + self.data.name, no_arguments
+        read, *writes = TABLE_OPERATIONS[self.data]
+        op_type = {"read": read, "write": writes[0], "conditional write": writes[-1]}[next(self._schedule)]
         if op_type in (OperationType.APPEND, OperationType.READ_LEDGER):
             return (
                 op_type,

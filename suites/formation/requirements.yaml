@@ -241,8 +241,8 @@ requirements:
       met: A read and a write succeed from every region.
       violated: A region's clients cannot connect, or all their reads or writes fail.
       inconclusive: >-
-        A region's reads or writes were not attempted, for example because CockroachDB did not create the temporary
-        database.
+        A region's reads or writes were not attempted, or the server refused them: a login, a privilege, a guardrail or
+        licence throttling.
     remedy: Check that enough nodes are live for a quorum and that they are reachable from the client's region.
     layer: sql
     symptom_of: [sql-errors]
@@ -277,8 +277,8 @@ requirements:
         is one unit whose voters are the primary and the synchronous standbys.
       met: >-
         Every range spans at least three regions, or all if there are fewer, and keeps a majority of its voters without
-        any one region. Non-system ranges that hold only databases with the goal `zone` need no such majority.
-        PostgreSQL needs one surviving voter.
+        any one region. Databases with the goal `zone` need no such majority, unless they are in `must_survive`.
+        Dropped tables and `database.single_region` are exempt. PostgreSQL needs one surviving voter.
       violated: >-
         A range spans too few regions or loses quorum with one, or PostgreSQL commits do not require a synchronous
         standby.
@@ -360,8 +360,8 @@ requirements:
         Logs in at `database.public_service` from a probe pod of the same region, or at the region's entry in
         `database.access.addresses` from the runner.
       met: A database node serves the session in every region. A node of another region produces a remark.
-      violated: The connection, the login or the first queries fail in a region.
-      inconclusive: A region was not probed, or the tunnel to its probe pod failed.
+      violated: The connection or the first queries fail in a region.
+      inconclusive: A region was not probed, its tunnel failed, or the server refused the login or is throttled.
     remedy: >-
       Check `database.public_service` and `database.access` in the environment file. If the file is correct, inspect the
       Service's EndpointSlices and the log of a backend pod.

@@ -14,12 +14,12 @@ requirements:
         Powers off the primary region or, without power control, kills its database pods and keeps them down, while SQL
         clients in every region read and write. `--outages all` does both to each region in turn; otherwise a remark
         names the other regions. The measured RTO is the longest interval between acknowledgements, per region and
-        separately for reads and writes. The RPO is reported here and judged by DB-SURV-005.
+        table of a temporary database, and for `database.canaries`. The RPO is reported here and judged by DB-SURV-005.
       met: In every surviving region, reads and writes resume before healing and within `budgets.rto`.
-      violated: Reads or writes in a surviving region are unavailable for longer than `budgets.rto`.
+      violated: A table, a canary, or more ranges than predicted are unavailable for longer than `budgets.rto`.
       inconclusive: >-
-        An outage could not be run or its record is incomplete, a phase has fewer than 5 acknowledgements, or the
-        fault was healed before service resumed and before the budget expired.
+        An outage was refused, failed or is incompletely recorded, the server refused statements, a phase has fewer than
+        5 acknowledgements, or the fault was healed before service resumed and before the budget expired.
     remedy: >-
       Check `budgets.rto` in the environment file. Verify that the surviving regions hold a quorum (DB-FORM-014) and
       that automatic failover is enabled. The timeline in `survival/` and the pod logs in `histories/` show where the
@@ -37,7 +37,7 @@ requirements:
         Partitions the primary region from the others under a SQL workload, and measures the RTO as for DB-SURV-001.
         `--outages all` adds a full and a one-way partition of every region.
       met: In every surviving region, reads and writes resume before healing and within `budgets.rto`.
-      violated: Reads or writes in a surviving region are unavailable for longer than `budgets.rto`.
+      violated: A table, a canary, or more ranges than predicted are unavailable for longer than `budgets.rto`.
       inconclusive: >-
         An outage could not be run or its record is incomplete, TCP probes crossed the partition, a phase has fewer than
         5 acknowledgements, or the fault was healed before service resumed and before the budget expired.
@@ -61,7 +61,7 @@ requirements:
       violated: A write is acknowledged, or a pod's last response during the partition is ready.
       inconclusive: >-
         An outage could not be run or its record is incomplete, TCP probes crossed the partition, or fewer than 3 writes
-        were attempted. Also if fewer than 5 writes were acknowledged beforehand, or a pod was not ready beforehand or
+        reached its nodes. Also if fewer than 5 writes were acknowledged beforehand, or a pod was not ready beforehand or
         never responded while isolated.
     remedy: >-
       Distribute the voting replicas and, with Patroni, the DCS members so that no region has a quorum alone. With
@@ -88,7 +88,8 @@ requirements:
         read is missing, or a restored region has no acknowledged read or write after recovery.
     remedy: >-
       Check `budgets.rejoin` in the environment file. Read the restored region's pod logs in `histories/`, and verify
-      that its pods can resolve and reach their peers.
+      that its pods can resolve and reach their peers. After a power loss, the CNI may take most of that time: the
+      timeline in `survival/` shows when routes and DNS returned.
     layer: service
     symptom_of: [slow-convergence, failover-failure]
 
@@ -147,15 +148,15 @@ requirements:
     method:
       observation: >-
         Kills one database pod in every region simultaneously under a SQL workload. Replica placement determines whether
-        a replication group (a range, in CockroachDB) lost its quorum.
+        the workload's own ranges lose their quorum.
       met: >-
-        Reads and writes in every region resume within `budgets.rto`, or `budgets.rejoin` if a group lost its quorum,
+        Reads and writes in every region resume within `budgets.rto`, or `budgets.rejoin` if they lost their quorum,
         and the history has no anomaly.
       violated: Downtime exceeds that budget, or the history has an anomaly.
       inconclusive: >-
         An outage could not be run or its record is incomplete, replica placement is unknown, a phase has fewer than 5
         acknowledgements, observation ended before the budget expired, or a history check is undecided. Also if downtime
-        is between the two budgets and renamed pods leave open which one applies.
+        is between the two budgets and only system ranges lost their quorum.
     remedy: >-
       Check `budgets.rto` and `budgets.rejoin` in the environment file. Verify that replacement pods are scheduled,
       reattach their volumes, and have DNS records before they are ready (`publishNotReadyAddresses`).
@@ -234,13 +235,13 @@ requirements:
         leaseholders. Reads CockroachDB's survival goals or PostgreSQL's replication mode.
       met: >-
         In every surviving region, reads and writes resume before healing and within `budgets.rto`. CockroachDB accepts
-        `SURVIVE REGION FAILURE` and every database in `database.must_survive` has that goal; PostgreSQL replicates
+        `SURVIVE REGION FAILURE` and `database.must_survive` meets DB-SURV-012; PostgreSQL replicates
         synchronously.
       violated: >-
-        Downtime exceeds `budgets.rto`, a listed database lacks the goal, the statement is rejected, or replication is
+        Downtime exceeds `budgets.rto`, DB-SURV-012 is violated, the statement is rejected, or replication is
         asynchronous.
       inconclusive: >-
-        An outage could not be run or its record is incomplete, no outage hit the primary region, a goal or the
+        An outage could not be run or its record is incomplete, the primary region, a goal or the
         replication mode is unknown, a phase has fewer than 5 acknowledgements, or the fault was healed before service
         resumed and before the budget expired.
     remedy: >-
@@ -250,18 +251,17 @@ requirements:
     symptom_of: [failover-failure]
 
   DB-SURV-012:
-    title: Every must_survive database has the region survival goal, or no goal and replicas that survive region loss.
+    title: Every must_survive database survives the loss of any region, by its survival goal and its replicas.
     severity: normal
     needs: [database]
     method:
       observation: Reads the survival goal and replica placement of every database. Injects no fault.
       met: >-
-        Every database in `database.must_survive` has the goal `region`, or has no goal and a placement that tolerates
-        the loss of any region. The latter produces a remark, as does any other database with the goal `zone`.
-      violated: A listed database has the goal `zone`, or has no goal and would not survive the loss of some region.
+        Every database in `database.must_survive` survives the loss of any region by its current voters and those of the
+        system ranges, except for `database.single_region`. Any other database that does not produces a remark.
+      violated: A listed database has the goal `zone`, or would not survive the loss of some region.
       inconclusive: >-
-        The goals could not be read, a listed database is not visible to the SQL user, or one without a goal has an
-        unknown placement.
+        The goals could not be read, a listed database is not visible to the SQL user, or its placement is unknown.
     remedy: >-
       Check `database.must_survive` in the environment file. If it is correct, run `ALTER DATABASE ... SURVIVE REGION
       FAILURE` or, with Patroni, enable strict synchronous replication to another region.

@@ -30,6 +30,9 @@ def is_intended(intent: PolicyPlan, flow: ObservedFlow) -> bool | None:
     )
     if trial.mode is ProbeMode.NODE_PORT and declared:
         return None  # SNAT gives it a node's address, and the intent covers only pods
+    external = (each for each in intent.external if target.ip in each.cidr and trial.port in each.ports)
+    if not declared and role_of(source) == DATABASE != role_of(target) and trial.protocol == "TCP" and any(external):
+        return None  # permitted, but whether a CIDR covers pods and nodes depends on the CNI
     return declared
 
 

@@ -13,6 +13,7 @@ from analysis.policy.model import Direction, Endpoint, EndpointKind, Protocol, W
 from analysis.policy.remainder import flows
 from analysis.policy.remainder.flows import ADDRESS, PORT, all_of, among, any_of, with_labels, with_protocol
 from analysis.policy.selectors.terms import Equal, Has, NotIn, Selector
+from analysis.policy.sets.cidrs import ipv4_set
 
 NODE_LOCAL_DNS = IPv4Address("169.254.20.10")
 """The customary address of NodeLocal DNSCache."""
@@ -27,7 +28,11 @@ def intended_flows(plan: Plan, intent: PolicyPlan, world: World, pod: Endpoint, 
     clusters: dict[str, Selector] = {region: Equal(flows.CLUSTER, name) for region, name in names.items()}
     clusters[""] = NotIn(flows.CLUSTER, frozenset(names.values()))
     implied = _own_node(world, pod) if direction is Direction.INGRESS else _dns(plan, world, pod.cluster)
-    return any_of(*_declared(intent, clusters, pod.cluster, direction), implied)
+    external = (
+        all_of(flows.within(ADDRESS, ipv4_set([flow.cidr])), with_protocol(Protocol.TCP), among(PORT, flow.ports))
+        for flow in (intent.external if direction is Direction.EGRESS else ())
+    )
+    return any_of(*_declared(intent, clusters, pod.cluster, direction), *external, implied)
 
 
 def _declared(

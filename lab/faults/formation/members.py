@@ -55,7 +55,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         "DB-FORM-003",
         ReconfigureMember(second.name, lambda settings: settings.update(tags={})),
         confirm=lambda control: None in member_tags(control, "region"),
-        follows=ids("DB-FORM", 1, 14),
+        follows=ids("DB-FORM", 1, 14) | ids("DB-SURV", 12),
     )
     yield database_fault(
         "database-scaled-down",

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from itertools import zip_longest
 from typing import Any, TypeVar
 
 from analysis.core.fleet import DatabaseAccess, Fleet
-from analysis.core.plan import DatabasePlan
+from analysis.core.plan import Canary, DatabasePlan
 from analysis.dns.config import zone_of
 from analysis.facts import (
     COCKROACHDB,
@@ -19,28 +20,34 @@ from analysis.facts import (
     Gap,
     Gateway,
     Placement,
+    RangeSample,
     ReadinessSample,
     ReplicationCount,
 )
 from analysis.facts import Database as DatabaseFacts
+from analysis.formation.members import WORKLOADS_DATABASE
+from analysis.formation.placement import critical_regions, replica_layout
+from analysis.formation.refusals import THROTTLED, explain_refusal
+from analysis.history.operation import TABLE_OPERATIONS
 from probes.database import large_rows, small_rows, temporary
 from probes.database.cockroachdb import console, statements
 from probes.database.cockroachdb.console import ConsoleClient
 from probes.database.cockroachdb.rebalancing import METRICS_TIMEOUT, await_stable_placement, is_rebalancing, poll_until
-from probes.database.cockroachdb.release import Release, locality_tier, parse_release
+from probes.database.cockroachdb.release import locality_tier, parse_release
 from probes.database.cockroachdb.statements import QueryFunction
 from probes.database.dialer import Dialer
 from probes.database.interface import DatabaseAdapter, DatabaseError, EngineTimings, SessionError
 from probes.database.members import MemberCache
-from probes.database.session import SqlSession, login_parameters, open_connection
+from probes.database.session import CanarySession, SqlSession, login_parameters, open_connection
 from probes.database.workload import TABLES, seed_statements
 
 T = TypeVar("T")
 
 QUERY_TIMEOUT = timedelta(seconds=20)
-"""Client-side timeout of status queries. Listing all ranges is slow."""
+"""Client-side timeout of short statements. Status queries have `database.query_timeout`."""
 
-STATEMENT_TIMEOUT = timedelta(seconds=15)
+CANCEL_MARGIN = timedelta(seconds=5)
+"""The client waits this much longer than the server's statement timeout, because its own would close the session."""
 
 DDL_TIMEOUT = timedelta(minutes=1)
 """Changing a database's regions is a schema change job that involves every node."""
@@ -66,9 +73,9 @@ STATUS_PARTS = ("regions", "nodes", "links", "placement", "goals", "zones", "max
 WRITE_PARTS = ("cross_region_reads", "large_rows", "accepts_region_goal")
 """The fact fields that need an SQL session, and those that also need a temporary database."""
 
-LIMITS = EngineTimings(
-    failover=timedelta(seconds=30), settle=timedelta(minutes=15), operation_timeout=timedelta(seconds=10)
-)
+_NO_LIVENESS = "the liveness range is not listed; in a virtual cluster, the login must also be valid in the system one"
+
+LIMITS = EngineTimings(failover=timedelta(seconds=30), settle=timedelta(minutes=15))
 """Reported failover times are 3 to 20 s, depending on release and failure mode."""
 
 
@@ -95,52 +102,70 @@ class CockroachDB:
 
     # --- sessions ---------------------------------------------------------------------------------------------------
 
-    def connect(self, region: str, *, within: timedelta) -> SqlSession:
-        """Connect to the region's public Service, falling back to pods of other regions."""
+    def connect(self, region: str, *, within: timedelta, local: bool = False) -> SqlSession:
+        """Connect to the region's public Service, falling back to pods of other regions or, with `local`, its own."""
+        return self._connect(region, self.database, within, local=local)
+
+    def connect_canary(self, region: str, canary: Canary, *, within: timedelta) -> CanarySession:
+        """Connect to the canary's database as `connect` does."""
+        return CanarySession(self._connect(region, canary.database, within, local=False), canary.query, within)
+
+    def _connect(self, region: str, database: str, within: timedelta, *, local: bool) -> SqlSession:
         deadline = time.monotonic() + within.total_seconds()
         errors: list[SessionError] = []
-        for host in self._hosts(region):
+        for host in self._hosts(region, local=local):
             remaining = timedelta(seconds=deadline - time.monotonic())
             if errors and remaining <= timedelta(0):
                 break
             try:
-                return self._session(region, host, self.database, min(remaining, HOST_TIMEOUT))
+                session = self._session(region, host, database, min(remaining, HOST_TIMEOUT))
             except SessionError as error:
                 errors.append(error)
+                continue
+            if not local or session.node_region == region:
+                return session
+            session.close()  # a global Service or a load balancer
+            errors.append(SessionError(f"{host}: served by node {session.node}, whose locality is not {region}"))
         raise errors[0]
 
     def prepare(self, keys: Sequence[str]) -> str:
-        """Recreate the workload database and wait for its up-replication."""
-        goal_error = self._recreate_database()
+        """Recreate the workload database, give each table a range of its own, and wait for up-replication."""
+        goal_error, remarks = self._recreate_database(), []
         with closing(self._any_session(self.database)) as session:
             for table in TABLES:
-                session.query(table, within=QUERY_TIMEOUT)
+                session.query(table, within=DDL_TIMEOUT)
             for statement in seed_statements(keys):
                 session.query(statement.text, statement.values, within=QUERY_TIMEOUT)
-            if goal_error:
-                return (
-                    f"the workload database has no survival goal and relies on default replica placement: {goal_error}"
-                )
             try:
-                return self._await_voters(self._status_query(session))
+                for table in TABLE_OPERATIONS:
+                    session.query(statements.split_at_start(table), within=DDL_TIMEOUT)
             except DatabaseError as error:
-                return f"the replica placement of the workload database is unknown: {error}"
+                remarks.append(f"the workload's tables may share a range: {error}")
+            if goal_error:
+                remarks.append(f"the workload database has no survival goal, and default placement: {goal_error}")
+            try:
+                remarks.append("" if goal_error else self._await_voters(self._status_query(session)))
+            except DatabaseError as error:
+                remarks.append(f"the replica placement of the workload database is unknown: {error}")
+        return "; ".join(filter(None, remarks))
 
     def _await_voters(self, query: QueryFunction) -> str:
-        """Wait for up-replication of the workload database; return a warning on timeout.
+        """Wait until the workload database can lose any region; return a warning on timeout.
 
-        Until then a range has fewer voters, briefly an even number, of which one region may hold half.
+        Until then a range has fewer voters, or a majority of them in one region.
         """
-        release, voters = _release(query), VOTERS if self._planned_nodes >= VOTERS else 3
+        voters = VOTERS if self._planned_nodes >= VOTERS else 3
 
-        def settled(placements: Iterable[Placement]) -> bool:
-            ranges = [unit for unit in placements if self.database in unit.databases]
-            return bool(ranges) and all(
-                not is_rebalancing(unit) and sum(replica.voter for replica in unit.replicas) >= voters
+        def settled(ranges: Sequence[Placement]) -> bool:
+            return bool(ranges) and not any(
+                is_rebalancing(unit)
+                or sum(replica.voter for replica in unit.replicas) < voters
+                or critical_regions(replica_layout(unit), primary=False)
                 for unit in ranges
             )
 
-        if settled(poll_until(lambda: statements.read_placement(query, release), settled, REPLICATION_TIMEOUT)):
+        read = partial(statements.read_database_placement, query, self.database)
+        if settled(poll_until(read, settled, REPLICATION_TIMEOUT)):
             return ""
         return f"the workload database is still under-replicated after {REPLICATION_TIMEOUT.total_seconds():g} s"
 
@@ -161,12 +186,11 @@ class CockroachDB:
             return reason
         planned = self._planned_nodes
         try:
-            with closing(self._any_session(SYSTEM_DATABASE)) as session:
-                query = self._status_query(session)
-                live = self._count_live_nodes(query)
+            with self._status() as (_, cluster):
+                live = self._count_live_nodes(cluster)
                 if live < planned:
                     return f"{live} of {planned} nodes are live"
-                counts, gaps = self._counts(query)
+                counts, gaps = self._counts(cluster)
         except DatabaseError as error:
             return str(error)
         if gaps:
@@ -190,12 +214,7 @@ class CockroachDB:
             with closing(self._any_session(SYSTEM_DATABASE)) as session:
                 query = self._status_query(session)
                 with suppress(DatabaseError):
-                    leaders = [
-                        region
-                        for region in statements.read_lease_regions(query, _release(query), self.database)
-                        if region
-                    ]
-                    if leaders:
+                    if leaders := list(filter(None, statements.read_lease_regions(query, self.database))):
                         return max(leaders, key=leaders.count)
                 return next(
                     (goal.primary for goal in statements.read_goals(query) if goal.database == self.database), ""
@@ -214,6 +233,31 @@ class CockroachDB:
             for reply in replies
         ]
 
+    def sample_ranges(self, region: str) -> Sequence[RangeSample]:
+        """Read `ranges_unavailable` of a region's nodes or, if their metrics endpoints fail, of all nodes over SQL."""
+        counts, _, gaps = self._console.metrics(self._members.of(region), within=console.POLL_TIMEOUT)
+        if gaps:
+            with closing(self._connect(region, SYSTEM_DATABASE, HOST_TIMEOUT, local=True)) as session:
+                counts = statements.read_range_counts(self._status_query(session, console.POLL_TIMEOUT))
+        now = time.monotonic()
+        return [
+            RangeSample(now, region, each.node, each.unavailable) for each in counts if each.unavailable is not None
+        ]
+
+    def read_placement(self) -> DatabaseFacts:
+        """Read the nodes, and the placement of all ranges but those of other runs' temporary databases."""
+        gaps: list[Gap] = []
+        nodes: tuple[DatabaseNode, ...] = ()
+        self._members.refresh()
+        try:
+            with self._status() as (query, cluster):
+                with suppress(DatabaseError):  # the prediction then assumes the worst
+                    nodes = statements.read_nodes(cluster, _now())
+                placement, _ = _stable_placement(query, cluster, gaps, self.database)
+        except DatabaseError as error:
+            placement, gaps = (), [Gap("", "placement", str(error), ("placement",))]
+        return DatabaseFacts(COCKROACHDB, nodes=nodes, placement=placement, pods=self._members.pods, gaps=tuple(gaps))
+
     def observe(self) -> DatabaseFacts:
         """Collect the database facts."""
         self._members.refresh()
@@ -221,16 +265,16 @@ class CockroachDB:
         counts, offsets, gaps = self._console.metrics(self._members)
         gateways = tuple(map(self._gateway, self._regions))
         facts = DatabaseFacts(COCKROACHDB, gateways=gateways, counts=counts, health=health, pods=self._members.pods)
-        try:
-            session = self._any_session(SYSTEM_DATABASE)
-        except SessionError as error:
-            gaps.append(Gap("", "the database", str(error), (*STATUS_PARTS, *WRITE_PARTS)))
-            return replace(facts, gaps=tuple(gaps))
-        with closing(session):
-            query = self._status_query(session)
-            release = _release(query)
+        with ExitStack() as stack:
+            try:
+                query, cluster = stack.enter_context(self._status())
+                version = _release(query)
+            except DatabaseError as error:
+                parts = (*STATUS_PARTS, *WRITE_PARTS)
+                gaps.append(Gap("", "the database", explain_refusal(str(error)) or str(error), parts))
+                return replace(facts, gaps=tuple(gaps))
             if gaps:
-                counts, gaps = self._counts(query)
+                counts, gaps = self._counts(cluster)
 
             def collect(part: str, read: Callable[[], T], default: T) -> T:
                 try:
@@ -240,24 +284,21 @@ class CockroachDB:
                     return default
 
             empty: tuple[Any, ...] = ()
-            status = collect("links", lambda: statements.read_status(query), statements.ClusterStatus((), None))
-            placement, waited = collect(
-                "placement",
-                lambda: await_stable_placement(lambda: _permanent_ranges(query, release)),
-                (empty, False),
-            )
+            status = collect("links", lambda: statements.read_status(cluster), statements.ClusterStatus((), None))
+            placement, waited = collect("placement", lambda: _stable_placement(query, cluster, gaps), (empty, False))
             if waited:  # the earlier counts predate the rebalancing
                 counts, _ = poll_until(
-                    lambda: self._counts(query), lambda result: not _count_unhealthy_ranges(result[0]), METRICS_TIMEOUT
+                    lambda: self._counts(cluster),
+                    lambda result: not _count_unhealthy_ranges(result[0]),
+                    METRICS_TIMEOUT,
                 )
+            nodes = collect("nodes", lambda: statements.read_nodes(cluster, _now()), empty)
             facts = replace(
                 facts,
-                version=release.tag,
+                version=version,
                 counts=counts,
                 regions=collect("regions", lambda: statements.read_regions(query), empty),
-                nodes=_with_offsets(
-                    collect("nodes", lambda: statements.read_nodes(query, _now()), empty), {**status.offsets, **offsets}
-                ),
+                nodes=_with_offsets(nodes, {**status.offsets, **offsets}),
                 links=status.links,
                 placement=placement,
                 goals=tuple(
@@ -277,14 +318,10 @@ class CockroachDB:
         try:
             with closing(self._session(region, host, SYSTEM_DATABASE, CONNECT_TIMEOUT)) as session:
                 query = self._status_query(session)
-                node_region, version, cluster = (
-                    locality_tier(_query_scalar(query, "SHOW LOCALITY"), "region"),
-                    _release(query).tag,
-                    "",
-                )
+                version, cluster = _release(query), ""
                 with suppress(DatabaseError):
                     cluster = _query_scalar(query, "SELECT crdb_internal.cluster_id()")
-                return Gateway(region, endpoint, session.node, node_region, cluster, version)
+                return Gateway(region, endpoint, session.node, session.node_region, cluster, version)
         except DatabaseError as error:
             return Gateway(region, endpoint, "", "", "", "", read=False, written=False, detail=str(error))
 
@@ -316,6 +353,8 @@ class CockroachDB:
             with suppress(DatabaseError):
                 self.clear()
 
+        notices = (text for session in sessions.values() for text in session.notices)
+
         def with_results(gateway: Gateway) -> Gateway:
             region = gateway.region
             reads = [item.seen for item in small if item.read_in == region and item.written_in not in errors]
@@ -329,6 +368,7 @@ class CockroachDB:
             cross_region_reads=small,
             large_rows=large,
             accepts_region_goal=not goal_error,
+            licence_notices=tuple(dict.fromkeys(text for text in notices if "throttl" in text.lower())),
         )
 
     def _recreate_database(self) -> str:
@@ -346,59 +386,74 @@ class CockroachDB:
                 for statement in (drop, *goal):
                     session.query(statement, within=DDL_TIMEOUT)
             except DatabaseError as error:
-                if error.code not in REGION_GOAL_ERRORS:
+                if error.code not in REGION_GOAL_ERRORS or THROTTLED in str(error):
                     raise
                 for statement in (drop, f"CREATE DATABASE {self.database}"):
                     session.query(statement, within=DDL_TIMEOUT)
                 return str(error)
         return ""
 
-    def _session(self, region: str, host: str, database: str, within: timedelta) -> SqlSession:
+    def _session(self, region: str, host: str, database: str, within: timedelta, **options: str) -> SqlSession:
         port, deadline = self._plan.sql_port, time.monotonic() + within.total_seconds()
         try:
             address = self._dialer.forward(region, host, port)
-            session = SqlSession(
-                open_connection(login_parameters(self._access) | {"dbname": database}, host, address, deadline)
-            )
+            parameters = login_parameters(self._access) | {"dbname": database} | options
+            session = SqlSession(open_connection(parameters, host, address, deadline))
         except (SessionError, OSError) as error:
-            reason = self._dialer.last_error(region, host, port)
-            raise SessionError(f"{host}: {reason}" if reason else str(error), getattr(error, "code", "")) from error
+            reason, code = self._dialer.last_error(region, host, port), getattr(error, "code", "")
+            raise SessionError(f"{host}: {reason}" if reason and not code else str(error), code) from error
         try:
             session.query(statements.DISABLE_FOLLOWER_READS, within=timedelta(seconds=deadline - time.monotonic()))
             [(session.node,)] = session.query("SHOW node_id", within=timedelta(seconds=deadline - time.monotonic()))
+            [(locality,)] = session.query("SHOW LOCALITY", within=timedelta(seconds=deadline - time.monotonic()))
+            session.node_region = locality_tier(locality, "region")
         except DatabaseError as error:
             session.close()
             raise SessionError(f"{host}: {error}", error.code) from error
         return session
 
-    def _any_session(self, database: str) -> SqlSession:
+    def _any_session(self, database: str, **options: str) -> SqlSession:
         errors: list[SessionError] = []
         for region in self._regions:
             try:
-                return self._session(region, self._service_hosts[region], database, CONNECT_TIMEOUT)
+                return self._session(region, self._service_hosts[region], database, CONNECT_TIMEOUT, **options)
             except SessionError as error:
                 errors.append(error)
         raise errors[0]
 
-    def _hosts(self, region: str) -> Iterator[str]:
-        """Yield the hosts that a client tries: its region's Service, then remote pods, alternating between regions.
+    def _hosts(self, region: str, *, local: bool) -> Iterator[str]:
+        """Yield the hosts that a client tries: its region's Service, then its own pods or, in turns, remote ones.
 
         A remote ClusterIP may be unroutable, or may belong to a Service of the client's own cluster.
         """
         yield self._service_hosts[region]
-        others = [self._members.of(other) for other in self._regions if other != region]
+        others = [self._members.of(other) for other in self._regions if (other == region) is local]
         yield from (member.name for members in zip_longest(*others) for member in members if member)
 
-    def _status_query(self, session: SqlSession) -> QueryFunction:
-        """Return a query function with access to crdb_internal, if release and privileges permit.
+    @contextmanager
+    def _status(self) -> Iterator[tuple[QueryFunction, QueryFunction]]:
+        """Yield query functions for the user's data and for the nodes. Raises DatabaseError.
 
-        The statement timeout is shorter than the client's, whose expiry would close the session.
+        They differ in a virtual cluster, if the same login is valid in the system virtual cluster.
         """
-        query = _query_function(session)
-        query(f"SET statement_timeout = '{STATEMENT_TIMEOUT.total_seconds():g}s'")
-        if _release(query).restricts_internals:
-            with suppress(DatabaseError):
-                query(statements.ALLOW_INTERNALS)
+        with ExitStack() as stack:
+            query = cluster = self._status_query(stack.enter_context(closing(self._any_session(SYSTEM_DATABASE))))
+            try:
+                query(statements.STORES)
+            except DatabaseError as error:
+                if error.code == statements.UNSUPPORTED:
+                    with suppress(DatabaseError):
+                        system = self._any_session(SYSTEM_DATABASE, options="-ccluster=system")
+                        cluster = self._status_query(stack.enter_context(closing(system)))
+            yield query, cluster
+
+    def _status_query(self, session: SqlSession, timeout: timedelta | None = None) -> QueryFunction:
+        """Return a query function with access to crdb_internal, if release and privileges permit."""
+        timeout = timeout or self._plan.query_timeout
+        query = partial(session.records, within=timeout + CANCEL_MARGIN)
+        query(f"SET statement_timeout = '{timeout.total_seconds():g}s'")
+        with suppress(DatabaseError):  # the setting exists from v25.4
+            query(statements.ALLOW_INTERNALS)
         return query
 
     def _counts(self, query: QueryFunction) -> tuple[tuple[ReplicationCount, ...], list[Gap]]:
@@ -420,29 +475,36 @@ def connect(fleet: Fleet, dialer: Dialer, members: MemberCache) -> DatabaseAdapt
 
 def _drop_abandoned(session: SqlSession) -> None:
     with suppress(DatabaseError):  # another SQL user may own them
-        for goal in statements.read_goals(_query_function(session)):
+        for goal in statements.read_goals(partial(session.records, within=QUERY_TIMEOUT)):
             if temporary.is_abandoned(goal.database):
                 session.query(f"DROP DATABASE IF EXISTS {goal.database} CASCADE", within=DDL_TIMEOUT)
 
 
-def _permanent_ranges(query: QueryFunction, release: Release) -> list[Placement]:
-    ranges = statements.read_placement(query, release)
-    return [unit for unit in ranges if not all(map(temporary.is_temporary, unit.databases))]
+def _stable_placement(
+    query: QueryFunction, cluster: QueryFunction, gaps: list[Gap], workload: str = ""
+) -> tuple[tuple[Placement, ...], bool]:
+    """Return `await_stable_placement` without temporary databases other than `workload`. May add to `gaps`."""
+
+    def read() -> Iterator[Placement]:
+        ranges, complete = statements.read_placement(query, cluster)
+        if not complete and (gap := Gap("", "the system ranges", _NO_LIVENESS, ("placement",))) not in gaps:
+            gaps.append(gap)
+        for unit in ranges:
+            if workload and workload in unit.databases:
+                owner, *others = (owner.replace(workload, WORKLOADS_DATABASE) for owner in unit.owners)
+                yield replace(unit, owner=owner, shared_with=tuple(others))
+            elif not all(map(temporary.is_temporary, unit.databases)):
+                yield unit
+
+    return await_stable_placement(lambda: list(read()))
 
 
 def _count_unhealthy_ranges(counts: Iterable[ReplicationCount]) -> int:
     return sum((count.underreplicated or 0) + (count.unavailable or 0) for count in counts)
 
 
-def _query_function(session: SqlSession) -> QueryFunction:
-    return lambda statement: session.records(statement, within=QUERY_TIMEOUT)
-
-
-def _release(query: QueryFunction) -> Release:
-    try:
-        return parse_release(_query_scalar(query, "SELECT version()"))
-    except ValueError as error:
-        raise DatabaseError(str(error)) from error
+def _release(query: QueryFunction) -> str:
+    return parse_release(_query_scalar(query, "SELECT version()"))
 
 
 def _query_scalar(query: QueryFunction, statement: str) -> str:

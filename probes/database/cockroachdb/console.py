@@ -71,11 +71,11 @@ class ConsoleClient:
         )
 
     def metrics(
-        self, members: Iterable[PlannedMember]
+        self, members: Iterable[PlannedMember], within: timedelta = TIMEOUT
     ) -> tuple[tuple[ReplicationCount, ...], dict[str, float], list[Gap]]:
         """Scrape the pods. Return range counts, clock offsets in seconds by node ID, and gaps."""
         counts, offsets, gaps = [], {}, []
-        for member, reply in map_concurrently(lambda member: self._get(member, METRICS), list(members)):
+        for member, reply in map_concurrently(lambda member: self._get(member, METRICS, within), list(members)):
             if reply.status != OK:
                 gaps.append(Gap(member.region, f"metrics of {member.pod}", f"{member}: {_error(reply)}", ("counts",)))
                 continue
@@ -87,7 +87,7 @@ class ConsoleClient:
             counts.append(ReplicationCount(node, *ranges))
         return tuple(counts), offsets, gaps
 
-    def _get(self, member: PlannedMember, path: str, within: timedelta = TIMEOUT) -> HttpsResponse:
+    def _get(self, member: PlannedMember, path: str, within: timedelta) -> HttpsResponse:
         port = self._plan.console_port
         return https_get(self._dialer, member.region, member.name, port, path, self._ca_file, within=within)
 

@@ -1,7 +1,8 @@
 """Query CockroachDB's status over SQL and convert the rows to facts.
 
 `SHOW` statements are preferred because they work when crdb_internal is restricted. Range listings contain store IDs,
-not node IDs; `kv_store_status` maps one to the other.
+not node IDs; `kv_store_status` maps one to the other. Where releases differ, the newest form of a statement is tried
+first. Any column may be NULL, for example for a node that has left gossip.
 """
 
 from __future__ import annotations
@@ -9,9 +10,10 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from itertools import pairwise
+from itertools import chain, pairwise, repeat
 from typing import Any, TypeAlias
 
 from analysis.facts import (
@@ -23,7 +25,7 @@ from analysis.facts import (
     SurvivalGoal,
     ZoneConfiguration,
 )
-from probes.database.cockroachdb.release import Release, locality_tier
+from probes.database.cockroachdb.release import locality_tier
 from probes.database.interface import DatabaseError
 
 Rows: TypeAlias = Sequence[Mapping[str, Any]]
@@ -61,6 +63,16 @@ OLD_RANGES = (
     "voting_replicas, learner_replicas FROM crdb_internal.ranges_no_leases"
 )
 
+UNSUPPORTED = "0A000"
+"""The SQLSTATE of a query about nodes or stores in a virtual cluster."""
+
+_UNKNOWN_FORM = ("42601", "42703", "42P01", UNSUPPORTED)
+"""Syntax error, undefined column, undefined table."""
+
+_LIVENESS_KEY = re.compile(r"/System/NodeLiveness(?!Max)")
+_USER_TABLE_KEY = re.compile(r"(/Tenant/\d+)?/Table/([5-9]\d|\d{3,})")
+"""IDs below 50 are reserved for system tables."""
+
 _SYSTEM_KEYS = ("/Meta", "/System", "/NamespaceTable", "/Min")
 _TIME_SERIES = "/System/tsd"
 _OFFSET_FLAG = "--max-offset"
@@ -76,6 +88,12 @@ class ClusterStatus:
     links: tuple[NodeLink, ...]
     maximum_offset: float | None
     offsets: Mapping[str, float] = field(default_factory=dict)
+
+
+def split_at_start(table: str) -> str:
+    """Return the statement that starts a range before a workload table's first row. Adjacent tables share ranges."""
+    lowest = "00000000-0000-0000-0000-000000000000" if table == "ledger" else ""
+    return f"ALTER TABLE {table} SPLIT AT VALUES ('{lowest}') WITH EXPIRATION now() + INTERVAL '1 day'"
 
 
 def read_regions(query: QueryFunction) -> tuple[str, ...]:
@@ -120,10 +138,10 @@ def read_nodes(query: QueryFunction, now: datetime) -> tuple[DatabaseNode, ...]:
             DatabaseNode(
                 name=str(row["node_id"]),
                 region=locality_tier(row["locality"], "region"),
-                locality=row["locality"],
-                advertised=row["advertise_address"],
+                locality=row["locality"] or "",
+                advertised=row["advertise_address"] or "",
                 live=None if record is None else bool(record["live"]),
-                version=row["build_tag"],
+                version=row["build_tag"] or "",
                 uptime=(now - started.replace(tzinfo=UTC)).total_seconds() if started else None,
             )
         )
@@ -169,15 +187,47 @@ def read_range_counts(query: QueryFunction) -> tuple[ReplicationCount, ...]:
     )
 
 
-def read_placement(query: QueryFunction, release: Release) -> tuple[Placement, ...]:
-    """Return the placement of every range, once even if tables share it."""
-    return _parse_ranges(query(RANGES if release.has_show_cluster_ranges else OLD_RANGES), _read_store_nodes(query))
+def read_placement(query: QueryFunction, cluster: QueryFunction | None = None) -> tuple[tuple[Placement, ...], bool]:
+    """Return every range, once even if tables share it, and whether the node liveness range is among them.
+
+    Args:
+        query: of the SQL user's own session.
+        cluster: of the system virtual cluster, if that session is in another one, which lists only its own ranges.
+    """
+    rows = list(_first_supported(query, RANGES, OLD_RANGES))
+    if cluster and cluster is not query:
+        listed = {row["range_id"] for row in rows}
+        for row in (row for row in cluster(RANGES) if row["range_id"] not in listed):
+            tenant = re.match(r"/Tenant/(\d+)", row.get("start_key") or "")
+            rows.append({**row, "database_name": f"virtual-cluster-{tenant[1]}"} if tenant else row)
+    sees_all = False
+    with suppress(DatabaseError):  # other users get no names for tables on which they have no privilege
+        sees_all = any(map(_is_nameless, rows)) and "on" in query("SHOW is_superuser")[0].values()
+    complete = any(_LIVENESS_KEY.match(row.get("start_key") or "") for row in rows)
+    return _parse_ranges(rows, _read_store_nodes(cluster or query), sees_all=sees_all), complete
 
 
-def read_lease_regions(query: QueryFunction, release: Release, database: str) -> tuple[str, ...]:
+def read_database_placement(query: QueryFunction, database: str) -> tuple[Placement, ...]:
+    """Return the ranges of one database, with store IDs for nodes."""
+    rows = query(f"SHOW RANGES FROM DATABASE {database}")
+    # The form before v23.2 does not tell voters apart. With three regions and the goal "region", all replicas vote.
+    return _parse_ranges([{"voting_replicas": row["replicas"], **row, "database_name": database} for row in rows], {})
+
+
+def read_lease_regions(query: QueryFunction, database: str) -> tuple[str, ...]:
     """Return the leaseholder's region for each range of a database."""
-    rows = query(f"SHOW RANGES FROM DATABASE {database}{' WITH DETAILS' if release.has_show_cluster_ranges else ''}")
-    return tuple(locality_tier(row.get("lease_holder_locality") or "", "region") for row in rows)
+    statement = f"SHOW RANGES FROM DATABASE {database}"
+    rows = _first_supported(query, f"{statement} WITH DETAILS", statement)
+    return tuple(locality_tier(row.get("lease_holder_locality"), "region") for row in rows)
+
+
+def _first_supported(query: QueryFunction, statement: str, older_form: str) -> Rows:
+    try:
+        return query(statement)
+    except DatabaseError as error:
+        if error.code not in _UNKNOWN_FORM:
+            raise
+    return query(older_form)
 
 
 def _read_store_nodes(query: QueryFunction) -> Mapping[int, str]:
@@ -187,20 +237,20 @@ def _read_store_nodes(query: QueryFunction) -> Mapping[int, str]:
         return {}
 
 
-def _parse_ranges(rows: Rows, nodes_by_store: Mapping[int, str]) -> tuple[Placement, ...]:
+def _parse_ranges(rows: Rows, nodes_by_store: Mapping[int, str], *, sees_all: bool = False) -> tuple[Placement, ...]:
     ranges: dict[int, list[Mapping[str, Any]]] = {}
     for row in rows:
         ranges.setdefault(int(row["range_id"]), []).append(row)
-    return tuple(_parse_range(ranges[range_id], nodes_by_store) for range_id in sorted(ranges))
+    return tuple(_parse_range(ranges[range_id], nodes_by_store, sees_all=sees_all) for range_id in sorted(ranges))
 
 
-def _parse_range(rows: Rows, nodes_by_store: Mapping[int, str]) -> Placement:
+def _parse_range(rows: Rows, nodes_by_store: Mapping[int, str], *, sees_all: bool) -> Placement:
     """Merge the rows of a range, one per table."""
-    row = rows[0]
+    row, named = rows[0], [row for row in rows if not _is_nameless(row)]
     # `replica_localities` is parallel to `replicas`; `voting_replicas` has a different order.
-    localities = dict(zip(row["replicas"], row["replica_localities"], strict=True))
-    voters = set(row["voting_replicas"])
-    owner, *others = dict.fromkeys(map(_owner, rows))
+    localities = dict(zip(row["replicas"] or (), chain(row["replica_localities"] or (), repeat(None)), strict=False))
+    voters = set(row["voting_replicas"] or ())
+    owner, *others = dict.fromkeys(map(_owner, named)) or [str(row["start_key"])]
     return Placement(
         unit=f"range {row['range_id']}",
         owner=owner,
@@ -208,10 +258,17 @@ def _parse_range(rows: Rows, nodes_by_store: Mapping[int, str]) -> Placement:
             Replica(nodes_by_store.get(store, f"store {store}"), locality_tier(locality, "region"), store in voters)
             for store, locality in sorted(localities.items())
         ),
-        moving=bool(row["learner_replicas"]),
+        moving=bool(row.get("learner_replicas")),
         system=any(map(_is_system, rows)),
         shared_with=tuple(others),
+        dropped=False if named else sees_all or None,
     )
+
+
+def _is_nameless(row: Mapping[str, Any]) -> bool:
+    """Return whether the row is of a user's table whose database is NULL or an ID in brackets, as after a DROP."""
+    names = (row.get("database_name") or "[", row.get("table_name") or "")
+    return any(name.startswith("[") for name in names) and bool(_USER_TABLE_KEY.match(row.get("start_key") or ""))
 
 
 def _owner(row: Mapping[str, Any]) -> str:

@@ -8,27 +8,24 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
-from analysis.facts import POSTGRESQL, NodeRole, ReadinessSample
+from analysis.facts import POSTGRESQL, NodeRole, RangeSample, ReadinessSample
 from analysis.facts import Database as DatabaseFacts
 from analysis.formation.members import PlannedMember
+from analysis.history.operation import TABLE_OPERATIONS
 from probes.database.https import HttpsResponse
 from probes.database.interface import DatabaseError, EngineTimings
 from probes.database.members import MemberCache
 from probes.database.postgresql import patroni
 from probes.database.postgresql.client import DDL_TIMEOUT, PatroniClient
-from probes.database.postgresql.observation import observe
+from probes.database.postgresql.observation import observe, read_placement
 from probes.database.workload import TABLES, seed_statements
 
 if TYPE_CHECKING:
     from analysis.core.fleet import Fleet
     from probes.database.dialer import Dialer
 
-OPERATION_TIMEOUT = timedelta(seconds=3)
-
 ELECTION_S, SETTLE_S = 15.0, 60.0
 """Seconds allowed for the election after twice the leader TTL, and then for all standbys to resume streaming."""
-
-WORKLOAD_TABLES = ("ledger", "bank", "register", "counter")
 
 
 def connect(fleet: Fleet, dialer: Dialer, members: MemberCache) -> PostgreSQL:
@@ -45,7 +42,7 @@ class PostgreSQL(PatroniClient):
     def limits(self) -> EngineTimings:
         """Timings derived from the TTL of the leader lock."""
         failover = timedelta(seconds=2 * self.settings().ttl + ELECTION_S)
-        return EngineTimings(failover, failover + timedelta(seconds=SETTLE_S), OPERATION_TIMEOUT)
+        return EngineTimings(failover, failover + timedelta(seconds=SETTLE_S))
 
     def observe(self) -> DatabaseFacts:
         """Collect the database facts."""
@@ -56,11 +53,16 @@ class PostgreSQL(PatroniClient):
         finally:
             self.timeout_factor = 1
 
+    def read_placement(self) -> DatabaseFacts:
+        """Read the members and their roles."""
+        self.members.refresh()
+        return read_placement(self)
+
     def prepare(self, keys: Sequence[str]) -> str:
         """Recreate the workload tables."""
         self._ensure_database()
         with self.primary_session(self.database) as session:
-            session.query(f"DROP TABLE IF EXISTS {', '.join(WORKLOAD_TABLES)}", within=DDL_TIMEOUT)
+            session.query(f"DROP TABLE IF EXISTS {', '.join(TABLE_OPERATIONS)}", within=DDL_TIMEOUT)
             for table in TABLES:
                 session.query(table, within=DDL_TIMEOUT)
             for statement in seed_statements(keys):
@@ -110,6 +112,10 @@ class PostgreSQL(PatroniClient):
         if sum(reply.status is not None for _, reply in replies) < self.plan.replicas_in(region):
             self.members.refresh_in_background(region)
         return [self._readiness_sample(member, reply) for member, reply in replies]
+
+    def sample_ranges(self, region: str) -> Sequence[RangeSample]:
+        """Return nothing: PostgreSQL has no ranges."""
+        return ()
 
     def close(self) -> None:
         """Close the dialer."""

@@ -16,13 +16,14 @@ from probes.database.https import HttpsResponse, https_get
 from probes.database.interface import DatabaseError, SessionError
 from probes.database.members import MemberCache
 from probes.database.postgresql import patroni
-from probes.database.session import SqlSession, login_parameters, open_connection
+from probes.database.session import CanarySession, SqlSession, login_parameters, open_connection
 from probes.database.workload import ADMIN_DATABASE
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
     from analysis.core.fleet import Fleet
+    from analysis.core.plan import Canary
     from probes.database.dialer import Dialer
 
 REQUEST_TIMEOUT = timedelta(seconds=3)
@@ -73,9 +74,15 @@ class PatroniClient:
 
     # --- sessions -----------------------------------------------------------------------------------------------
 
-    def connect(self, region: str, *, within: timedelta) -> SqlSession:
-        """Connect to the primary, initially trying the region's own members first."""
-        return self.session(region, self._host_orders[region].members(), self.database, within=within, write=True)
+    def connect(self, region: str, *, within: timedelta, local: bool = False) -> SqlSession:
+        """Connect to the primary, initially trying the region's own members first; with `local`, to one of those."""
+        members = self.members.of(region) if local else self._host_orders[region].members()
+        return self.session(region, members, self.database, within=within, write=not local)
+
+    def connect_canary(self, region: str, canary: Canary, *, within: timedelta) -> CanarySession:
+        """Connect to the canary's database at the primary."""
+        session = self.session(region, self._host_orders[region].members(), canary.database, within=within, write=True)
+        return CanarySession(session, canary.query, within)
 
     def session(
         self, region: str, members: Iterable[PlannedMember], database: str, *, within: timedelta, write: bool = False
@@ -108,7 +115,7 @@ class PatroniClient:
                 continue
             if write:
                 order.record(member, success=True)
-            return SqlSession(connection, self._names.get(member.name, ""))
+            return SqlSession(connection, self._names.get(member.name, ""), member.region)
         raise SessionError("; ".join(errors) or f"no member is planned in {region}", code)
 
     def connect_host(self, region: str, host: str, *, within: timedelta) -> SqlSession:
@@ -124,7 +131,7 @@ class PatroniClient:
     def _describe_error(self, region: str, host: str, error: Exception) -> str:
         """Prefer the error at the tunnel's remote end: the client sees only a closed connection."""
         reason = self._dialer.last_error(region, host, self.plan.sql_port)
-        return f"{host}: {reason}" if reason else str(error)
+        return f"{host}: {reason}" if reason and not getattr(error, "code", "") else str(error)
 
     @contextmanager
     def primary_session(self, database: str) -> Iterator[SqlSession]:

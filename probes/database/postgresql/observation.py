@@ -98,6 +98,14 @@ def observe(database: PatroniClient) -> DatabaseFacts:
     )
 
 
+def read_placement(database: PatroniClient) -> DatabaseFacts:
+    """Collect only the nodes and the placement."""
+    gaps: list[Gap] = []
+    nodes, _ = _nodes(database, {}, gaps)
+    pods = database.members.pods
+    return DatabaseFacts(POSTGRESQL, nodes=nodes, placement=_placement(nodes), pods=pods, gaps=tuple(gaps))
+
+
 # --- Patroni REST API -----------------------------------------------------------------------------------------------
 
 

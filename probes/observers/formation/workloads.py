@@ -102,6 +102,7 @@ def read_stateful_set(region: str, obj: KubeObject, database: DatabasePlan) -> S
         grace=float(template.get("terminationGracePeriodSeconds", DEFAULT_GRACE_S)),
         storage=tuple((claim["metadata"]["name"], _requested_storage(claim) or 0) for claim in claims),
         mounts=_mounts(container),
+        liveness_timeout=container["livenessProbe"].get("timeoutSeconds", 1) if "livenessProbe" in container else None,
         explicit_class=all("storageClassName" in claim["spec"] for claim in claims),
         variables=join_variables(command, _literal_environment(container, metadata["namespace"])),
     )

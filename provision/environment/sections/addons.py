@@ -27,6 +27,9 @@ class AddonSettings(Section):
         description="Helm values files that override the generated values in every region",
         examples=[{"cockroachdb": "mirror.yaml"}],
     )
+    license_file: FilePath | None = Field(
+        default=None, description="a file with the CockroachDB licence key; without one, it throttles after 7 days"
+    )
     bgp_password: StrictBool = Field(
         default=True, description="whether BGP sessions are signed (RFC 2385), which needs CONFIG_TCP_MD5SIG"
     )

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import Annotated, Any, Literal, Self
 
-from pydantic import AliasChoices, BeforeValidator, Field
+from pydantic import AfterValidator, AliasChoices, BeforeValidator, Field
 
-from analysis.core.plan import DatabasePlan
+from analysis.core.plan import Canary, DatabasePlan
 from provision.environment.sections.section import Section
 from provision.environment.values import (
     ContainerPath,
     Cpu,
     DnsLabel,
     DnsName,
+    Duration,
     FilePath,
     HostPort,
     IntRange,
@@ -39,6 +41,22 @@ def _parse_named_ports(value: Any) -> Any:
 DatabasePorts = Annotated[
     Ports, BeforeValidator(_parse_named_ports, json_schema_input_type=Ports | dict[Literal["sql", "rpc", "http"], Port])
 ]
+
+
+def _one_select(query: str) -> str:
+    query = query.strip().removesuffix(";")
+    if ";" in query or not re.match(r"(?i)(select|with)\b", query):
+        raise invalid_value("is not a single SELECT statement", "a query like SELECT id FROM orders LIMIT 1")
+    return query
+
+
+class CanarySettings(Section):
+    """A query of your own data. It runs in a read-only session, and its rows are not recorded."""
+
+    database: Word = Field(description="the SQL database", examples=["shop"])
+    query: Annotated[str, AfterValidator(_one_select)] = Field(
+        description="one SELECT statement", examples=["SELECT id FROM orders LIMIT 1"]
+    )
 
 
 class AccessSettings(Section):
@@ -103,6 +121,17 @@ class Database(Section):
         description="SQL databases that must survive the loss of a region",
         examples=[["orders"]],
     )
+    single_region: tuple[Word, ...] = Field(
+        default=(),
+        description="SQL databases, or DATABASE.TABLE, that deliberately depend on one region",
+        examples=[["cache", "orders.eu_customers"]],
+    )
+    canaries: dict[DnsLabel, CanarySettings] = Field(
+        default_factory=dict, description="by name, queries that every region repeats each second during an outage"
+    )
+    query_timeout: Duration = Field(
+        default=DatabasePlan().query_timeout, description="limit for a status query, such as listing all ranges"
+    )
     service_account: DnsName = Field(
         default=DatabasePlan().service_account, description="the ServiceAccount that its pods run as"
     )
@@ -133,6 +162,9 @@ class Database(Section):
             memory=self.memory,
             storage=self.storage,
             must_survive=self.must_survive,
+            single_region=self.single_region,
+            canaries=tuple(Canary(name, each.database, each.query) for name, each in self.canaries.items()),
+            query_timeout=self.query_timeout,
             service_account=self.service_account,
             node_secret=self.node_secret,
             client_secret=self.client_secret,
@@ -157,6 +189,9 @@ class Database(Section):
                 "memory": plan.memory,
                 "storage": plan.storage,
                 "must_survive": plan.must_survive,
+                "single_region": plan.single_region,
+                "canaries": {each.name: {"database": each.database, "query": each.query} for each in plan.canaries},
+                "query_timeout": plan.query_timeout,
                 "service_account": plan.service_account,
                 "node_secret": plan.node_secret,
                 "client_secret": plan.client_secret,

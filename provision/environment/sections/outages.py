@@ -7,7 +7,7 @@ from typing import Literal
 from pydantic import Field, StrictBool
 
 from provision.environment.sections.section import Section
-from provision.environment.values import AwsAccount, AzureSubscription, Word
+from provision.environment.values import AwsAccount, AzureSubscription, Duration, Word
 
 
 class CloudOutageSettings(Section):
@@ -16,7 +16,7 @@ class CloudOutageSettings(Section):
     account: AwsAccount | None = Field(default=None, description="on AWS: the account ID, in quotes")
     subscription: AzureSubscription | None = Field(default=None, description="on Azure: the subscription ID")
     modes: tuple[Literal["isolation", "power"], ...] = Field(
-        default=("isolation", "power"), description="isolation partitions a region; power stops two regions' machines"
+        default=("isolation", "power"), description="isolation partitions a region; power stops its machines"
     )
 
 
@@ -27,6 +27,11 @@ class OutageSettings(Section):
         default=None,
         description="an image with sh, sleep and nft; opts in to partitioning a region with a privileged DaemonSet",
         examples=["registry.example.net/nftables:1.1"],
+    )
+    hold: Duration | None = Field(
+        default=None,
+        description="minimum duration of a region's outage; by default 60s for CockroachDB and none for the stand-in",
+        examples=["90s"],
     )
     timer: StrictBool | None = Field(
         default=None,

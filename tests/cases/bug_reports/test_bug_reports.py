@@ -18,7 +18,6 @@ from analysis.parsers import cilium, kvstoremesh
 from gathering.cache import FactCache
 from kube.errors import ProbeError
 from probes.database.cockroachdb import statements
-from probes.database.cockroachdb.release import parse_release
 from probes.observers.cilium import addressing, federation, forwarding, kvstore, settings
 from probes.observers.cilium.api import AgentPod, CliOutput
 from provision.cloud.aws_facts import parse_networks
@@ -158,7 +157,7 @@ def database(case):
         return next((result for fragment, result in rows.items() if fragment in statement), [])
 
     if "SHOW CLUSTER RANGES" in rows:
-        placement = statements.read_placement(query, parse_release("CockroachDB CCL v26.2.0"))
+        placement, _ = statements.read_placement(query)
         observed = replace(
             observed, placement=placement, goals=statements.read_goals(query), zones=statements.read_zones(query)
         )

@@ -223,7 +223,8 @@ def test_zone_goal_warning_names_critical_region(plan, database):
     verdict = judge_zone_goals(plan, database)
     assert verdict.outcome is MET
     assert verdict.warnings == (
-        f"database reports cannot survive the loss of a region: its availability depends on {A}",
+        f"database reports cannot survive the loss of a region: its availability depends on {A} (survival goal zone; "
+        f"1 range without quorum, such as range 80 of reports.pages (voters: 3 in {A}; non-voters in {B} and {C}))",
     )
 
 

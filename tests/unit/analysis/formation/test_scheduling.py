@@ -16,6 +16,7 @@ from analysis.formation.scheduling import (
     judge_volumes,
 )
 from tests.topologies import aws_calico
+from tests.unit.analysis.formation import database_world
 from tests.unit.analysis.formation.database_world import GIB, at, change, workloads
 
 MET, VIOLATED, INCONCLUSIVE = Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE
@@ -284,3 +285,12 @@ def test_other_service_account_is_a_warning(plan, objects):
     broken = replace(objects, service_accounts=((A, "default"), (B, "cockroachdb"), (C, "cockroachdb")))
     verdict = judge_bindings(plan, broken)
     assert (verdict.outcome, len(verdict.warnings)) == (MET, 1)
+
+
+@pytest.mark.parametrize(("timeout", "remarks"), [(None, 0), (1, 3), (20, 0)])
+def test_strict_liveness_probe_is_a_remark(timeout, remarks):
+    plan = aws_calico("demo", engine="cockroachdb").plan
+    facts = change(
+        database_world.workloads(plan), "stateful_sets", lambda each: replace(each, liveness_timeout=timeout)
+    )
+    assert len(judge_pods_ready(plan, facts).warnings) == remarks

@@ -11,7 +11,7 @@ from analysis.core.fleet import OutageMode
 from analysis.core.verdict import Outcome
 from analysis.facts import Gap
 from analysis.facts.database import Placement, Replica, SurvivalGoal
-from analysis.facts.outage import Milestone, OutageEvent, PathSample, PodTermination
+from analysis.facts.outage import Impact, Milestone, OutageEvent, PathSample, PodTermination
 from analysis.history.operation import OperationResult, OperationType
 from analysis.survival.availability import format_errors
 from analysis.survival.control_plane import judge_control_plane, judge_no_restarts, judge_routing
@@ -435,39 +435,26 @@ class TestTwoRegions:
 
 
 class TestPodOfEachRegion:
-    NINE = replace(
-        DATABASE,
-        nodes=tuple(
-            replace(node, name=f"{node.region}-{n}", advertised=f"cockroachdb-{n}.cockroachdb.{node.region}.svc:26257")
-            for node in DATABASE.nodes
-            for n in range(3)
-        ),
+    @pytest.mark.parametrize(
+        ("lost", "rto", "rejoin", "outcome"),
+        [
+            ("shop", 15, 15, MET),
+            ("shop", 5, 15, VIOLATED),
+            ("meshproof", 5, 15, MET),
+            ("meshproof", 30, 5, VIOLATED),
+            ("system", 5, 15, INCONCLUSIVE),
+            ("system", 5, 6, VIOLATED),
+        ],
     )
+    def test_rejoin_budget_applies_if_the_workload_lost_quorum(self, lost, rto, rejoin, outcome):
+        record = replace(EACH, impact=Impact(((lost, ("range 1",)),), 1))
+        database = replace(DATABASE, engine="cockroachdb")
+        verdict = judge_pod_loss_per_region(with_budgets(rto=rto, rejoin=rejoin), [record], database)
+        assert verdict.outcome is outcome
+        assert f"{lost} (range 1)" in verdict.warnings[0]
 
-    def placed(self, *nodes):
-        replicas = tuple(Replica(node, node[:-2], True) for node in nodes)
-        return replace(self.NINE, placement=(Placement("range 1", "system", replicas),))
-
-    def test_rto_applies_with_quorum(self):
-        kept = self.placed(f"{A}-0", f"{B}-1", f"{C}-2")
-        assert judge_pod_loss_per_region(with_budgets(rto=15), [EACH], kept).outcome is MET
-        assert judge_pod_loss_per_region(with_budgets(rto=5), [EACH], kept).outcome is VIOLATED
-
-    def test_rejoin_budget_applies_without_quorum(self):
-        lost = self.placed(f"{A}-0", f"{B}-0", f"{C}-2")
-        verdict = judge_pod_loss_per_region(with_budgets(rto=5, rejoin=15), [EACH], lost)
-        assert verdict.outcome is MET
-        assert "range 1 of system" in verdict.observed
-        assert judge_pod_loss_per_region(with_budgets(rejoin=5), [EACH], lost).outcome is VIOLATED
-
-    def test_pods_renamed_by_earlier_outage(self):
-        plan = with_budgets(rto=5, rejoin=15)
-        killed, kept = (tuple(replace(pod(region), name=name) for region in REGIONS) for name in ("db-b7k", "db-m4z"))
-        assert judge_pod_loss_per_region(plan, [replace(EACH, before=killed, ends=())], DATABASE).outcome is MET
-
-        ambiguous = [replace(EACH, before=killed + kept, after=kept, ends=())]
-        assert judge_pod_loss_per_region(plan, ambiguous, self.NINE).outcome is INCONCLUSIVE
-        assert judge_pod_loss_per_region(with_budgets(rto=5, rejoin=6), ambiguous, self.NINE).outcome is VIOLATED
+    def test_older_record_is_predicted_from_the_facts(self):
+        assert judge_pod_loss_per_region(with_budgets(rto=5, rejoin=15), [EACH], DATABASE).outcome is MET
 
     def test_unknown_placement(self):
         assert judge_pod_loss_per_region(PLAN, [EACH], replace(DATABASE, placement=())).outcome is INCONCLUSIVE
@@ -557,7 +544,8 @@ class TestRestarts:
 
 class TestPrimaryRegion:
     def test_primary_never_targeted(self):
-        assert judge_primary_lost(PLAN, [replace(ISOLATED, primary=B)], DATABASE).outcome is INCONCLUSIVE
+        assert judge_primary_lost(PLAN, [replace(ISOLATED, primary=B)], DATABASE).outcome is Outcome.NOT_TESTED
+        assert judge_primary_lost(PLAN, [replace(ISOLATED, primary="")], DATABASE).outcome is INCONCLUSIVE
 
     def test_asynchronous_replication(self):
         assert judge_primary_lost(PLAN, [ISOLATED], replace(DATABASE, synchronous=False)).outcome is VIOLATED

@@ -52,6 +52,16 @@ def test_deploys_on_every_ready_node(mesh, cluster):
         stop(cluster, probe_set)
 
 
+def test_pods_outlive_a_series_of_outages(mesh, monkeypatch):
+    manifests, ttl = [], timedelta(hours=9)
+    monkeypatch.setattr(deploy, "create", lambda _cluster, _pod, manifest: manifests.append(manifest["spec"]))
+    probe_set = deploy.create_probe_pods(mesh, ttl=ttl)
+    assert datetime.fromisoformat(probe_set.expires) > datetime.now(UTC) + timedelta(hours=8)
+    assert {(spec["activeDeadlineSeconds"], spec["containers"][0]["command"][-1]) for spec in manifests} == {
+        (32400, "32400")
+    }
+
+
 def test_restore_restarts_listeners(mesh, cluster):
     probe_set = deploy.deploy(mesh)
     stop(cluster, probe_set)

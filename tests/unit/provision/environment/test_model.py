@@ -328,6 +328,7 @@ def test_every_key_is_documented(section: str, key: str) -> None:
         "WaiverSettings": "waivers",
         "DnsSettings": "dns",
         "AccessSettings": "database.access",
+        "CanarySettings": "database.canaries",
         "Database": "database",
         "PolicyIntent": "policy",
         "PolicyFlow": "policy.allow[]",

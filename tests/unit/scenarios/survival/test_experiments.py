@@ -8,13 +8,14 @@ import pytest
 
 from analysis.core.catalogue import load_catalogue
 from analysis.core.errors import RequirementInconclusive
-from analysis.core.fleet import OutageMode
+from analysis.core.fleet import Fleet, OutageMode
 from analysis.facts import Outage
+from provision.errors import ProvisionError
 from scenarios.survival.cache import OutageCache
-from scenarios.survival.experiments import Experiment, TargetRegions, experiments_for, plan_experiments
-from scenarios.survival.runner import PreconditionError
+from scenarios.survival.experiments import Experiment, OutageSelection, TargetRegions, experiments_for, plan_experiments
+from scenarios.survival.runner import PreconditionError, QuorumLossError
 from tests.topologies import aws_calico
-from tests.unit.scenarios.survival.double import CENTRE, EAST, PLAN, REGIONS, WEST
+from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, REGIONS, WEST
 
 DEFAULT, ALL = (plan_experiments(PLAN, OutageMode, all_outages=each) for each in (False, True))
 PODS = Experiment("pods-east", OutageMode.PODS, region=EAST)
@@ -104,24 +105,6 @@ def test_first_read_runs_all_experiments(tmp_path):
     assert executed == [item.name for item in ALL[:3]]
 
 
-@pytest.mark.parametrize("primary", REGIONS)
-def test_pods_of_the_primary_region_are_killed_last(tmp_path, primary):
-    executed = []
-
-    def run(experiment):
-        executed.append(experiment)
-        return outage(experiment.name)
-
-    def primary_region():  # CockroachDB has none until the first experiment creates the workload's database
-        return primary if executed else ""
-
-    OutageCache(tmp_path, ALL, lambda _experiments: nullcontext(run), primary_region).read(ALL[0])
-    assert [each.region for each in executed if each.region and each.mode is OutageMode.PODS] == sorted(
-        REGIONS, key=primary.__eq__
-    )
-    assert [each.mode for each in executed] == [each.mode for each in ALL]
-
-
 def test_failure_is_not_retried(tmp_path):
     def fail(experiment):
         raise OSError("the API refused")
@@ -140,3 +123,45 @@ def test_failed_precondition_skips_remaining_experiments(tmp_path):
         experiments(tmp_path, fail_precondition, ALL).read(PODS)
     with pytest.raises(RequirementInconclusive, match="was unhealthy"):
         experiments(tmp_path, lambda experiment: outage(experiment.name)).read(ALL[-1])
+
+
+def test_a_refusal_skips_no_other_experiment(tmp_path):
+    def run(experiment):
+        if experiment is DEFAULT[0]:
+            raise QuorumLossError("quorum is lost by shop")
+        return outage(experiment.name)
+
+    cache = experiments(tmp_path, run, DEFAULT)
+    assert cache.read(DEFAULT[1]).name == DEFAULT[1].name
+    with pytest.raises(RequirementInconclusive, match="quorum is lost by shop"):
+        cache.read(DEFAULT[0])
+
+
+FLEET = Fleet(PLAN, "attach", (), frozenset(), outage_modes=frozenset({OutageMode.PODS, OutageMode.ISOLATION}))
+
+
+@pytest.mark.parametrize(
+    ("selection", "names"),
+    [
+        (OutageSelection(names=(f"pods-{WEST}",)), [f"pods-{WEST}"]),
+        (OutageSelection(names=("pods-primary",)), ["pods-primary"]),
+        (OutageSelection(everything=True, names=("pods-two-regions",)), ["pods-two-regions"]),
+        (OutageSelection(region=WEST), [f"isolation-{WEST}", f"pods-{WEST}"]),
+        (OutageSelection(everything=True, region=WEST), [f"pods-{WEST}", f"isolation-{WEST}"]),
+    ],
+)
+def test_one_outage_or_region_runs_alone(selection, names):
+    assert [each.name for each in selection.experiments(FLEET)] == names
+
+
+@pytest.mark.parametrize(
+    "selection",
+    [
+        OutageSelection(names=(f"power-{WEST}",)),
+        OutageSelection(region="mars"),
+        OutageSelection(False, ("pods-primary",), WEST),
+    ],
+)
+def test_unknown_outage_or_region_is_an_error(selection):
+    with pytest.raises(ProvisionError, match=f"(?s)no such.*{WEST}"):
+        selection.experiments(FLEET)

@@ -7,7 +7,8 @@ from threading import Thread
 
 from analysis.history.operation import OperationResult, OperationType
 from probes.database.interface import OperationResponse
-from scenarios.survival.history import NO_COMPLETION, HistoryRecorder, read_history
+from scenarios.survival.history import HistoryRecorder
+from tests.unit.scenarios.survival.history_file import NO_COMPLETION, read_history
 
 OK = OperationResponse(OperationResult.OK, (7,), node="cockroachdb-0.east")
 
@@ -39,10 +40,9 @@ def test_counts_are_minimum_over_regions_and_types(tmp_path):
         history.complete(history.invoke(1, "east", op_type, "key", lambda _: ()), OK)
     assert history.min_acknowledged(["east"], 0.0) == 1
     assert history.min_acknowledged(["east", "west"], 0.0) == 0
-    assert history.min_write_attempts(["east"], 0.0) == 1
 
 
-def test_completion_wakes_waiter(tmp_path):
+def test_waits_for_a_completion(tmp_path):
     history = HistoryRecorder(tmp_path / "history.jsonl")
     sent = history.invoke(1, "east", OperationType.APPEND, "ledger", lambda number: (number,))
     Thread(target=history.complete, args=(sent, OK)).start()

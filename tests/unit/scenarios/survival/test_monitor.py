@@ -17,7 +17,7 @@ from probes.runtime.agent_client import COMMAND, ROUND_MARK, agent_program, fram
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
 from scenarios.survival.monitor import MonitorSamples, ProbeMonitor, WatchParser
-from tests.unit.scenarios.survival.double import PLAN, REGIONS, MemoryDatabase
+from tests.unit.scenarios.survival.model import PLAN, REGIONS
 
 EAST, CENTRE, WEST = REGIONS
 
@@ -50,7 +50,7 @@ def test_collects_logs_of_database_and_dependencies():
     handles = tuple(ClusterHandle(region, "", region) for region in REGIONS)
     with closing(Mesh(Fleet(PLAN, "double", handles, frozenset()), "run")) as mesh:
         mesh.cluster = FakeCluster
-        results = ProbeMonitor(mesh, ProbeSet("run", "meshproof", "never", ()), MemoryDatabase()).logs()
+        results = ProbeMonitor(mesh, ProbeSet("run", "meshproof", "never", ()), None).logs()
     assert {pod: str(text) for pod, text in results.items()} == {
         f"{EAST}.cockroachdb-0": f"/api/v1/namespaces/{EAST}/pods/cockroachdb-0/log cockroachdb",
         f"{EAST}.database-store-0": f"/api/v1/namespaces/{EAST}/pods/database-store-0/log cockroachdb",

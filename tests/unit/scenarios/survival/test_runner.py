@@ -1,45 +1,33 @@
-"""The outage runner's timeline, preconditions and cleanup, against an in-memory database."""
+"""The outage runner's timeline, preconditions and cleanup, against the model of CockroachDB."""
 
 from __future__ import annotations
 
-import time
 from dataclasses import replace
 from datetime import timedelta
 from functools import cache
+from itertools import count
 
 import pytest
 
 from analysis.core.fleet import OutageMode
-from analysis.core.plan import Budgets
 from analysis.core.verdict import Outcome
-from analysis.facts import POSTGRESQL, Database, Milestone, Outage, ReadinessSample
+from analysis.facts import COCKROACHDB, Database, Milestone, Outage, ReadinessSample
 from analysis.history.operation import READS, OperationResult, OperationType
 from analysis.survival.quorum import judge_two_regions
 from analysis.survival.recovery import judge_durability
 from provision.outages import OutageError
 from scenarios.survival.experiments import Experiment, TargetRegions
-from scenarios.survival.history import read_history
 from scenarios.survival.monitor import MonitorSamples
-from scenarios.survival.runner import OutageRunner, PreconditionError, all_unready, reverted_outage_gaps
+from scenarios.survival.runner import PreconditionError, all_unready, reverted_outage_gaps
 from scenarios.survival.workload import OperationGenerator, WorkloadKeys
 from storage.serialization import from_json, to_json
-from tests.unit.scenarios.survival.double import (
-    CENTRE,
-    EAST,
-    PLAN,
-    REGIONS,
-    WEST,
-    MemoryDatabase,
-    MemoryOutages,
-    build_context,
-    run_single,
-)
+from tests.unit.scenarios.survival.history_file import read_history
+from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, REGIONS, WEST, modelled, record, run_series
 
 PODS = Experiment("pods-east", OutageMode.PODS, region=EAST)
 CONTROL_PLANE = Experiment("control-plane-primary", OutageMode.CONTROL_PLANE, TargetRegions.PRIMARY)
 ISOLATION = Experiment("isolation-primary", OutageMode.ISOLATION, TargetRegions.PRIMARY)
 TWO = Experiment("two-regions", OutageMode.POWER, TargetRegions.OTHERS)
-DEFAULT_PLAN = replace(PLAN, budgets=Budgets())
 
 
 @pytest.fixture(scope="module")
@@ -49,8 +37,8 @@ def folder(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def run_cached(folder):
-    """Return a function that runs an experiment on an in-memory database and caches its record."""
-    return cache(lambda experiment, *defects: run_single(experiment, build_context(folder, MemoryDatabase(*defects))))
+    """Return a function that runs an experiment on the model and caches its record."""
+    return cache(lambda experiment, *defects: record(folder, [experiment], *defects, accepted=["all"])[0])
 
 
 def successes(outage, region, since, until=float("inf"), *, reads):
@@ -113,7 +101,7 @@ def test_quorum_loss_lasts_until_writes_stop(run_cached):
 @pytest.mark.parametrize("two", [TWO, replace(TWO, name="pods-two-regions", mode=OutageMode.PODS)])
 def test_restores_one_region_first(run_cached, two):
     outage = run_cached(two)
-    assert judge_two_regions(PLAN, [outage], Database(POSTGRESQL)).outcome is Outcome.MET
+    assert judge_two_regions(PLAN, [outage], Database(COCKROACHDB)).outcome is Outcome.MET
     assert [event.milestone for event in outage.events] == list(Milestone)
     for region in (EAST, CENTRE):
         assert successes(
@@ -162,15 +150,15 @@ def test_record_json_round_trip(run_cached):
 def test_no_recovered_milestone_without_recovery(run_cached):
     outage = run_cached(PODS, "never recovers")
     assert outage.at(Milestone.RECOVERED) is None
-    assert "does not stream" in outage.remarks[0]
+    assert "6 of 9 nodes are live" in outage.remarks[0]
 
 
 def test_keeps_remark_from_schema_setup(run_cached):
-    assert "no survival goal is set" in run_cached(PODS, "plain").remarks
+    assert "no survival goal is set" in run_cached(PODS, "no goal").remarks
 
 
 def test_saves_logs_without_recovery(tmp_path):
-    outage = run_single(PODS, build_context(tmp_path, MemoryDatabase("never recovers")))
+    (outage,) = record(tmp_path, [PODS], "never recovers")
     for region in REGIONS:
         log = tmp_path / f"{outage.name}.{region}.cockroachdb-0.log"
         assert log.read_text(encoding="utf-8") == f"{region} waits for a leader\n"
@@ -179,121 +167,98 @@ def test_saves_logs_without_recovery(tmp_path):
 
 
 def test_saves_no_logs_within_budget(tmp_path):
-    outage = run_single(PODS, replace(build_context(tmp_path, MemoryDatabase()), plan=DEFAULT_PLAN))
+    (outage,) = record(tmp_path, [PODS])
     assert outage.remarks == ()
     assert list(tmp_path.glob("*.log")) == []
 
 
 def test_saves_logs_on_failed_precondition(tmp_path):
-    database = MemoryDatabase()
-    database.down.add(WEST)
-    with pytest.raises(PreconditionError, match=rf"pods-east\.{EAST}\.cockroachdb-0\.log"):
-        run_single(PODS, build_context(tmp_path, database))
+    with modelled(tmp_path) as context:
+        context.database.dead.add(9)
+        with pytest.raises(PreconditionError, match=rf"database was unhealthy.*pods-east\.{EAST}\.cockroachdb-0\.log"):
+            run_series(context, PODS)
     assert len(list(tmp_path.glob("*.log"))) == len(REGIONS)
+    assert context.outages.log == []
 
 
 def test_drops_workload_data(tmp_path):
-    database = MemoryDatabase()
-    run_single(PODS, build_context(tmp_path, database))
-    assert database.tables == {}
+    with modelled(tmp_path) as context:
+        run_series(context, PODS)
+    assert context.database.tables == {}
 
 
-def test_dead_mans_switch_outlasts_staged_recovery(tmp_path):
-    database = MemoryDatabase()
-    outages = MemoryOutages(database)
-    run_single(TWO, replace(build_context(tmp_path, database, outages), plan=DEFAULT_PLAN))
-    assert outages.ttl > DEFAULT_PLAN.budgets.rto + DEFAULT_PLAN.budgets.rejoin
+@pytest.mark.parametrize("experiment", [TWO, ISOLATION])
+def test_dead_mans_switch_outlasts_the_longest_outage(tmp_path, experiment):
+    plan = replace(PLAN, outage_hold=timedelta(minutes=3), budgets=replace(PLAN.budgets, rejoin=timedelta(minutes=3)))
+    with modelled(tmp_path, plan=plan, accepted=["all"]) as context:
+        context.outages.broken = OutageError("only the request matters")
+        with pytest.raises(OutageError):
+            run_series(context, experiment)
+    assert context.outages.ttl > plan.budgets.rto + timedelta(minutes=3)
 
 
-def test_reuses_clients_across_outages(tmp_path):
-    with OutageRunner(build_context(tmp_path, MemoryDatabase()), [PODS, TWO]) as campaign:
-        first, second = (campaign.run_experiment(experiment) for experiment in (PODS, TWO))
-    clients = [{op.client for op in outage.operations if op.op_type not in READS} for outage in (first, second)]
-    assert clients[0] & clients[1]
+def test_each_outage_has_its_own_keys(tmp_path):
+    first, second = record(tmp_path, (PODS, ISOLATION))
     assert not {op.key for op in first.operations} & {op.key for op in second.operations}
     assert first.at(Milestone.ENDED) <= min(op.invoked for op in second.operations)
 
 
-@pytest.mark.parametrize(("defects", "outcome"), [((), Outcome.MET), (("loses old writes",), Outcome.VIOLATED)])
+@pytest.mark.parametrize(("defects", "outcome"), [((), Outcome.MET), (("lost old write",), Outcome.VIOLATED)])
 def test_rereads_earlier_ledgers(tmp_path, defects, outcome):
-    central = Experiment("pods-centre", OutageMode.PODS, region=CENTRE)
-    with OutageRunner(build_context(tmp_path, MemoryDatabase(*defects)), [PODS, central]) as campaign:
-        records = [campaign.run_experiment(experiment) for experiment in (PODS, central)]
+    records = record(tmp_path, (PODS, Experiment("pods-centre", OutageMode.PODS, region=CENTRE)), *defects)
     assert {read.key for read in records[1].rereads} == {WorkloadKeys.of(PODS.name).ledger}
     assert {read.region for read in records[1].rereads} == set(REGIONS)
     assert judge_durability(PLAN, records).outcome is outcome
 
 
 def test_does_not_wait_twice_for_recovery(tmp_path):
-    with OutageRunner(build_context(tmp_path, MemoryDatabase("never recovers")), [PODS, TWO]) as campaign:
-        campaign.run_experiment(PODS)
-        with pytest.raises(PreconditionError, match="after 0 s"):
-            campaign.run_experiment(TWO)
+    with pytest.raises(PreconditionError, match="after 0 s"):
+        record(tmp_path, (PODS, ISOLATION), "never recovers")
 
 
-def test_does_not_retry_unreadable_region(tmp_path):
-    outage = run_single(PODS, build_context(tmp_path, MemoryDatabase("west stays down")))
+def test_unreadable_region_is_a_gap(tmp_path):
+    (outage,) = record(tmp_path, [PODS], "no probe")
     assert [gap.region for gap in outage.gaps] == [WEST]
     assert {read.region for read in outage.finals} == {EAST, CENTRE}
 
 
 def test_interleaves_reads_and_writes():
-    generator = OperationGenerator(WorkloadKeys.of("turns"), seed=3)
+    generator = OperationGenerator(WorkloadKeys.of("turns"), "register", seed=3)
     reads = [generator()[0] in READS for _ in range(50)]
     assert not any(reads[at : at + 2] == [True, True] for at in range(len(reads)))
     assert not any(reads[at : at + 3] == [False] * 3 for at in range(len(reads)))
 
 
-def test_no_fault_if_unhealthy(tmp_path):
-    database = MemoryDatabase()
-    database.down.add(WEST)
-    outages = MemoryOutages(database)
-    with pytest.raises(PreconditionError, match="no fault was injected: the database was unhealthy"):
-        run_single(PODS, build_context(tmp_path, database, outages))
-    assert outages.log == []
-
-
 def test_no_fault_without_steady_state(tmp_path):
-    database = MemoryDatabase()
-    database.closed_until = float("inf")
-    outages = MemoryOutages(database)
-    with pytest.raises(PreconditionError, match="reached no steady state"):
-        run_single(PODS, build_context(tmp_path, database, outages))
-    assert outages.log == []
-
-
-class Recovering(MemoryDatabase):
-    """Fails over once during the baseline, as it might after an earlier check."""
-
-    polls = 0
-
-    def unhealthy_reason(self) -> str:
-        self.polls += 1
-        if self.polls == 2:
-            self.closed_until = time.monotonic() + 0.4
-        return "no primary" if time.monotonic() < self.closed_until else super().unhealthy_reason()
+    with modelled(tmp_path) as context:
+        context.database.unpowered.add(WEST)
+        with pytest.raises(PreconditionError, match=f"clients in {WEST} reached no steady state.*connection refused"):
+            run_series(context, PODS)
+    assert context.outages.log == []
 
 
 def test_repeats_baseline_after_stall(tmp_path):
-    database = Recovering()
-    strict = replace(PLAN, budgets=replace(PLAN.budgets, stall=timedelta(seconds=0.2)))
-    outage = run_single(CONTROL_PLANE, replace(build_context(tmp_path, database), plan=strict))
-    assert outage.at(Milestone.STEADY) >= database.closed_until
+    with modelled(tmp_path) as context:
+        model, polls = context.database, count(1)
 
+        def unhealthy_reason():  # fails over once during the baseline, as it might after an earlier check
+            if next(polls) == 2:
+                model.stalled_until = model.clock.now + 5
+            return "no leaseholder" if model.clock.now < model.stalled_until else ""
 
-def test_precondition_error_names_region(tmp_path):
-    with pytest.raises(PreconditionError, match=f"clients in {WEST} reached no steady state"):
-        run_single(PODS, build_context(tmp_path, MemoryDatabase("west stalls")))
+        model.unhealthy_reason = unhealthy_reason
+        (outage,) = run_series(context, CONTROL_PLANE)
+    assert outage.at(Milestone.STEADY) >= model.stalled_until > 0
 
 
 @pytest.mark.parametrize("error", [OutageError("the API refused"), KeyboardInterrupt()])
 def test_heals_and_stops_workload_after_error(tmp_path, error):
-    database = MemoryDatabase()
-    outages = MemoryOutages(database, broken=error)
-    with pytest.raises(type(error)):
-        run_single(PODS, build_context(tmp_path, database, outages))
-    assert outages.log == ["begin pods us-east-1", "heal"]
-    assert not database.down
+    with modelled(tmp_path) as context:
+        context.outages.broken = error
+        with pytest.raises(type(error)):
+            run_series(context, PODS)
+    assert context.outages.log == ["begin pods us-east-1", "heal"]
+    assert not context.database.dead
     history = read_history(tmp_path / "pods-east.jsonl")
     assert all(op.message != "no completion recorded" for op in history)
 

@@ -2,12 +2,13 @@
 
 import json
 from dataclasses import replace
+from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from analysis.core.plan import CLIENT, AllowedFlow, Cni
+from analysis.core.plan import CLIENT, AllowedFlow, Cni, ExternalFlow
 from analysis.core.verdict import Outcome
-from analysis.facts import FlowTrial, Gap, PeerKind, PortSweep, ProbeMode, ProbeOutcome
+from analysis.facts import FlowTrial, Gap, Participant, PeerKind, PortSweep, ProbeMode, ProbeOutcome
 from analysis.policy.judges.admission import judge_admission
 from analysis.policy.judges.allowed import (
     judge_clients,
@@ -17,6 +18,8 @@ from analysis.policy.judges.allowed import (
     judge_intra_region,
 )
 from analysis.policy.judges.denied import judge_undeclared_egress, judge_undeclared_ingress, judge_undeclared_ports
+from analysis.policy.judges.intent import is_intended
+from analysis.policy.judges.observed import ObservedFlow
 from analysis.policy.judges.propagation import judge_baseline, judge_new_connections
 from lab.topology import DCS_ROLE
 from tests.unit.analysis.policy.judges.policy_world import (
@@ -434,3 +437,11 @@ def test_dry_run_does_not_cover_namesake_in_another_api_group():
     facts = policies()
     namesake = replace(facts.objects[0], api_version="example.net/v1")
     assert judge_admission(replace(facts, objects=(*facts.objects, namesake))).outcome is Outcome.INCONCLUSIVE
+
+
+@pytest.mark.parametrize(("port", "intended"), [(443, None), (444, False)])
+def test_egress_to_a_declared_cidr_is_permitted(port, intended):
+    intent = replace(PLAN.policy, external=(ExternalFlow(IPv4Network("203.0.113.0/24"), (443,)),))
+    host = Participant("", PeerKind.OUTSIDE, "telemetry", IPv4Address("203.0.113.9"))
+    flow = ObservedFlow(PARTICIPANTS[member(EAST)], host, FlowTrial(0, 1, "TCP", port, ProbeOutcome.OPEN))
+    assert is_intended(intent, flow) is intended

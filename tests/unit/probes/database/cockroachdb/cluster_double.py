@@ -1,4 +1,7 @@
-"""A fake CockroachDB cluster that returns SQL rows and HTTP responses in the formats of releases 22.2 to 26.1."""
+"""A fake CockroachDB cluster that returns SQL rows and HTTP responses in the formats of releases 22.2 to 26.1.
+
+It has no behaviour under outages: tests/unit/scenarios/survival/model.py has that.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ from tests.unit.probes.database.cockroachdb.wire_double import (
 )
 
 REGIONS = ("us-east-1", "us-east-2", "us-west-1")
-RELEASES = ("v22.2.19", "v23.2.5", "v24.1.4", "v25.2.3", "v25.4.1", "v26.1.0")
+RELEASES = ("v22.2.19", "v23.1.30", "v23.2.5", "v24.1.4", "v25.2.3", "v25.4.1", "v26.1.0")
 NOW = datetime(2026, 11, 22, 12, 0, 0)
 
 
@@ -103,6 +106,12 @@ class ClusterDouble:
         self.read_only: set[str] = set()
         self.stale: set[str] = set()
         self.follower_reads = False
+        self.login_error: tuple[str, str] | None = None
+        self.notice = ""
+        self.virtual = False
+        self.system_login = True
+        self.out_of_gossip: set[int] = set()
+        self.split_tables: list[str] = []
         self.console_down = False
         self.cluster_id = dict.fromkeys(REGIONS, "3f0b5d5e-7a53-4d0e-9a53-b9a4d7f8c1aa")
         self.executed: list[str] = []
@@ -113,6 +122,8 @@ class ClusterDouble:
         """Accept or reject a login. Reading the user table needs quorum."""
         if region in self.rejecting_regions or not self.initialised:
             raise SqlError("57P01", "server is shutting down")
+        if self.login_error:
+            raise SqlError(*self.login_error)
         if not self.quorum:
             raise SqlError("XXUUU", "internal error while retrieving user account: operation timed out after 10s")
 
@@ -120,6 +131,11 @@ class ClusterDouble:
         """Execute a statement on a region's gateway node. Raises SqlError."""
         text = " ".join(statement.split()).rstrip(";")
         self.executed.append(text)
+        client.notices += filter(None, [self.notice])
+        if client.options == "-ccluster=system" and not self.system_login:
+            raise SqlError("28P01", "password authentication failed")
+        if client.settings.get("default_transaction_read_only") == "on" and "INSERT" in text:
+            raise SqlError("25006", "cannot execute INSERT in a read-only transaction")
         for word, change in self.after.items():
             if text.startswith(word):
                 change()
@@ -213,7 +229,7 @@ class ClusterDouble:
         return Table([("crdb_internal.cluster_id", TEXT)], [(self.cluster_id[region],)])
 
     def _gossip(self, region, client, text):
-        self._internal(client)
+        self._storage(client)
         columns = [("node_id", INT8), ("advertise_address", TEXT), ("locality", TEXT), ("build_tag", TEXT)]
         started = NOW - timedelta(hours=1)
         return Table(
@@ -222,19 +238,19 @@ class ClusterDouble:
         )
 
     def _liveness(self, region, client, text):
-        self._internal(client)
+        self._storage(client)
         columns = [("node_id", INT8), ("live", BOOL), ("membership", TEXT)]
         return Table(columns, [(node.number, node.live, node.membership) for node in self.nodes])
 
     def _stores(self, region, client, text):
-        self._internal(client)
+        self._storage(client)
         if "metrics" in text:
             columns = [("node_id", INT8), ("underreplicated", FLOAT8), ("unavailable", FLOAT8)]
             return Table(columns, [(node.number, node.underreplicated, node.unavailable) for node in self.nodes])
         return Table([("node_id", INT8), ("store_id", INT8)], [(node.number, node.store) for node in self.nodes])
 
     def _status(self, region, client, text):
-        self._internal(client)
+        self._storage(client)
         rows = []
         for node in self.nodes:
             activity = {
@@ -260,19 +276,36 @@ class ClusterDouble:
         rows = []
         for each in self.ranges:
             row = self._row(each)[:4] + self._replicas(each)
+            if self.virtual and each.number > 10:
+                names = (None, None) if client.options else row[2:4]
+                row = (row[0], f"/Tenant/3{row[1]}", *names, *row[4:])
+            elif self.virtual and not client.options:
+                continue
             rows.append(row)
-            if each.table == "ledger":  # several small tables share a range
+            if row[3] == "ledger":  # several small tables share a range
                 rows.append((row[0], row[1], row[2], "bank", *row[4:]))
         return Table(columns, rows)
 
     def _leases(self, region, client, text):
-        if ("WITH" in text) is (self.release < (23, 2)):
-            raise SqlError("42703", 'column "lease_holder" does not exist')
+        if "WITH" in text and self.release < (23, 2):
+            raise SqlError("42601", 'at or near "with": syntax error')
+        own = [each for each in self.ranges if each.database in text.split()]
+        own = own * max(1, len(self.split_tables))
+        if "WITH" not in text and self.release >= (23, 2):
+            rows = [(100 + n, each.start, *self._replicas(each)) for n, each in enumerate(own)]
+            return Table([("range_id", INT8), ("start_key", TEXT), *_REPLICAS], rows)
         if not self.leaseholders_available:
             raise SqlError("XXUUU", "replica unavailable: (n1,s1):1 unable to serve request to r71: lost quorum")
         localities = {node.number: node.locality for node in self.nodes}
-        rows = [(each.number, localities[each.leaseholder]) for each in self.ranges if each.database in text.split()]
-        return Table([("range_id", INT8), ("lease_holder_locality", TEXT)], rows)
+        rows = [(100 + n, localities[each.leaseholder], *self._replicas(each)[:2]) for n, each in enumerate(own)]
+        return Table([("range_id", INT8), ("lease_holder_locality", TEXT), *_REPLICAS[:2]], rows)
+
+    def _split(self, region, client, text):
+        self.split_tables.append(text.split()[2])
+        return Table((), tag="ALTER TABLE")
+
+    def _superuser(self, region, client, text):
+        return Table([("is_superuser", TEXT)], [("on" if client.user == "root" else "off",)])
 
     def _create_database(self, region, client, text):
         name = re.search(r"DATABASE (?:IF NOT EXISTS )?\"?(\w+)", text, re.I)[1]
@@ -308,6 +341,7 @@ class ClusterDouble:
 
     def _drop_database(self, region, client, text):
         self.rows.unlink(missing_ok=True)
+        self.split_tables.clear()
         self.databases.pop(re.search(r"DATABASE (?:IF EXISTS )?\"?(\w+)", text, re.I)[1], None)
         return Table((), tag="DROP DATABASE")
 
@@ -316,6 +350,12 @@ class ClusterDouble:
         allowed = client.settings.get("allow_unsafe_internals") or ("off" if self.release >= (26, 1) else "on")
         if self.internals_forbidden or allowed not in ("on", "true"):
             raise SqlError("42501", "Access to crdb_internal and system is restricted.")
+
+    def _storage(self, client: Client) -> None:
+        """Reject a query about nodes or stores in a virtual cluster."""
+        self._internal(client)
+        if self.virtual and not client.options:
+            raise SqlError("0A000", "operation is unsupported within a virtual cluster")
 
     def _gateway(self, region: str) -> Node:
         return next(node for node in self.nodes if node.region == region)
@@ -328,7 +368,7 @@ class ClusterDouble:
 
     def _replicas(self, each: Range) -> tuple:
         stores = sorted(self._store(number) for number in (*each.voters, *each.others))
-        localities = {node.store: node.locality for node in self.nodes}
+        localities = {node.store: None if node.number in self.out_of_gossip else node.locality for node in self.nodes}
         return (
             stores,
             [localities[store] for store in stores],
@@ -392,6 +432,8 @@ _STATEMENTS = (
     (r"SELECT .* FROM crdb_internal.ranges_no_leases", ClusterDouble._old_ranges),
     (r"SHOW CLUSTER RANGES", ClusterDouble._ranges),
     (r"SHOW RANGES FROM DATABASE", ClusterDouble._leases),
+    (r"SHOW is_superuser", ClusterDouble._superuser),
+    (r"ALTER TABLE \w+ SPLIT AT", ClusterDouble._split),
     (r"CREATE DATABASE", ClusterDouble._create_database),
     (r"ALTER DATABASE", ClusterDouble._alter_database),
     (r"DROP DATABASE", ClusterDouble._drop_database),

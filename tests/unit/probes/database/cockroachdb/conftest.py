@@ -2,6 +2,7 @@
 
 import ssl
 import threading
+from contextlib import contextmanager
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -11,6 +12,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from analysis.core.fleet import Capability, DatabaseAccess, Fleet
 from analysis.facts import COCKROACHDB
 from probes.database.cockroachdb import CockroachDB
+from probes.database.concurrency import map_concurrently
 from probes.database.members import MemberCache
 from provision.pki import CertificateAuthority, node_certificate_sans
 from tests.topologies import aws_calico
@@ -18,6 +20,8 @@ from tests.unit.probes.database.cockroachdb.cluster_double import REGIONS, RELEA
 from tests.unit.probes.database.cockroachdb.wire_double import WireDouble, free_port
 
 NODE_USAGES = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
+VERIFIER = "verifier"
+"""A user with the privileges that docs/reference/areas/formation.md lists."""
 
 
 class LocalDialer:
@@ -64,7 +68,7 @@ def plan():
 
 @pytest.fixture(scope="session")
 def certificates(tmp_path_factory, plan):
-    """The server TLS contexts by region, and root's credentials."""
+    """The server TLS contexts by region, and the logins of root and of `VERIFIER`."""
     folder = tmp_path_factory.mktemp("pki")
     ca = CertificateAuthority("double", folder)
     contexts = {}
@@ -78,9 +82,12 @@ def certificates(tmp_path_factory, plan):
         context.load_cert_chain(pair.certificate, pair.key)
         context.load_verify_locations(ca.certificate_file)
         context.verify_mode = ssl.CERT_OPTIONAL
-    root = ca.issue("root", usages=NODE_USAGES[1:], folder=folder)
-    access = DatabaseAccess("root", str(ca.certificate_file), str(root.certificate), str(root.key))
-    return contexts, access
+    return contexts, login(ca, "root", folder), login(ca, VERIFIER, folder)
+
+
+def login(ca, user, folder):
+    pair = ca.issue(user, usages=NODE_USAGES[1:], folder=folder)
+    return DatabaseAccess(user, str(ca.certificate_file), str(pair.certificate), str(pair.key))
 
 
 @pytest.fixture(params=RELEASES)
@@ -92,11 +99,17 @@ def cluster(request, tmp_path):
 @pytest.fixture
 def servers(cluster, certificates):
     """Local ports by (host, port)."""
-    contexts, _ = certificates
-    ports, cleanups = {}, []
+    with served(cluster, certificates) as ports:
+        yield ports
+
+
+@contextmanager
+def served(cluster, certificates):
+    contexts, *_ = certificates
+    ports, running = {}, []
     for region in REGIONS:
         sql = WireDouble(contexts[region], partial(cluster.execute, region), admit=partial(cluster.admit, region))
-        cleanups.append(sql.close)
+        running.append(sql)
         ports[f"cockroachdb-public.{region}.svc.cluster.local", 26257] = sql.port
         for ordinal in range(3):
             console = ThreadingHTTPServer(
@@ -104,12 +117,11 @@ def servers(cluster, certificates):
             )
             console.socket = contexts[region].wrap_socket(console.socket, server_side=True)
             threading.Thread(target=console.serve_forever, kwargs={"poll_interval": 0.02}, daemon=True).start()
-            cleanups += [console.shutdown, console.server_close]
+            running.append(console)
             pod = f"cockroachdb-{ordinal}.cockroachdb.{region}.svc.cluster.local"
             ports[pod, 8080], ports[pod, 26257] = console.server_port, sql.port
     yield ports
-    for cleanup in cleanups:
-        cleanup()
+    map_concurrently(lambda server: (server.shutdown(), server.server_close()), running)
 
 
 @pytest.fixture
@@ -118,8 +130,8 @@ def database(plan, servers, certificates):
     return adapter(plan, servers, certificates)
 
 
-def adapter(plan, ports, certificates):
-    _, access = certificates
+def adapter(plan, ports, certificates, user="root"):
+    access = next(each for each in certificates[1:] if each.user == user)
     return CockroachDB(
         Fleet(plan, "attach", (), frozenset({Capability.DATABASE}), database=access),
         LocalDialer(ports),

@@ -8,10 +8,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from analysis.core.fleet import OutageMode
 from analysis.core.verdict import Outcome
 from analysis.facts import COCKROACHDB
 from analysis.formation import client_access, membership, placement
 from analysis.history.operation import OperationResult, OperationType
+from analysis.survival.impact import predict_impact
 from probes.database import temporary
 from probes.database.cockroachdb import adapter as cockroachdb
 from probes.database.cockroachdb import rebalancing
@@ -19,10 +21,11 @@ from probes.database.interface import DatabaseError, SessionError
 from probes.database.members import MemberCache
 from probes.observers.formation import database as observer
 from tests.unit.analysis.formation.database_world import workloads
-from tests.unit.probes.database.cockroachdb.cluster_double import RELEASES
-from tests.unit.probes.database.cockroachdb.conftest import LocalDialer, adapter
+from tests.unit.probes.database.cockroachdb.cluster_double import RELEASES, Range
+from tests.unit.probes.database.cockroachdb.conftest import VERIFIER, LocalDialer, adapter
 
 TIMEOUT = timedelta(seconds=10)
+THROTTLED = ("XXC02", "No license installed. The maximum number of concurrently open transactions has been reached.")
 newest_release = pytest.mark.parametrize("cluster", RELEASES[-1:], indirect=True)
 """For behaviour that does not depend on the release."""
 
@@ -48,17 +51,12 @@ def outcomes(plan, facts):
     return {name: judge(plan, facts).outcome for name, judge in JUDGES.items()}
 
 
-def test_healthy_cluster_meets_all_requirements(cluster, database, plan):
+@newest_release
+def test_healthy_cluster_keeps_no_temporary_database(cluster, database, plan):
     facts = database.observe()
-
-    assert facts.gaps == ()
-    assert facts.engine == COCKROACHDB
-    assert facts.version == cluster.tag
-    assert facts.accepts_region_goal is True
-    verdicts = {name: judge(plan, facts) for name, judge in JUDGES.items()}
-    assert {name: verdict for name, verdict in verdicts.items() if verdict.outcome is not Outcome.MET} == {}
-    assert database.unhealthy_reason() == ""
-    assert set(cluster.databases) == {"defaultdb", "shop", "system"}, "the temporary database is dropped"
+    assert (facts.engine, facts.version) == (COCKROACHDB, cluster.tag)
+    assert set(outcomes(plan, facts).values()) == {Outcome.MET}
+    assert set(cluster.databases) == {"defaultdb", "shop", "system"}
 
 
 def test_primary_region_follows_leases(cluster, database):
@@ -168,6 +166,7 @@ def test_detects_regional_client_faults(cluster, database, plan, fault, violated
     assert {name for name, outcome in results.items() if outcome is Outcome.VIOLATED} == violated
 
 
+@newest_release
 def test_detects_uninitialised_pods(cluster, database, plan):
     cluster.initialised = False
     facts, objects = database.observe(), workloads(plan)
@@ -202,10 +201,11 @@ class TestRebalancing:
     def test_prepare_waits_for_up_replication(self, cluster, database):
         ledger = cluster.ranges[-2]
         ledger.voters = (1, 4, 7)
-        voter_sets = iter([(1, 4, 7), (1, 2, 4, 7), (1, 2, 4, 5, 7)])
-        cluster.after["SHOW CLUSTER RANGES"] = lambda: setattr(ledger, "voters", next(voter_sets))
+        voter_sets = iter([(1, 4, 7), (1, 2, 4, 7), (1, 2, 3, 4, 7), (1, 2, 4, 5, 7)])
+        cluster.after["SHOW RANGES"] = lambda: setattr(ledger, "voters", next(voter_sets))
         assert database.prepare(()) == ""
-        assert len(ledger.voters) == 5
+        assert ledger.voters == (1, 2, 4, 5, 7)
+        assert not [text for text in cluster.executed if text.startswith("SHOW CLUSTER RANGES")]
 
     def test_prepare_warns_of_under_replication(self, cluster, database, monkeypatch):
         monkeypatch.setattr(cockroachdb, "REPLICATION_TIMEOUT", timedelta(seconds=0.1))
@@ -250,11 +250,13 @@ def test_reads_metrics_without_quorum(cluster, database, plan):
     assert results["DB-FORM-001"] is Outcome.INCONCLUSIVE
 
 
+@newest_release
 def test_detects_voters_in_two_regions(cluster, database, plan):
     voters_of_two_regions(cluster)
     assert outcomes(plan, database.observe())["DB-FORM-014"] is Outcome.VIOLATED
 
 
+@newest_release
 def test_unlicensed_cluster_works_without_region_goal(cluster, database, plan):
     without_licence(cluster)
     facts = database.observe()
@@ -283,12 +285,14 @@ def test_goals_exclude_workload_database(cluster, database, plan):
     assert {goal.database for goal in database.observe().goals} == {"defaultdb", "system"}
 
 
+@newest_release
 def test_reads_zone_goal(cluster, database, plan):
     zone_goal(cluster)
     goals = {goal.database: goal.goal for goal in database.observe().goals}
     assert goals["shop"] == "zone"
 
 
+@pytest.mark.parametrize("cluster", RELEASES[-2:], indirect=True)
 def test_restricted_internals_are_gaps(cluster, database, plan):
     cluster.internals_forbidden = True
     facts = database.observe()
@@ -307,7 +311,11 @@ def test_range_query_timeout_affects_only_placement(cluster, database, plan):
     cluster.errors["SHOW CLUSTER RANGES"] = ("57014", "query execution canceled due to statement timeout")
     facts = database.observe()
     assert [gap.parts for gap in facts.gaps] == [("placement",)]
-    assert any(text.startswith("SET statement_timeout") for text in cluster.executed)
+    assert "SET statement_timeout = '60s'" in cluster.executed, "database.query_timeout"
+    assert not any("ranges_no_leases" in text for text in cluster.executed), "a timeout is no reason for another form"
+    assert (
+        "statement timeout" in predict_impact(plan, database.read_placement(), OutageMode.PODS, ["us-east-1"]).unknown
+    )
 
 
 def test_maps_store_ids_to_node_ids(cluster, database):
@@ -341,23 +349,7 @@ def test_client_fails_over_to_remote_pods(cluster, database, servers, certificat
         session.close()
 
 
-def test_runs_workload_operations(database):
-    database.prepare(("ledger", "bank"))
-    session = database.connect("us-west-1", within=TIMEOUT)
-    assert session.run(OperationType.APPEND, "ledger", (7,), within=TIMEOUT).result is OperationResult.OK
-    assert session.run(OperationType.READ_LEDGER, "ledger", (), within=TIMEOUT).values == (7,)
-    assert session.run(OperationType.TRANSFER, "bank", (0, 1, 30), within=TIMEOUT).result is OperationResult.OK
-    assert session.run(OperationType.READ_BANK, "bank", (), within=TIMEOUT).values[:2] == (70, 130)
-    assert session.run(OperationType.TRANSFER, "bank", (0, 1, 71), within=TIMEOUT).result is OperationResult.FAILED
-    assert session.run(OperationType.WRITE, "register-1", (1,), within=TIMEOUT).result is OperationResult.OK
-    assert (
-        session.run(OperationType.COMPARE_AND_SET, "register-1", (2, 3), within=TIMEOUT).result
-        is OperationResult.FAILED
-    )
-    assert session.run(OperationType.INCREMENT, "counter-1", (), within=TIMEOUT).values == (1,)
-    session.close()
-
-
+@newest_release
 @pytest.mark.parametrize(
     ("code", "message", "result"),
     [
@@ -408,3 +400,99 @@ def test_randomly_named_pods_without_login(cluster, servers, certificates, plan,
 def test_compound_max_offset(cluster, database):
     cluster.max_offset = "--max-offset=1s500ms"
     assert database.observe().maximum_offset == 1.5
+
+
+def lost_with(plan, database, region):
+    return predict_impact(plan, database.read_placement(), OutageMode.PODS, [region])
+
+
+@newest_release
+class TestAnswersOfTheServer:
+    """An error with an SQLSTATE came from the server, so the network is not to blame."""
+
+    @pytest.mark.parametrize(
+        ("login", "first_statement", "advice"),
+        [
+            (("28P01", "password authentication failed for user root"), None, "database.access"),
+            (("28000", "root does not have login privilege"), None, "database.access"),
+            (("53300", "sorry, too many clients already"), None, "guardrail"),
+            (None, THROTTLED, "throttled"),
+            (None, ("42501", "permission denied"), "privilege"),
+        ],
+    )
+    def test_refused_session_is_inconclusive(self, cluster, database, plan, login, first_statement, advice):
+        cluster.login_error, cluster.errors = login, {"SET": first_statement} if first_statement else {}
+        facts = database.observe()
+        assert Outcome.VIOLATED not in outcomes(plan, facts).values()
+        for name in ("DB-FORM-012", "DB-FORM-018"):
+            verdict = JUDGES[name](plan, facts)
+            assert (verdict.outcome, advice in verdict.observed) == (Outcome.INCONCLUSIVE, True), verdict.observed
+
+    def test_draining_node_is_not_blamed_on_the_network(self, cluster, database, plan):
+        rejected_logins(cluster)
+        assert "the server answered" in JUDGES["DB-FORM-018"](plan, database.observe()).cause
+
+    @pytest.mark.parametrize(
+        ("statement", "error", "inconclusive"),
+        [
+            ("INSERT INTO LARGE_ROWS", ("54000", "row larger than max row size"), {"NET-MTU-010"}),
+            ("INSERT", THROTTLED, {"DB-FORM-011", "DB-FORM-012", "NET-MTU-010"}),
+            ("ALTER DATABASE", THROTTLED, {"DB-FORM-011", "DB-FORM-012", "NET-MTU-010"}),
+        ],
+    )
+    def test_refused_statement_is_inconclusive(self, cluster, database, plan, statement, error, inconclusive):
+        cluster.errors[statement] = error
+        facts = database.observe()
+        results = {name: outcome for name, outcome in outcomes(plan, facts).items() if outcome is not Outcome.MET}
+        assert results == dict.fromkeys(inconclusive, Outcome.INCONCLUSIVE)
+        assert facts.accepts_region_goal is not False
+
+    def test_warns_before_a_licence_throttles(self, cluster, database, plan):
+        cluster.notice = "No license is installed. Throttling will begin after 2027-01-02"
+        verdict = JUDGES["DB-FORM-012"](plan, database.observe())
+        assert (verdict.outcome, [cluster.notice in each for each in verdict.warnings]) == (Outcome.MET, [True])
+
+    def test_refused_split_is_a_remark(self, cluster, database):
+        cluster.errors["ALTER TABLE"] = ("42501", "operation is disabled within a virtual cluster")
+        assert "may share a range" in database.prepare(())
+
+
+@newest_release
+class TestRangeListings:
+    def test_null_locality_is_an_unknown_region(self, cluster, database, plan):
+        cluster.out_of_gossip.add(7)
+        orders = next(unit for unit in database.observe().placement if unit.owner == "shop.orders")
+        assert [replica.region for replica in orders.replicas if replica.node == "7"] == [""]
+        assert "shop" in lost_with(plan, database, "us-east-1").databases
+
+    @pytest.mark.parametrize("names", [(None, None), ("[130]", "[131]"), ("shop", "[131]")])
+    def test_dropped_tables_are_ignored(self, cluster, database, plan, names):
+        cluster.ranges.insert(0, Range(90, "/Table/131", *names, (1, 2, 3), (4, 7)))
+        assert outcomes(plan, database.observe())["DB-FORM-014"] is Outcome.MET
+        impact = lost_with(plan, database, "us-east-1")
+        assert (impact.lost, impact.ranges) == ((), 1), "ranges_unavailable will count it"
+
+    def test_only_an_admin_knows_that_a_table_is_dropped(self, cluster, servers, certificates, plan):
+        cluster.ranges.insert(0, Range(90, "/Table/131", None, None, (1, 2, 3), (4, 7)))
+        database = adapter(plan, servers, certificates, VERIFIER)
+        facts = database.observe()
+        assert outcomes(plan, facts)["DB-FORM-014"] is Outcome.INCONCLUSIVE
+        assert [x.survives for x in placement.survival_table(plan, facts) if x.database == "shop"] == [None, True, True]
+        assert lost_with(plan, database, "us-east-1").databases == ("unknown",)
+
+    def test_virtual_cluster_reads_status_from_the_system_one(self, cluster, database, plan):
+        cluster.virtual = True
+        assert set(outcomes(plan, database.observe()).values()) == {Outcome.MET}
+        assert database.unhealthy_reason() == ""
+        system_range_in_one_region(cluster)
+        cluster.ranges[-1].voters = (1, 2, 3)
+        assert lost_with(plan, database, "us-east-1").databases == ("shop", "system")
+
+    def test_placement_without_the_liveness_range_is_unknown(self, cluster, database, plan):
+        cluster.virtual, cluster.system_login = True, False
+        assert outcomes(plan, database.observe())["DB-FORM-014"] is Outcome.INCONCLUSIVE
+        assert "liveness range" in lost_with(plan, database, "us-east-1").unknown
+
+    def test_unavailable_ranges_fall_back_to_sql(self, cluster, database):
+        cluster.console_down, cluster.nodes[4].unavailable = True, 2
+        assert sum(sample.unavailable for sample in database.sample_ranges("us-west-1")) == 2

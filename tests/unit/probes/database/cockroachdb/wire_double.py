@@ -49,6 +49,8 @@ class Client:
     settings: dict[str, str] = field(default_factory=dict)
     status: bytes = b"I"
     rows: Any = None
+    options: str = ""
+    notices: list[str] = field(default_factory=list)
 
 
 Executor = Callable[[Client, str, Sequence[str | None]], Table]
@@ -107,6 +109,7 @@ class _SessionHandler(socketserver.BaseRequestHandler):
         words = body[4:].split(b"\0")
         parameters = {key.decode(): value.decode() for key, value in zip(words[::2], words[1::2], strict=False) if key}
         self._client = Client(parameters["user"], parameters.get("database", parameters["user"]))
+        self._client.options = parameters.get("options", "")
         if not self._logged_in():
             return
         try:
@@ -185,6 +188,8 @@ class _SessionHandler(socketserver.BaseRequestHandler):
         except SqlError:
             client.status = b"E" if client.status != b"I" else b"I"
             raise
+        while client.notices:
+            self._send(b"N", f"SNOTICE\0VNOTICE\0C00000\0M{client.notices.pop()}\0\0".encode())
         if word in ("BEGIN", "START"):
             client.status = b"T"
         elif word in ("COMMIT", "ROLLBACK"):
@@ -264,7 +269,7 @@ def _text(value: Any) -> bytes | None:
     if isinstance(value, bool):
         return b"t" if value else b"f"
     if isinstance(value, list | tuple):
-        inner = ",".join(f'"{each}"' if isinstance(each, str) else str(each) for each in value)
+        inner = ",".join(f'"{x}"' if isinstance(x, str) else "NULL" if x is None else str(x) for x in value)
         return f"{{{inner}}}".encode()
     return str(value).encode()
 

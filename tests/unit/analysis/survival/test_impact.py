@@ -1,0 +1,149 @@
+"""The prediction of quorum loss, and the verdicts and the table that share it."""
+
+from dataclasses import replace
+from itertools import combinations, product
+
+import pytest
+
+from analysis.core.fleet import OutageMode
+from analysis.core.verdict import Outcome
+from analysis.facts import COCKROACHDB, Gap, Impact, Placement, Replica, SurvivalGoal, ZoneConfiguration
+from analysis.formation.placement import judge_replica_placement, judge_zone_goals, survival_table
+from analysis.survival.failover import judge_primary_lost
+from analysis.survival.impact import missing_acceptance, predict_impact
+from tests.topologies import aws_calico
+from tests.unit.analysis.formation.database_world import cockroachdb, postgresql
+from tests.unit.analysis.survival.outage_samples import outage
+
+PLAN = aws_calico("demo", engine=COCKROACHDB).plan
+REGIONS = A, B, C = tuple(region.name for region in PLAN.regions)
+HEALTHY = cockroachdb(PLAN)
+NODES = dict(enumerate(HEALTHY.nodes, 1))
+PODS = tuple((node.region, node.advertised.partition(".")[0]) for node in HEALTHY.nodes)
+SPREAD, IN_A = (1, 2, 4, 5, 7), (1, 2, 3, 4, 7)
+
+
+def unit(number, owner, voters):
+    replicas = tuple(Replica(NODES[each].name, NODES[each].region, True) for each in voters)
+    return Placement(f"range {number}", owner, replicas, system=owner == "system")
+
+
+def facts(voters=SPREAD, goal="region", system=SPREAD, **changes):
+    placement = (unit(3, "system", system), unit(72, "shop.orders", voters), unit(73, "shop.items", SPREAD))
+    goals = (SurvivalGoal("shop", goal, REGIONS, A if goal else ""),)
+    return replace(HEALTHY, placement=placement, goals=goals, pods=PODS, accepts_region_goal=True, **changes)
+
+
+def planned(**database):
+    return replace(PLAN, database=replace(PLAN.database, **{"must_survive": (), **database}))
+
+
+def test_prediction_and_table_agree_with_counting():
+    for voters in (*combinations(NODES, 3), *combinations(NODES, 5)):
+        database = facts(voters, goal=None)
+        for cell in survival_table(PLAN, database):
+            survives = 2 * sum(NODES[each].region != cell.region for each in voters) > len(voters)
+            impact = predict_impact(PLAN, database, OutageMode.POWER, [cell.region])
+            assert (cell.survives, impact.lost) == (survives, () if survives else (("shop", ("range 72",)),))
+
+
+def test_one_pod_of_each_region():
+    placements = list(product((1, 2, 3), (4, 5, 6), (7, 8, 9)))
+
+    def lost(**changes):
+        databases = (replace(facts(voters, system=(2, 5, 8)), **changes) for voters in placements)
+        impacts = (predict_impact(PLAN, each, OutageMode.POD_EACH, REGIONS) for each in databases)
+        return sum("range 72" in dict(impact.lost).get("shop", ()) for impact in impacts)
+
+    assert lost() == 7
+    assert lost(nodes=()) == len(placements), "any voter may be in the killed pod"
+
+
+@pytest.mark.parametrize("mode", [OutageMode.CONTROL_PLANE, OutageMode.ROUTING])
+def test_outage_of_no_database_pod_loses_nothing(mode):
+    assert predict_impact(PLAN, facts((1, 2, 3)), mode, [A]) == Impact()
+
+
+def test_a_pod_fails_with_its_cluster_whatever_its_locality_says():
+    database = facts(IN_A)
+    orders = database.placement[1]
+    mislabelled = replace(orders, replicas=(replace(orders.replicas[0], region=C), *orders.replicas[1:]))
+    assert predict_impact(PLAN, replace(database, placement=(mislabelled,)), OutageMode.PODS, [A]).databases == (
+        "shop",
+    )
+
+
+def test_shared_range_names_every_database():
+    shared = replace(unit(9, "system.jobs", IN_A), system=True, shared_with=("shop.orders", "blog.posts"))
+    impact = predict_impact(PLAN, replace(HEALTHY, placement=(shared,)), OutageMode.PODS, [A])
+    assert missing_acceptance(impact, {"shop"}) == "--accept-quorum-loss blog --accept-quorum-loss system"
+    assert missing_acceptance(impact, {"all"}) == missing_acceptance(impact, {"shop", "blog", "system"}) == ""
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"placement": ()},
+        {"gaps": (Gap("", "placement", "timed out", ("placement",)),)},
+        {"nodes": (), "placement": (Placement("range 1", "shop.a", tuple(Replica(n, n, True) for n in "xyz")),)},
+    ],
+)
+def test_unknown_placement_is_not_safe(changes):
+    database = replace(facts(), **changes)
+    assert missing_acceptance(predict_impact(PLAN, database, OutageMode.PODS, [A]), {"shop"}).endswith(" all")
+    assert {cell.survives for cell in survival_table(PLAN, database)} == {None}
+
+
+def test_stand_in_needs_a_voter_and_a_majority_of_members():
+    plan = aws_calico("demo").plan
+    database = postgresql(plan)
+    assert [predict_impact(plan, database, OutageMode.POWER, lost).databases for lost in ([A], [B, C])] == [
+        (),
+        ("system",),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("database", "why"),
+    [
+        (facts((1, 2, 3), "zone"), "survival goal zone"),
+        (facts(IN_A), f"3 in {A}"),
+        (facts(system=IN_A), "depend on the system ranges"),
+        (
+            facts((1, 2, 3), None, zones=(ZoneConfiguration("DATABASE shop", f"constraints = '[+region={A}]'"),)),
+            "zone configuration of DATABASE shop",
+        ),
+    ],
+)
+def test_table_says_why_and_no_verdict_contradicts_it(database, why):
+    plan = planned(must_survive=("shop",))
+    table = survival_table(plan, database)
+    assert [cell.survives for cell in table] == [False, True, True]
+    assert why in table[0].why
+    verdicts = (
+        judge_replica_placement(plan, database),
+        judge_zone_goals(plan, database),
+        judge_primary_lost(plan, [outage()], database),
+    )
+    assert {verdict.outcome for verdict in verdicts} == {Outcome.VIOLATED}
+    assert "shop cannot survive" in judge_zone_goals(planned(), database).warnings[0]
+
+
+def test_database_without_a_goal_is_judged_alike():
+    plan, database = planned(must_survive=("shop",)), facts(goal=None)
+    assert (
+        judge_zone_goals(plan, database).outcome
+        is judge_primary_lost(plan, [outage()], database).outcome
+        is Outcome.MET
+    )
+
+
+@pytest.mark.parametrize(
+    ("declared", "outcome"), [("shop", Outcome.MET), ("shop.orders", Outcome.MET), ("shop.items", Outcome.VIOLATED)]
+)
+def test_single_region_data_can_be_declared(declared, outcome):
+    plan = planned(single_region=(declared,), must_survive=("shop",) if "." in declared else ())
+    database = facts((1, 2, 3), goal=None)
+    assert judge_replica_placement(plan, database).outcome is judge_zone_goals(plan, database).outcome is outcome
+    assert survival_table(plan, database)[0].survives is False
+    assert predict_impact(plan, database, OutageMode.PODS, [A]).databases == ("shop",), "declaring accepts no outage"

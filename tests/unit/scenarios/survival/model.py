@@ -1,0 +1,396 @@
+"""A deterministic model of nine multi-active CockroachDB nodes in three regions, in virtual time.
+
+It replaces the adapter's sessions and status; the choice of hosts is the adapter's own. Its properties:
+
+- A session belongs to one gateway node. It breaks when that node is killed, and blocks across a partition.
+- A statement blocks until the client's timeout if its gateway has no quorum for the range or for node liveness, and for
+  6 s after the leaseholder's region is lost.
+- A login at a node without a quorum blocks. The node is unready after 5 s, and leaves its Service 7.5 s later.
+- Leases return to the primary region after healing. Round trips between regions take 12 ms and 60 ms.
+"""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from copy import deepcopy
+from dataclasses import replace
+from datetime import timedelta
+from itertools import count
+
+from analysis.core.fleet import DatabaseAccess, Fleet, OutageMode
+from analysis.core.plan import Budgets
+from analysis.facts import (
+    COCKROACHDB,
+    Database,
+    DatabaseNode,
+    DatabasePod,
+    DnsSample,
+    PathSample,
+    Placement,
+    PodTermination,
+    RangeSample,
+    ReadinessSample,
+    Replica,
+    RouteSample,
+    SurvivalGoal,
+)
+from analysis.history.operation import (
+    BANK_ACCOUNTS,
+    BANK_BALANCE,
+    READS,
+    TABLE_OPERATIONS,
+    OperationResult,
+    OperationType,
+)
+from kube.errors import ProbeError
+from probes.database.cockroachdb import CockroachDB
+from probes.database.interface import DatabaseError, EngineTimings, OperationResponse, SessionError
+from probes.database.members import MemberCache
+from scenarios.survival.monitor import MonitorSamples
+from scenarios.survival.runner import ExperimentContext, OutageRunner
+from scenarios.survival.workload import WorkloadRate
+from tests.topologies import aws_calico
+from tests.unit.scenarios.survival.virtual_time import Condition, Event, Thread, virtual_time
+
+PLAN = replace(
+    aws_calico("model", engine=COCKROACHDB).plan,
+    budgets=Budgets(rto=timedelta(seconds=15), rejoin=timedelta(seconds=20)),
+    outage_hold=timedelta(seconds=8),
+)
+"""Short times, for tests that do not depend on the defaults."""
+
+REGIONS = EAST, CENTRE, WEST = tuple(region.name for region in PLAN.regions)
+NODES = {number: REGIONS[(number - 1) // 3] for number in range(1, 10)}
+SPREAD = (2, 3, 5, 6, 8)
+LEASE_S, UNREADY_S, LEAVES_SERVICE_S, RESTART_S = 6.0, 5.0, 12.5, 3.0
+SLOW_RATE = WorkloadRate(timedelta(seconds=0.8), timedelta(seconds=2), timedelta(seconds=2))
+THROTTLED = "No license installed. The maximum number of concurrently open transactions has been reached."
+TABLE_OF = {op_type: f"meshproof.{table}" for table, op_types in TABLE_OPERATIONS.items() for op_type in op_types}
+KILLS = (OutageMode.PODS, OutageMode.POWER, OutageMode.HANG)
+PARTITIONS = (OutageMode.ISOLATION, OutageMode.ONE_WAY)
+
+
+def round_trip(a, b):
+    return 0.001 if a == b else 0.06 if WEST in (a, b) else 0.012
+
+
+class Model(CockroachDB):
+    """The cluster and its adapter. `defects` selects incorrect behaviours; `voters` has each range's nodes."""
+
+    limits = EngineTimings(failover=timedelta(seconds=30), settle=timedelta(seconds=40))
+
+    def __init__(self, clock, plan, defects=(), voters=None):
+        fleet = Fleet(plan, "model", (), frozenset(), database=DatabaseAccess("root", "ca.crt"))
+        super().__init__(fleet, None, MemberCache(plan))
+        self.clock, self.defects = clock, frozenset(defects)
+        self.voters = dict.fromkeys(("system", "shop.orders", *TABLE_OF.values()), SPREAD) | (voters or {})
+        self.dead, self.isolated, self.unpowered = set(), set(), set()
+        self.restarts = dict.fromkeys(NODES, 0)
+        self.lost_at = self.healed_at = None
+        self.failovers, self.stalled_until = 0, 0.0
+        self.tables, self.snapshot = {}, {}
+        self.changed, self._turns = Condition(clock), count()
+
+    # --- faults -----------------------------------------------------------------------------------------------------
+
+    def lose(self, mode, regions):
+        nodes = {node for node, region in NODES.items() if region in regions}
+        if mode in (OutageMode.POD_EACH, OutageMode.SHUTDOWN):
+            nodes &= {1, 4, 7}
+        elif mode not in (*KILLS, *PARTITIONS):
+            return
+        self.lost_at, self.snapshot, self.failovers = self.clock.now, deepcopy(self.tables), self.failovers + 1
+        if mode in PARTITIONS:
+            self.isolated |= set(regions)
+        else:
+            self.dead |= nodes
+            self.restarts |= {node: self.restarts[node] + 1 for node in nodes}
+            self.unpowered |= set(regions) if mode is OutageMode.POWER else set()
+        ledgers = [table for key, table in self.tables.items() if key.startswith("ledger") and table]
+        if "lost write" in self.defects:
+            del ledgers[-1][-1]
+        if "lost old write" in self.defects and len(ledgers) > 1:
+            del ledgers[0][0]
+        self.changed.notify_all()
+
+    def restore(self, *regions):
+        regions = set(regions or REGIONS)
+        self.dead -= {node for node, region in NODES.items() if region in regions}
+        self.isolated -= regions
+        self.unpowered -= regions
+        if self.lost_at and not self.dead | self.isolated:
+            self.lost_at, self.healed_at = None, self.clock.now
+        self.changed.notify_all()
+
+    def lost_for(self, seconds):
+        return self.lost_at is not None and self.clock.now - self.lost_at >= seconds
+
+    def healed_within(self, seconds):
+        return self.healed_at is not None and self.clock.now - self.healed_at < seconds
+
+    def reaches(self, region, node):
+        return node not in self.dead and (region == NODES[node] or not {region, NODES[node]} & self.isolated)
+
+    def has_quorum(self, node, owner="system"):
+        voters = self.voters[owner]
+        return node not in self.dead and 2 * sum(self.reaches(NODES[node], each) for each in voters) > len(voters)
+
+    def serves(self, node, owner):
+        """Return whether a gateway can run a statement on a range now."""
+        if NODES[node] in self.isolated and "split brain" in self.defects:
+            return True
+        lease_moves = not self.reaches(NODES[node], self.voters[owner][0]) and not self.lost_for(LEASE_S)
+        stalled = self.clock.now < self.stalled_until or any(
+            f"stall after {seconds} s" in self.defects and self.lost_for(seconds) for seconds in (6, 40)
+        )
+        blocked = f"{owner} blocks" in self.defects and self.lost_for(0)
+        return self.has_quorum(node) and self.has_quorum(node, owner) and not (lease_moves or stalled or blocked)
+
+    def wait(self, condition, within):
+        """Wait for a condition, which changes only with a fault or at one of these times."""
+        deadline = self.clock.now + within.total_seconds()
+        while not condition() and self.clock.now < deadline:
+            times = (deadline, self.stalled_until, (self.lost_at or 0) + LEASE_S)
+            self.changed.wait_for(condition, min(at for at in times if at > self.clock.now) - self.clock.now)
+        return condition()
+
+    # --- the adapter ------------------------------------------------------------------------------------------------
+
+    def _session(self, region, host, database, within):
+        labels = host.split(".")
+        nodes = [node for node, at in NODES.items() if at in labels]
+        if labels[0].endswith("-public"):
+            starting = self.healed_within(RESTART_S + UNREADY_S) and self.restarts[nodes[0]]
+            staying = [node for node in nodes if self.has_quorum(node) or not self.lost_for(LEAVES_SERVICE_S)]
+            nodes = [] if starting else [node for node in staying if node not in self.dead]
+        else:
+            nodes = [node for node in nodes[int(labels[0][-1]) :][:1] if node not in self.dead]
+        no_probe = region == WEST and self.healed_within(1e9 if "no probe" in self.defects else 0)
+        no_probe |= region == WEST and "late probe" in self.defects and self.healed_within(70)
+        if region in self.unpowered or no_probe or not nodes:
+            raise SessionError(f"{host}: connection refused")
+        node = nodes[next(self._turns) % len(nodes)]
+        logins_block = "logins block" in self.defects and self.lost_for(0)
+        if not self.wait(lambda: self.reaches(region, node) and self.has_quorum(node) and not logins_block, within):
+            raise SessionError(f"{host}: no connection within {within.total_seconds():.1f} s")
+        return Session(self, region, node)
+
+    def prepare(self, keys):
+        self.tables = {key: [BANK_BALANCE] * BANK_ACCOUNTS if key.startswith("bank") else [] for key in keys}
+        return "no survival goal is set" if "no goal" in self.defects else ""
+
+    def clear(self):
+        self.tables = {}
+
+    def unhealthy_reason(self):
+        recovery = 1e9 if "never recovers" in self.defects else 30 if "slow recovery" in self.defects else RESTART_S
+        return "6 of 9 nodes are live" if self.dead | self.isolated or self.healed_within(recovery) else ""
+
+    def primary_region(self):
+        return EAST
+
+    def read_placement(self):
+        nodes = tuple(
+            DatabaseNode(str(node), member.region, f"region={member.region}", f"{member.name}:26257", True, "v25.4.4")
+            for node, member in zip(NODES, self._members, strict=True)
+        )
+        placement = tuple(
+            Placement(
+                f"range {number}",
+                owner,
+                tuple(Replica(str(node), NODES[node], True) for node in voters),
+                system=owner == "system",
+            )
+            for number, (owner, voters) in enumerate(self.voters.items(), 1)
+        )
+        goals = (SurvivalGoal("shop", "region", REGIONS, EAST),)
+        return Database(COCKROACHDB, "v25.4.4", nodes=nodes, placement=placement, goals=goals, accepts_region_goal=True)
+
+    def sample_readiness(self, region):
+        def ready(node):
+            return self.has_quorum(node) or not self.lost_for(UNREADY_S) or "stays ready" in self.defects
+
+        return [
+            ReadinessSample(self.clock.now, region, pod_name(node), None if node in self.dead else ready(node))
+            for node, at in NODES.items()
+            if at == region
+        ]
+
+    def sample_ranges(self, region):
+        """Like CockroachDB, count each range on one node: the first live voter on this side of any partition."""
+        counts = {node: 0 for node, at in NODES.items() if at == region and node not in self.dead}
+        for owner, voters in self.voters.items():
+            first = next((node for node in voters if self.reaches(region, node)), None)
+            unpredicted = owner == "shop.orders" and "replicas moved" in self.defects and self.lost_for(0)
+            if first in counts and (unpredicted or not self.has_quorum(first, owner)):
+                counts[first] += 1
+        samples = [RangeSample(self.clock.now, region, str(node), number) for node, number in counts.items()]
+        return [] if "no metrics" in self.defects else samples
+
+
+def pod_name(node):
+    return f"cockroachdb-{(node - 1) % 3}"
+
+
+class Session:
+    def __init__(self, model, region, node):
+        self._model, self._region, self._node, self._restarts = model, region, node, model.restarts[node]
+        self.node, self.node_region = str(node), NODES[node]
+
+    def _reach(self, owner, within):
+        """Wait for a range; raise what the client would see instead."""
+        model, node = self._model, self._node
+
+        def killed():
+            return model.restarts[node] != self._restarts
+
+        if not model.wait(
+            lambda: killed() or (model.reaches(self._region, node) and model.serves(node, owner)), within
+        ):
+            raise DatabaseError("timed out; the connection was closed")
+        if killed():
+            raise DatabaseError("server closed the connection unexpectedly")
+        if f"{owner} fails" in model.defects and model.lost_for(0):
+            raise DatabaseError("replica unavailable", "XXUUU")
+        if "throttled" in model.defects and model.lost_for(0):
+            raise DatabaseError(THROTTLED, "XXC02")
+        model.clock.sleep(round_trip(self._region, self.node_region) + round_trip(self.node_region, EAST))
+
+    def query(self, text, *, within):
+        if "typo" in text:
+            raise DatabaseError('relation "typo" does not exist', "42P01")
+        if not text.startswith("SET"):
+            self._reach("shop.orders", within)
+
+    def run(self, op_type, key, value, *, within):
+        model = self._model
+        try:
+            self._reach(TABLE_OF[op_type], within)
+        except DatabaseError as error:
+            definite = op_type in READS or error.code
+            result = OperationResult.FAILED if definite else OperationResult.UNKNOWN
+            return OperationResponse(result, (), error.code, str(error), self.node, broken=not error.code)
+        stale = "stale read" in model.defects and op_type is OperationType.READ and model.lost_for(0)
+        diverged = "split brain" in model.defects and self.node_region in model.isolated
+        return self._apply(op_type, (model.snapshot if stale or diverged else model.tables)[key], value)
+
+    def _apply(self, op_type, table, value):
+        output = ()
+        if op_type is OperationType.APPEND:
+            table.append(value[0])
+        elif op_type is OperationType.TRANSFER:
+            source, target, amount = value
+            if table[source] < amount:
+                return OperationResponse(OperationResult.FAILED, message="insufficient", node=self.node)
+            table[source] -= amount
+            table[target] += amount
+        elif op_type is OperationType.WRITE:
+            table[:] = value
+        elif op_type is OperationType.COMPARE_AND_SET:
+            if table != [value[0]]:
+                return OperationResponse(OperationResult.FAILED, message="mismatch", node=self.node)
+            table[:] = [value[1]]
+        elif op_type is OperationType.INCREMENT:
+            table[:] = [(table or [0])[0] + 1]
+            output = tuple(table)
+        else:
+            output = tuple(table)
+        return OperationResponse(OperationResult.OK, output, node=self.node)
+
+    def close(self):
+        pass
+
+
+class ModelOutages:
+    """Injects faults into a Model. If `broken` is set, it is raised after the injection."""
+
+    modes = frozenset(OutageMode)
+
+    def __init__(self, model):
+        self.model, self.broken, self.log, self.ttl = model, None, [], timedelta(0)
+
+    def begin(self, order):
+        self.ttl = order.ttl
+        self.log.append(f"begin {order.mode.value} {','.join(order.regions)}")
+        self.model.lose(order.mode, order.regions)
+        self.model.clock.sleep(1)
+        if self.broken is not None:
+            raise self.broken
+        if order.mode in (OutageMode.POD_EACH, OutageMode.SHUTDOWN):
+            self.model.restore()
+        return tuple(PodTermination(region, "cockroachdb-0", 0.4, 0, 60.0) for region in order.regions)
+
+    def restore_region(self, region):
+        self.log.append(f"restore {region}")
+        self.model.restore(region)
+        return ()
+
+    def heal(self):
+        self.log.append("heal")
+        self.model.restore()
+        return ()
+
+
+class ModelMonitor:
+    """Derives pods, readiness and network samples from the state of a Model."""
+
+    def __init__(self, model):
+        self._model, self._stopped, self._thread = model, Event(model.clock), None
+
+    def start(self):
+        samples, self._stopped = MonitorSamples(), Event(self._model.clock)
+        self._thread = Thread(self._model.clock, self._sample, (samples,))
+        self._thread.start()
+        return samples
+
+    def stop(self):
+        self._stopped.set()
+        if self._thread:
+            self._thread.join()
+
+    def pods(self):
+        if "API stays down" in self._model.defects and self._model.failovers:
+            raise ProbeError("no answer")
+        return tuple(
+            DatabasePod(at, at, pod_name(n), f"uid-{n}", f"node-{n}", "Running", True, self._model.restarts[n], "image")
+            for n, at in NODES.items()
+        )
+
+    def logs(self):
+        tails = {f"{region}.cockroachdb-0": f"{region} waits for a leader\n" for region in REGIONS}
+        return {**tails, f"{WEST}.database-store-0": ProbeError("its container has not started")}
+
+    def _sample(self, samples):
+        model = self._model
+        while not self._stopped.flag:
+            now, cut = model.clock.now, model.isolated | model.unpowered
+            for region in REGIONS:
+                samples.readiness.extend(model.sample_readiness(region))
+                samples.ranges.extend(model.sample_ranges(region))
+                for other in (other for other in REGIONS if other != region):
+                    up = not {region, other} & cut
+                    samples.names.append(DnsSample(now, region, other, "NOERROR" if up else "", int(up)))
+                    samples.paths.append(PathSample(now, region, other, up))
+                    samples.routes.append(RouteSample(now, region, other, 3 * up))
+            self._stopped.wait(3)
+
+
+@contextmanager
+def modelled(folder, *defects, plan=PLAN, voters=None, accepted=(), rate=SLOW_RATE):
+    """Yield the context of experiments on a new Model. Virtual time runs inside the block."""
+    with virtual_time() as clock:
+        model = Model(clock, plan, defects, voters)
+        outages, monitor = ModelOutages(model), ModelMonitor(model)
+        yield ExperimentContext(plan, model, "v25.4.4", outages, monitor, folder, rate, accepted=frozenset(accepted))
+
+
+def run_series(context, *experiments):
+    """Run experiments under one workload, and return their records."""
+    with OutageRunner(context, experiments) as runner:
+        return [runner.run_experiment(experiment) for experiment in experiments]
+
+
+def record(folder, experiments, *defects, **settings):
+    """Run experiments on a new Model, and return their records."""
+    with modelled(folder, *defects, **settings) as context:
+        return run_series(context, *experiments)

@@ -1,0 +1,207 @@
+"""The real runner and judges on the model of CockroachDB: healthy, and with each planted fault."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+from itertools import permutations
+
+import pytest
+
+from analysis.core.fleet import OutageMode
+from analysis.core.plan import Budgets, Canary
+from analysis.core.verdict import Outcome
+from analysis.facts import Milestone
+from analysis.history.operation import OperationResult
+from analysis.survival.control_plane import judge_no_restarts
+from analysis.survival.failover import judge_client_failover, judge_isolation, judge_pods_lost, judge_primary_lost
+from analysis.survival.quorum import judge_no_split_brain, judge_pod_loss_per_region, judge_two_regions
+from analysis.survival.recovery import judge_durability, judge_rejoin
+from scenarios.survival.experiments import Experiment, TargetRegions, plan_experiments
+from scenarios.survival.runner import QuorumLossError
+from scenarios.survival.workload import WorkloadRate
+from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, WEST, Model, modelled, record, run_series
+from tests.unit.scenarios.survival.virtual_time import Clock
+
+MET, VIOLATED, INCONCLUSIVE = Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE
+ISOLATION, POWER = plan_experiments(PLAN, OutageMode, all_outages=False)
+PODS_EAST, PODS_WEST = (Experiment(f"pods-{region}", OutageMode.PODS, region=region) for region in (EAST, WEST))
+POD_EACH = Experiment("pod-each", OutageMode.POD_EACH, TargetRegions.ALL)
+TWO = Experiment("two-regions", OutageMode.POWER, TargetRegions.OTHERS)
+DEFAULTS = replace(PLAN, budgets=Budgets(), outage_hold=None)
+FACTS = Model(Clock(), PLAN).read_placement()
+ZONE_GOAL = {"shop.orders": (1, 2, 3)}
+
+
+def with_canary(query="SELECT id FROM orders LIMIT 1"):
+    return replace(PLAN, database=replace(PLAN.database, canaries=(Canary("orders", "shop", query),)))
+
+
+def duration(outage):
+    return outage.at(Milestone.HEALING) - outage.at(Milestone.EFFECTIVE)
+
+
+@pytest.mark.parametrize(("rto", "rate"), [(10, {"rate": WorkloadRate()}), (15, {}), (20, {}), (30, {})])
+def test_healthy_model_passes(tmp_path, rto, rate):
+    plan = replace(PLAN, budgets=Budgets(rto=timedelta(seconds=rto)), outage_hold=None if rto == 30 else timedelta(0))
+    outages = record(tmp_path, (PODS_EAST, ISOLATION, POWER, TWO), plan=plan, accepted=["all"], **rate)
+    judges = (judge_pods_lost, judge_isolation, judge_no_split_brain, judge_rejoin, judge_durability, judge_no_restarts)
+    verdicts = [judge(plan, outages) for judge in (*judges, judge_client_failover)]
+    verdicts += [judge(plan, outages, FACTS) for judge in (judge_primary_lost, judge_two_regions)]
+    assert [verdict.observed for verdict in verdicts if verdict.outcome is not MET] == []
+    assert all("measured on a temporary database" in verdict.observed for verdict in verdicts)
+
+
+def test_is_deterministic(tmp_path):
+    assert record(tmp_path, [ISOLATION]) == record(tmp_path, [ISOLATION])
+
+
+@pytest.mark.parametrize(
+    "order", list(permutations((ISOLATION, PODS_EAST, PODS_WEST))), ids=lambda o: "+".join(e.name for e in o)
+)
+@pytest.mark.parametrize(
+    ("defect", "judge", "text"),
+    [
+        ("split brain", judge_no_split_brain, "acknowledged"),
+        ("stall after 6 s", judge_pods_lost, "until the fault was healed"),
+        ("meshproof.counter fails", judge_pods_lost, "of counter in"),
+        ("lost write", judge_durability, "lost"),
+        ("stale read", judge_durability, "register"),
+    ],
+)
+def test_planted_fault_is_caught_in_every_order(tmp_path, order, defect, judge, text):
+    verdict = judge(PLAN, record(tmp_path, order, defect))
+    assert verdict.outcome is VIOLATED, verdict.observed
+    assert text in " ".join(f"{finding.subject}: {finding.observed}" for finding in verdict.findings)
+
+
+@pytest.mark.parametrize(
+    ("defect", "text"),
+    [
+        ("stall after 40 s", "until the fault was healed"),
+        ("meshproof.ledger blocks", "of ledger in"),
+        ("logins block", "until the fault was healed"),
+        ("replicas moved", "ranges_unavailable"),
+    ],
+)
+def test_loss_of_a_region_without_leases(tmp_path, defect, text):
+    verdict = judge_pods_lost(DEFAULTS, record(tmp_path, [PODS_WEST], defect, plan=DEFAULTS))
+    assert (verdict.outcome, text in verdict.observed) == (VIOLATED, True), verdict.observed
+
+
+def test_a_blocked_table_does_not_accuse_the_others(tmp_path):
+    verdict = judge_pods_lost(PLAN, record(tmp_path, [PODS_WEST], "meshproof.bank blocks"))
+    assert {finding.subject.split()[3] for finding in verdict.findings} == {"bank"}
+
+
+def test_holds_for_a_minute_unless_the_budget_is_exceeded(tmp_path):
+    (healthy,), (stalled,) = (
+        record(tmp_path, [PODS_WEST], *each, plan=DEFAULTS) for each in ((), ("stall after 6 s",))
+    )
+    assert duration(healthy) >= 60
+    assert duration(stalled) < 45
+
+
+@pytest.mark.parametrize("defect", ["throttled", "no metrics"])
+def test_unknown_is_neither_met_nor_violated(tmp_path, defect):
+    verdict = judge_pods_lost(PLAN, record(tmp_path, [PODS_WEST], defect))
+    assert verdict.outcome is INCONCLUSIVE
+    assert ("throttled" if defect == "throttled" else "not read in") in verdict.observed
+
+
+def test_clients_return_to_their_own_region(tmp_path):
+    _, outage = record(tmp_path, (PODS_EAST, ISOLATION))
+    before = [op for op in outage.operations[1:] if op.completed < outage.at(Milestone.INJECTING) and op.node]
+    assert all(op.node_region == op.region for op in before)
+
+
+def test_only_statements_at_isolated_nodes_are_attempts(tmp_path):
+    (outage,) = record(tmp_path, [ISOLATION])
+    assert judge_no_split_brain(PLAN, [outage]).outcome is MET
+    for elsewhere in ("", CENTRE):
+        operations = tuple(replace(op, node_region=elsewhere) for op in outage.operations)
+        assert judge_no_split_brain(PLAN, [replace(outage, operations=operations)]).outcome is INCONCLUSIVE
+        assert judge_rejoin(PLAN, [replace(outage, operations=operations)]).outcome is INCONCLUSIVE
+
+
+def test_node_that_stays_ready(tmp_path):
+    assert judge_no_split_brain(PLAN, record(tmp_path, [ISOLATION], "stays ready")).outcome is VIOLATED
+
+
+@pytest.mark.parametrize(
+    ("voters", "experiment", "name"),
+    [
+        (ZONE_GOAL, PODS_EAST, "shop"),
+        (ZONE_GOAL, ISOLATION, "shop"),
+        ({"system": (4, 7, 8, 9, 1)}, PODS_WEST, "system"),
+        ({"meshproof.bank": (1, 2, 3, 4, 7)}, POWER, "meshproof"),
+        ({"shop.orders": (1, 4, 8)}, POD_EACH, "shop"),
+        ({}, TWO, "system"),
+    ],
+)
+def test_refuses_to_lose_quorum(tmp_path, voters, experiment, name):
+    with modelled(tmp_path, voters=voters, accepted=["another"]) as context:
+        with pytest.raises(QuorumLossError, match=rf"{name} \(range \d.*--accept-quorum-loss {name}"):
+            run_series(context, experiment)
+        assert (context.outages.log, context.database.tables) == ([], {})
+
+
+def test_predicts_again_before_each_outage(tmp_path):
+    with modelled(tmp_path) as context:
+        heal = context.outages.heal
+        context.outages.heal = lambda: (context.database.voters.update(ZONE_GOAL), heal())
+        with pytest.raises(QuorumLossError, match="shop"):
+            run_series(context, PODS_WEST, PODS_EAST)
+        assert context.outages.log == [f"begin pods {WEST}", "heal"]
+
+
+def test_accepted_loss_is_a_remark(tmp_path):
+    plan = with_canary()
+    verdict = judge_pods_lost(plan, record(tmp_path, [PODS_EAST], plan=plan, voters=ZONE_GOAL, accepted=["shop"]))
+    assert verdict.outcome is MET
+    assert "quorum is lost by shop (range 2)" in verdict.warnings[-1]
+
+
+@pytest.mark.parametrize(
+    ("voters", "outcome"), [({"shop.orders": (1, 4, 8)}, VIOLATED), ({"meshproof.bank": (1, 4, 8)}, MET)]
+)
+def test_pod_loss_is_judged_by_the_workloads_own_ranges(tmp_path, voters, outcome):
+    plan = replace(PLAN, budgets=replace(PLAN.budgets, rejoin=timedelta(minutes=1)))
+    with modelled(tmp_path, plan=plan, voters=voters, accepted=["all"]) as context:
+        lose = context.database.lose
+        context.database.lose = lambda *fault: (
+            setattr(context.database, "stalled_until", context.database.clock.now + 18),
+            lose(*fault),
+        )
+        outages = run_series(context, POD_EACH)
+    assert judge_pod_loss_per_region(plan, outages, FACTS).outcome is outcome
+
+
+@pytest.mark.parametrize(
+    ("plan", "defects", "outcome", "text"),
+    [
+        (with_canary(), (), MET, "canary orders 6."),
+        (with_canary(), ("shop.orders blocks",), VIOLATED, "canary orders"),
+        (with_canary("SELECT typo"), (), INCONCLUSIVE, "failed before the fault (42P01"),
+    ],
+)
+def test_canaries(tmp_path, plan, defects, outcome, text):
+    (outage,) = record(tmp_path, [PODS_EAST], *defects, plan=plan)
+    verdict = judge_pods_lost(plan, [outage])
+    assert verdict.outcome is outcome
+    assert text in verdict.observed.replace("orders 7.", "orders 6.")
+    assert "measured on a temporary database and canary orders" in verdict.observed
+    assert not any(op.output or "typo" in op.message for op in outage.canaries)
+
+
+@pytest.mark.parametrize(("defects", "durability"), [((), MET), (("lost write",), VIOLATED)])
+def test_data_loss_is_judged_after_a_missed_rejoin_budget(tmp_path, defects, durability):
+    outages = record(tmp_path, (POWER, PODS_EAST), "slow recovery", "late probe", *defects)
+    assert judge_rejoin(PLAN, outages).outcome is VIOLATED
+    assert judge_durability(PLAN, outages).outcome is durability
+    assert all(final.result is OperationResult.OK for outage in outages for final in outage.finals)
+
+
+def test_data_loss_is_judged_without_the_api_server(tmp_path):
+    outages = record(tmp_path, [POWER], "API stays down")
+    assert (judge_durability(PLAN, outages).outcome, judge_no_restarts(PLAN, outages).outcome) == (MET, INCONCLUSIVE)
