@@ -15,6 +15,7 @@ COMMANDS = {
         "validate": "Check an environment file without contacting a cluster.",
         "rbac": "Print the RBAC manifest that an environment file needs.",
         "doctor": "Check access to the clusters, and show what a run would test.",
+        "outage": "Show the outages that a run would inject, and their predicted impact.",
         "run": "Verify an environment and write the reports.",
         "replay": "Judge a recording again, without a cluster.",
         "demo": "Show the reports for a recording of a broken mesh.",

@@ -57,7 +57,7 @@ def doctor(file: Path, disruption: bool, outages: str, level: str, verbose: bool
     with StatusLine(str(file)) as status:
         status.stage("checking the clusters")
         environment = load_environment(file)
-        fleet = _connect(environment)
+        fleet = connect_existing(environment)
         if disruption:
             fleet = provider.allow_disruption(fleet, fleet.plan.name)
         with closing(Mesh(fleet, "doctor")) as mesh:
@@ -76,7 +76,8 @@ def doctor(file: Path, disruption: bool, outages: str, level: str, verbose: bool
     return ProvisionError.exit_code if failed else gate.exit_code
 
 
-def _connect(environment: Environment) -> Fleet:
+def connect_existing(environment: Environment) -> Fleet:
+    """Return the fleet of attached clusters or a named lab. Raises `ProvisionError` for other providers."""
     settings = environment.provider
     if settings.kind == "attach":
         return AttachProvider().connect(environment, NoProgress())

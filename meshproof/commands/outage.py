@@ -1,0 +1,116 @@
+"""`meshproof outage plan`: describe the outages of a run for a change request, without injecting any."""
+
+from collections.abc import Collection, Iterator
+from contextlib import ExitStack, closing
+from datetime import UTC, datetime
+from pathlib import Path
+from secrets import token_hex
+
+import click
+
+from analysis.core.fleet import Fleet, OutageMode
+from analysis.core.formatting import format_list, pluralize
+from analysis.facts import Database, Gap
+from analysis.formation.members import database_of
+from analysis.survival.impact import describe_impact, missing_acceptance, predict_impact
+from gathering.live import journal_probes
+from kube.errors import ProbeError
+from kube.redaction import redact
+from meshproof.commands.doctor import connect_existing
+from meshproof.output import StatusLine
+from meshproof.pytest_runner import OUTAGE_OPTIONS
+from probes.database.factory import open_database
+from probes.runtime import deploy
+from probes.runtime.mesh import Mesh
+from provision.environment.file import load_environment
+from provision.errors import ProvisionError
+from provision.outages import PARTITION_MODES
+from provision.provider import allow_disruption
+from reporting.html.outages import TITLES
+from scenarios.survival.durations import FaultDurations
+from scenarios.survival.experiments import Experiment, OutageSelection, TargetRegions
+
+_REFUSED = "REFUSED without"
+_ROLLBACKS = {
+    OutageMode.PODS: "the StatefulSets, and any operator, are scaled back",
+    OutageMode.POWER: "the nodes are started",
+    OutageMode.HANG: "the processes get SIGCONT",
+    OutageMode.CONTROL_PLANE: "the API server is made reachable",
+    **dict.fromkeys(PARTITION_MODES, "the packet filter is removed, or the peerings are restored"),
+}
+"""The other modes delete pods, which their controllers recreate."""
+
+
+@click.group()
+def outage() -> None:
+    """Prepare the outages of `run --allow-disruption`."""
+
+
+@outage.command(params=[*OUTAGE_OPTIONS])
+@click.argument("file", type=click.Path(path_type=Path))
+def plan(
+    file: Path, outages: str | None, outage: tuple[str, ...], region: str | None, accept_quorum_loss: tuple[str, ...]
+) -> int:
+    """Print the outages that a run with the same options would inject: targets, duration, impact and rollback.
+
+    Nothing is disrupted. Temporary probe pods read the replica placement. Exits with 1 if an outage could be refused.
+    """
+    selection = OutageSelection(outages == "all", outage, region or "")
+    with StatusLine(str(file)) as status:
+        status.stage("reading the replica placement")
+        fleet = connect_existing(load_environment(file))
+        fleet = allow_disruption(fleet, fleet.plan.name)
+        if fleet.database is None:
+            raise ProvisionError("outages need a login to the database", where=str(file), expected="database.access")
+        experiments, database = selection.experiments(fleet), read_placement(fleet)
+    now = datetime.now(UTC).strftime("%Y-%m-%d %H:%M UTC")
+    lines = [f"{fleet.plan.name}: {pluralize(len(experiments), 'outage')}, predicted from the placement at {now}"]
+    for number, experiment in enumerate(experiments, 1):
+        lines += ["", f"{number}. {experiment.name}", *describe(fleet, database, experiment, accept_quorum_loss)]
+    lines += [
+        "",
+        "Each outage starts when the database is fully replicated, and is predicted again just before it starts.",
+        f"If the run is killed, `meshproof heal {fleet.plan.name}` rolls back.",
+    ]
+    if not selection.is_narrow:
+        lines.append(
+            "Unless --requirement DB-SURV is given, MESH-CP-010, 011, NET-DNS-015 and NET-ROUTE-017 disrupt too."
+        )
+    click.echo(redact("\n".join(lines)))
+    return int(any(_REFUSED in line for line in lines))
+
+
+def describe(fleet: Fleet, database: Database, experiment: Experiment, accepted: Collection[str]) -> Iterator[str]:
+    """Yield the lines about one outage. The primary region is known only at run time, so each candidate is listed."""
+    plan, mode, durations = fleet.plan, experiment.mode, FaultDurations.of(fleet.plan, experiment)
+    candidates = list(dict.fromkeys(experiment.regions(plan, region.name) for region in plan.regions))
+    relative = {TargetRegions.PRIMARY: "the primary region", TargetRegions.OTHERS: "two non-primary regions"}
+    yield f"   Fault:     {TITLES[mode].format(relative.get(experiment.targets) or format_list(candidates[0]))}"
+    longest = f"at most {durations.longest.total_seconds():g} s once in effect"
+    held = f"{durations.hold.total_seconds():g} s, " if durations.hold else ""
+    yield f"   Duration:  {held}{longest}; then up to {plan.budgets.rejoin.total_seconds():g} s to rejoin"
+    for regions in candidates:
+        impact = predict_impact(plan, database, mode, regions)
+        refusal = f"; {_REFUSED} {options}" if (options := missing_acceptance(impact, accepted)) else ""
+        yield f"   Impact:    {format_list(regions)}: {describe_impact(impact)}{refusal}"
+    timers = {OutageMode.PODS: fleet.outage_timer, **dict.fromkeys(PARTITION_MODES, bool(fleet.partition_image))}
+    if mode not in _ROLLBACKS:
+        yield "   Rollback:  none is needed: the pods' controllers recreate them"
+    else:
+        timed = timers.get(mode) or (fleet.provider == "lab" and mode is not OutageMode.PODS)
+        fallback = f"a timer does that after {durations.ttl.total_seconds():g} s" if timed else "NO timer does that"
+        yield f"   Rollback:  {_ROLLBACKS[mode]}; if the runner is lost, {fallback}"
+
+
+def read_placement(fleet: Fleet) -> Database:
+    """Read the placement through probe pods, and delete them. An error becomes a gap."""
+    run = f"plan-{token_hex(3)}"
+    try:
+        with ExitStack() as stack:
+            mesh = stack.enter_context(closing(Mesh(fleet, run)))
+            stack.callback(journal_probes(fleet, run).heal)
+            probe_set = deploy.deploy(mesh)
+            stack.callback(deploy.remove, mesh, probe_set)
+            return stack.enter_context(closing(open_database(mesh, probe_set))).read_placement()
+    except ProbeError as error:
+        return Database(database_of(fleet.plan).engine, gaps=(Gap("", "placement", str(error)),))
