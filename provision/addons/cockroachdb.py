@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import re
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
 from analysis.core.fleet import PodSettings
 from analysis.core.plan import CLIENT, DATABASE, DatabasePlan, Plan, RegionPlan
 from analysis.formation.members import database_of
+from kube.redaction import register
 from provision.addons.cluster import AddonCluster, Chart, ClusterNode
 from provision.addons.credentials import DATABASE_CA, ROOT_CERTIFICATE, key_of, node_certificate
 from provision.addons.manifests import Manifest, deployment, manifest, secret
@@ -22,6 +24,16 @@ INIT_IMAGE = "busybox:1.37.0"
 """Of the init container that copies the certificates."""
 
 INIT_SCRIPT = 'output=$("$@" 2>&1) || case $output in *"already been initialized"*) ;; *) echo "$output"; exit 1;; esac'
+
+LICENSE_SCRIPT = "/cockroach/cockroach sql > /dev/null 2>&1"
+"""Reads the statement from stdin. Its output is discarded, because an error message may quote the key."""
+
+LIVENESS_PROBE = {"periodSeconds": 30, "timeoutSeconds": 20, "failureThreshold": 10, "initialDelaySeconds": 30}
+"""The chart cannot omit the probe, and its own restarts a node that is merely overloaded (cockroach#44832)."""
+
+ZONE_LABEL = "topology.kubernetes.io/zone"
+ZONE_OF_NODE = "$(zones=${NODE_ZONES#*,$NODE_NAME=}; echo ${zones%%,*})"
+"""Shell code that looks up the pod's node in "DEFAULT,NODE=ZONE,...". A pod cannot read its node's labels."""
 
 
 def check_capacity(database: DatabasePlan, nodes: Sequence[ClusterNode]) -> None:
@@ -52,7 +64,7 @@ def install(cluster: AddonCluster) -> None:
             secret(database.client_secret, namespace, _files(certs, "client.root", ROOT_CERTIFICATE)),
         ]
     )
-    cluster.install_chart(CHART, namespace, helm_values(cluster.plan, cluster.region))
+    cluster.install_chart(CHART, namespace, helm_values(cluster.plan, cluster.region, cluster.installation.nodes))
     server = cluster.get("statefulset", database.service, "-n", namespace)["spec"]["template"]["spec"]
     cluster.apply([_client(cluster.plan, cluster.region, server, cluster.installation.pod_settings)])
 
@@ -75,8 +87,28 @@ def wait_until_ready(cluster: AddonCluster) -> None:
     cluster.wait_for_rollout(database.namespace(cluster.region.name), f"statefulset/{database.service}")
 
 
-def helm_values(plan: Plan, region: RegionPlan) -> Manifest:
-    """Return the values for the chart."""
+def read_license(path: Path) -> str:
+    """Return the licence key in a file. Raises `ProvisionError`, which never quotes the file."""
+    key = register(path.read_text(encoding="utf-8", errors="replace").strip())
+    if not re.fullmatch(r"crl-\d+-[\w+/=-]+", key):
+        raise ProvisionError(f"{path} is no licence key", where="addons.license_file", expected="one line: crl-0-...")
+    return key
+
+
+def install_license(cluster: AddonCluster) -> None:
+    """Set the key in `addons.license_file`, if any. For one region only."""
+    database, path = database_of(cluster.plan), cluster.installation.settings.license_file
+    if path is None:
+        cluster.step.log("no addons.license_file: CockroachDB throttles a cluster without a licence after 7 days")
+        return
+    client = (f"deployment/{database.service}-client", "-n", database.namespace(cluster.region.name))
+    statement = f"SET CLUSTER SETTING enterprise.license = '{read_license(path)}';\n"
+    command = ("exec", "--stdin", *client, "--", "sh", "-c", LICENSE_SCRIPT)
+    cluster.retry("CockroachDB to accept addons.license_file", *command, stdin=statement)
+
+
+def helm_values(plan: Plan, region: RegionPlan, nodes: Mapping[str, Sequence[ClusterNode]] | None = None) -> Manifest:
+    """Return the values for the chart. Localities get a zone tier if all `nodes`, given by region, have a zone."""
     database = database_of(plan)
     join = [
         database.join_name(each.name, f"{database.service}-{ordinal}") + f":{database.sql_port}"
@@ -89,17 +121,28 @@ def helm_values(plan: Plan, region: RegionPlan) -> Manifest:
         else {"app": database.service, "geography": region.name}
     )
     sql = {"port": database.sql_port}
+    zones = []
+    if nodes and all(ZONE_LABEL in node.labels for each in nodes.values() for node in each):
+        zones = [f"{node.name}={node.labels[ZONE_LABEL]}" for node in nodes[region.name]]
+    locality = f"region={region.name}" + (f",zone={ZONE_OF_NODE}" if zones else "")
+    variables = [
+        {"name": "NODE_NAME", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}},
+        {"name": "NODE_ZONES", "value": ",".join(["unknown", *zones])},
+    ]
+    health = {"httpGet": {"path": "/health", "port": "http", "scheme": "HTTPS"}}
     return {
         "fullnameOverride": database.service,
         "clusterDomain": region.cluster_domain,
-        "conf": {"join": join, "locality": f"region={region.name}"},
+        "conf": {"join": join, "locality": locality, "max-offset": "250ms"},
         "labels": labels,  # not statefulset.labels, which become part of the immutable selector
         "statefulset": {
             "replicas": database.replicas,
             "podAntiAffinity": {"type": "hard"},
             "resources": {"requests": _requests(database), "limits": _requests(database)},
             "serviceAccount": {"create": False, "name": database.service_account},
-            "terminationGracePeriodSeconds": 60,
+            "terminationGracePeriodSeconds": 300,
+            "customLivenessProbe": health | LIVENESS_PROBE,
+            "env": variables if zones else [],
             # What the chart's init container copies from. With tls.certs.provided, the chart would also mount the key
             # group-readable in the database's container, and add root's key as a volume (SEC-TLS-010, 011).
             "volumes": [_secret_volume("certs-secret", database.node_secret)],

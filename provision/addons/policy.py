@@ -79,6 +79,10 @@ def _calico(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
                 {**tcp, "destination": peer(rule) | {"ports": list(rule.ports)}}
                 for rule in peer_rules(plan, intent, region, ingress=False)
             ),
+            *(
+                {**tcp, "destination": {"nets": [str(each.cidr)], "ports": list(each.ports)}}
+                for each in intent.external
+            ),
         ],
     }
     return manifest(calico.API_VERSION, "GlobalNetworkPolicy", NAME, spec=spec)
@@ -87,6 +91,9 @@ def _calico(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
 def _cilium(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
     """Every peer names its cluster, because the default changed from all to the local one in Cilium 1.19."""
 
+    def to_ports(ports: Iterable[int]) -> list[Manifest]:
+        return [{"ports": [{"port": str(port), "protocol": "TCP"} for port in ports]}]
+
     def rules(field: str, *, ingress: bool) -> list[Manifest]:
         return [
             {
@@ -94,7 +101,7 @@ def _cilium(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
                     {"matchLabels": {rule.role.key: rule.role.value, _CLUSTER_LABEL: mesh_name(each)}}
                     for each in rule.regions
                 ],
-                "toPorts": [{"ports": [{"port": str(port), "protocol": "TCP"} for port in rule.ports]}],
+                "toPorts": to_ports(rule.ports),
             }
             for rule in peer_rules(plan, intent, region, ingress=ingress)
         ]
@@ -104,10 +111,11 @@ def _cilium(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
         "toEndpoints": [{"matchLabels": labels}],
         "toPorts": [{"ports": [{"port": "53", "protocol": protocol} for protocol in ("UDP", "TCP")]}],
     }
+    external = ({"toCIDR": [str(each.cidr)], "toPorts": to_ports(each.ports)} for each in intent.external)
     spec = {
         "endpointSelector": {"matchLabels": _subject(intent)},
         "ingress": rules("fromEndpoints", ingress=True),
-        "egress": [resolver, *rules("toEndpoints", ingress=False)],
+        "egress": [resolver, *rules("toEndpoints", ingress=False), *external],
     }
     return manifest("cilium.io/v2", "CiliumClusterwideNetworkPolicy", NAME, spec=spec)
 
@@ -139,11 +147,15 @@ def kubernetes_policy(
         "to": [{"namespaceSelector": namespace, "podSelector": {"matchLabels": dns.LABELS}}],
         "ports": [{"port": 53, "protocol": protocol} for protocol in ("UDP", "TCP")],
     }
+    external = (
+        {"to": [{"ipBlock": {"cidr": str(each.cidr)}}], "ports": [{"port": n, "protocol": "TCP"} for n in each.ports]}
+        for each in intent.external
+    )
     spec = {
         "podSelector": {"matchLabels": _subject(intent)},
         "policyTypes": ["Ingress", "Egress"],
         "ingress": rules("from", ingress=True),
-        "egress": [resolver, *rules("to", ingress=False)],
+        "egress": [resolver, *rules("to", ingress=False), *external],
     }
     return manifest("networking.k8s.io/v1", "NetworkPolicy", NAME, database_of(plan).namespace(region.name), spec=spec)
 

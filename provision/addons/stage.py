@@ -65,9 +65,12 @@ def check_addons(environment: Environment) -> None:
                 expected=expected,
                 remedy=f"change it, or install that part yourself and list {addon} in addons.skip",
             )
-    for path in (*environment.addons.charts.values(), *environment.addons.values.values()):
+    settings = environment.addons
+    for path in filter(None, (*settings.charts.values(), *settings.values.values(), settings.license_file)):
         if not path.exists():
             raise ProvisionError(f"{path} does not exist", where="addons")
+    if settings.license_file:
+        cockroachdb.read_license(settings.license_file)
 
 
 def check_node_counts(environment: Environment) -> None:
@@ -117,7 +120,9 @@ def install_addons(
     ensure_credentials(plan, installation.certs)
     for addon, name, action in _actions(plan.cni):
         if addon in selected:
-            regions = plan.regions[:1] if action is cockroachdb.initialize else plan.regions
+            regions = (
+                plan.regions[:1] if action in (cockroachdb.initialize, cockroachdb.install_license) else plan.regions
+            )
             runner.run(_steps(installation, name, action, regions))
 
 
@@ -144,6 +149,7 @@ def _actions(cni: Cni) -> Iterator[tuple[Addon, str, Callable[[AddonCluster], No
     yield "cockroachdb", "install CockroachDB", cockroachdb.install
     yield "cockroachdb", "cockroach init", cockroachdb.initialize
     yield "cockroachdb", "wait for CockroachDB", cockroachdb.wait_until_ready
+    yield "cockroachdb", "install the licence", cockroachdb.install_license
     if cni is Cni.CALICO_BGP:
         yield "policy", "create pod reader", network_sets.create_reader
         yield "policy", "sync network sets", network_sets.install

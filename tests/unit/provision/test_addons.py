@@ -14,6 +14,7 @@ from cryptography import x509
 from analysis.core.verdict import Outcome
 from analysis.dns import coredns
 from analysis.facts import Addressing
+from analysis.parsers.cockroach import parse_start_command
 from analysis.policy import model
 from analysis.policy.decide import Evaluator
 from analysis.policy.read import ApiObject, world_from
@@ -22,7 +23,9 @@ from analysis.routing.ip_pools import judge_remote_pools
 from meshproof.cli import main
 from probes.observers.calico.addressing import read_pool
 from provision.addons import cockroachdb, dns, network_sets, policy, storage
+from provision.addons.cluster import ClusterNode
 from provision.addons.stage import required_tools, with_database_access
+from provision.environment.sections.policy import PolicyIntent
 from provision.errors import ProvisionError
 from provision.incluster.network_set_sync import addresses
 from tests.unit.provision.addon_recorder import COREFILES, KINDS, ROOT, Recorder, bare_cluster, sample
@@ -217,3 +220,51 @@ def test_policy_allows_exactly_intended_flows(kind, same_region):
 def test_network_sets_hold_only_live_pods_of_the_pod_cidr():
     statuses = [{"podIP": "10.1.0.7"}, {"podIP": "10.1.0.8", "phase": "Failed"}, {"podIP": "10.9.0.1"}, {}]
     assert addresses([{"status": each} for each in statuses], "10.1.0.0/16") == ["10.1.0.7/32"]
+
+
+def test_cockroachdb_follows_the_vendors_advice(recorded):
+    values = recorded["calico"].values(EAST, "cockroachdb")
+    assert (values["conf"]["max-offset"], values["conf"]["locality"]) == ("250ms", f"region={EAST}")
+    assert values["statefulset"]["terminationGracePeriodSeconds"] == 300
+    assert values["statefulset"]["customLivenessProbe"]["timeoutSeconds"] >= 10
+
+
+@pytest.mark.parametrize(("node", "zone"), [("n1", "a"), ("n11", "b"), ("added-later", "unknown")])
+def test_locality_has_the_zone_of_the_node(node, zone):
+    plan = sample("calico").plan()
+    nodes = [ClusterNode(name, None, {cockroachdb.ZONE_LABEL: at}, 0, 0) for name, at in (("n11", "b"), ("n1", "a"))]
+    values = cockroachdb.helm_values(plan, plan.regions[0], {EAST: nodes})
+    variables = {each["name"]: each.get("value", node) for each in values["statefulset"]["env"]}
+    flag = f"--locality={values['conf']['locality']}"
+    shell = subprocess.run(
+        ["/bin/sh", "-ec", f"echo {flag}"], env=variables, capture_output=True, text=True, check=True
+    )
+    assert shell.stdout == f"--locality=region={EAST},zone={zone}\n"
+    start = parse_start_command(["shell", "-ecx", f"exec /cockroach/cockroach start {flag} --join=a"])
+    assert (start.join_addresses, start.computed_arguments) == (["a"], [])
+
+
+def test_licence_goes_through_stdin_once(tmp_path):
+    key, file = "crl-0-EJL04ukFGAEiI0NvY2tyb2FjaA", tmp_path / "licence"
+    file.write_text(f"{key}\n")
+    environment = sample("calico", addons={"license_file": str(file)})
+    (call,) = (call for call in Recorder(environment).install(tmp_path).calls if key in call.stdin + call.line)
+    assert (call.stdin, key in call.line) == (f"SET CLUSTER SETTING enterprise.license = '{key}';\n", False)
+    file.write_text("not-a-key-but-secret'; DROP DATABASE shop")
+    with pytest.raises(ProvisionError, match="no licence key") as error:
+        Recorder(environment).install(tmp_path)
+    assert "secret" not in str(error.value)
+
+
+@pytest.mark.parametrize("kind", ["calico", "cilium"])
+@pytest.mark.parametrize("cidr", ["0.0.0.0/0", "203.0.113.0/24"])
+def test_external_destination_can_be_declared(kind, cidr):
+    allow = [{"from": "database", "to": "database", "ports": [26257]}, {"from": "database", "to": cidr, "ports": [443]}]
+    plan = sample(kind, policy={"allow": allow}).plan()
+    assert PolicyIntent.from_plan(plan.policy).plan() == plan.policy
+    plan = replace(plan, regions=tuple(replace(region, cluster_name=None) for region in plan.regions))
+    world, roles = policy_world(kind, plan)
+    pods = [pod for pod, role in roles if role == "database"]
+    assert not compute_remainder(plan, world, pods, frozenset()).excess
+    undeclared = replace(plan, policy=replace(plan.policy, external=()))
+    assert compute_remainder(undeclared, world, pods, frozenset()).excess
