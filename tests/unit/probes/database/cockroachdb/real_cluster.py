@@ -1,0 +1,71 @@
+"""Start nine secure CockroachDB nodes on loopback, in three localities. This has never run: see the README."""
+
+import shutil
+import subprocess
+from contextlib import ExitStack, closing, contextmanager
+from datetime import timedelta
+
+from probes.runtime.polling import poll
+from provision.pki import LOOPBACK, CertificateAuthority, node_certificate_sans
+from tests.unit.probes.database.cockroachdb.cluster_double import REGIONS
+from tests.unit.probes.database.cockroachdb.conftest import NODE_USAGES, VERIFIER, adapter, login
+from tests.unit.probes.database.cockroachdb.wire_double import free_port
+
+START_TIMEOUT = timedelta(minutes=10)
+SETUP = (
+    f'CREATE DATABASE shop PRIMARY REGION "{REGIONS[0]}" REGIONS "{REGIONS[1]}", "{REGIONS[2]}" SURVIVE REGION FAILURE',
+    "CREATE TABLE shop.orders (id INT8 PRIMARY KEY)",
+    f"CREATE USER {VERIFIER} WITH CREATEDB",
+    f"GRANT SYSTEM VIEWCLUSTERMETADATA, VIEWCLUSTERSETTING TO {VERIFIER}",
+    f"GRANT CONNECT, ZONECONFIG ON DATABASE shop, defaultdb, postgres TO {VERIFIER}",
+    f"GRANT SELECT, ZONECONFIG ON TABLE shop.orders TO {VERIFIER}",
+)
+
+
+@contextmanager
+def real_cluster(program, plan, folder):
+    """Yield (ports, certificates) as the fixtures `servers` and `certificates` do. Logs stay in `folder`."""
+    ca = CertificateAuthority("contract", folder)
+    certificates = (None, login(ca, "root", folder), login(ca, VERIFIER, folder))
+    nodes = [(region, ordinal, free_port(), free_port()) for region in REGIONS for ordinal in range(3)]
+    join = ",".join(f"127.0.0.1:{sql}" for _, _, sql, _ in nodes)
+    ports = {}
+    with ExitStack() as stack:
+        for region, ordinal, sql, http in nodes:
+            home = folder / f"{region}-{ordinal}"
+            (home / "certs").mkdir(parents=True, mode=0o700)
+            names = node_certificate_sans(plan.database, region)
+            node = ca.issue("node", usages=NODE_USAGES, names=names, addresses=[LOOPBACK], folder=home)
+            files = {"ca.crt": ca.certificate_file, "node.crt": node.certificate, "node.key": node.key}
+            files |= {"client.root.crt": certificates[1].certificate, "client.root.key": certificates[1].key}
+            for name, source in files.items():
+                shutil.copy(source, home / "certs" / name)
+            flags = [f"--listen-addr=127.0.0.1:{sql}", f"--http-addr=127.0.0.1:{http}", f"--join={join}"]
+            flags += [f"--locality=region={region},zone={ordinal}", "--cache=64MiB", "--max-sql-memory=256MiB"]
+            log = stack.enter_context((home / "output.log").open("w"))
+            process = subprocess.Popen(
+                [program, "start", "--certs-dir=certs", *flags], cwd=home, stdout=log, stderr=log
+            )
+            stack.callback(process.wait)
+            stack.callback(process.kill)
+            pod = plan.database.pod_fqdn(region, f"cockroachdb-{ordinal}")
+            ports |= {
+                (pod, 26257): sql,
+                (pod, 8080): http,
+                (f"cockroachdb-public.{region}.svc.cluster.local", 26257): sql,
+            }
+
+        def run(*arguments):
+            command = [program, *arguments, "--certs-dir=certs", f"--host=127.0.0.1:{sql}"]
+            return subprocess.run(command, cwd=home, capture_output=True, text=True, timeout=300, check=False)
+
+        started = poll(lambda: run("init"), until=lambda result: not result.returncode, within=timedelta(minutes=1))
+        assert not started.returncode, f"{started.stderr} (see {folder})"
+        with closing(adapter(plan, ports, certificates)) as database:
+            for statements in (SETUP, ()):
+                assert not (reason := poll(database.unhealthy_reason, until=lambda x: not x, within=START_TIMEOUT)), (
+                    reason
+                )
+                for statement in statements:
+                    assert not (result := run("sql", f"--execute={statement}")).returncode, result.stderr
+        yield ports, certificates

@@ -1,0 +1,107 @@
+"""What the adapter needs of CockroachDB, as root and as a user with the documented privileges.
+
+These tests run against the double of each release. If `COCKROACH` names the program, they run against that too:
+
+    COCKROACH=/path/to/cockroach .venv/bin/pytest tests/unit/probes/database/cockroachdb/test_contract.py
+"""
+
+import os
+import shutil
+from contextlib import closing
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from analysis.core.fleet import OutageMode
+from analysis.core.plan import Canary
+from analysis.core.verdict import Outcome
+from analysis.facts import Impact
+from analysis.formation.placement import survival_table
+from analysis.history.operation import TABLE_OPERATIONS, OperationResult, OperationType
+from analysis.survival.impact import predict_impact
+from probes.database.cockroachdb import statements
+from tests.unit.probes.database.cockroachdb.cluster_double import REGIONS, RELEASES, ClusterDouble
+from tests.unit.probes.database.cockroachdb.conftest import VERIFIER, adapter, served
+from tests.unit.probes.database.cockroachdb.real_cluster import real_cluster
+from tests.unit.probes.database.cockroachdb.test_cockroachdb import JUDGES
+
+TIMEOUT = timedelta(seconds=10)
+OK, FAILED = OperationResult.OK, OperationResult.FAILED
+PROGRAM = os.environ.get("COCKROACH", "")
+TARGETS = [*((release, "root") for release in RELEASES), (RELEASES[-1], VERIFIER)]
+TARGETS += [("real", user) for user in ("root", VERIFIER) if PROGRAM]
+
+pytestmark = pytest.mark.timeout(900 if PROGRAM else 120)
+
+
+@pytest.fixture(scope="module")
+def real(plan, tmp_path_factory):
+    program = shutil.which(PROGRAM)
+    assert program, f"COCKROACH={PROGRAM} is not an executable file"
+    with real_cluster(os.path.abspath(program), plan, tmp_path_factory.mktemp("cockroach")) as cluster:  # noqa: PTH100
+        yield cluster
+
+
+@pytest.fixture(scope="module", params=TARGETS, ids="-".join)
+def target(request, plan, certificates, tmp_path_factory):
+    """(ports, certificates, user)."""
+    release, user = request.param
+    if release == "real":
+        yield *request.getfixturevalue("real"), user
+    else:
+        with served(ClusterDouble(release, tmp_path_factory.mktemp("rows") / "rows.sqlite"), certificates) as ports:
+            yield ports, certificates, user
+
+
+@pytest.fixture
+def database(plan, target):
+    with closing(adapter(plan, *target)) as connected:
+        yield connected
+        connected.clear()
+
+
+def test_healthy_cluster_meets_all_requirements(database, plan):
+    facts = database.observe()
+    assert (facts.gaps, facts.accepts_region_goal, facts.version[0]) == ((), True, "v")
+    # Nodes on loopback cannot advertise the names of pods.
+    verdicts = {name: judge(plan, facts) for name, judge in JUDGES.items() if name != "DB-FORM-008"}
+    assert {name: verdict for name, verdict in verdicts.items() if verdict.outcome is not Outcome.MET} == {}
+    assert [cell.survives for cell in survival_table(plan, facts) if cell.database == "shop"] == [True] * 3
+    assert database.unhealthy_reason() == ""
+    assert not [goal for goal in facts.goals if goal.database.startswith("meshproof")]
+
+
+def test_everything_that_an_outage_needs(database, plan):
+    assert database.prepare(("ledger", "bank")) == ""
+    assert database.primary_region() in REGIONS
+    with database._status() as (query, _):
+        assert len(statements.read_database_placement(query, database.database)) >= len(TABLE_OPERATIONS)
+    placement = database.read_placement()
+    assert "meshproof" in {name for unit in placement.placement for name in unit.databases}
+    assert predict_impact(plan, placement, OutageMode.PODS, REGIONS[:1]) == Impact()
+    assert {"meshproof", "system"} <= {*predict_impact(plan, placement, OutageMode.PODS, REGIONS[1:]).databases}
+    assert [sample.unavailable for sample in database.sample_ranges(REGIONS[1])] == [0] * 3
+    assert [sample.ready for sample in database.sample_readiness(REGIONS[1])] == [True] * 3
+
+    with closing(database.connect(REGIONS[2], within=TIMEOUT, local=True)) as session:
+        assert session.node_region == REGIONS[2]
+        for op_type, key, value, result, output in (
+            (OperationType.APPEND, "ledger", (7,), OK, ()),
+            (OperationType.READ_LEDGER, "ledger", (), OK, (7,)),
+            (OperationType.TRANSFER, "bank", (0, 1, 30), OK, ()),
+            (OperationType.READ_BANK, "bank", (), OK, (70, 130)),
+            (OperationType.TRANSFER, "bank", (0, 1, 71), FAILED, ()),
+            (OperationType.WRITE, "register-1", (1,), OK, ()),
+            (OperationType.COMPARE_AND_SET, "register-1", (2, 3), FAILED, ()),
+            (OperationType.INCREMENT, "counter-1", (), OK, (1,)),
+        ):
+            response = session.run(op_type, key, value, within=TIMEOUT)
+            assert (response.result, response.values[:2]) == (result, output), op_type
+
+    reads = Canary("reads", database.database, "SELECT entry FROM ledger WHERE name LIKE 'l%'")
+    writes = replace(reads, query="WITH w AS (INSERT INTO counter VALUES ('x', 1) RETURNING value) SELECT * FROM w")
+    for canary, result, code in ((reads, OK, ""), (writes, FAILED, "25006")):
+        with closing(database.connect_canary(REGIONS[0], canary, within=TIMEOUT)) as session:
+            response = session.run(OperationType.READ, "", (), within=TIMEOUT)
+        assert (response.result, response.code, response.values, response.message) == (result, code, (), "")
