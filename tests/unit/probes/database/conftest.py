@@ -93,7 +93,7 @@ def server(tmp_path_factory, certificates, access):
     shutil.copytree(certificates, folder, dirs_exist_ok=True)
     (folder / "node.key").chmod(0o600)
     # PostgreSQL refuses to be run by root.
-    as_user = ["unshare", "-U", "--map-user=1000", "--map-group=1000"] if os.getuid() == 0 else []
+    as_user = ["unshare", "-U", "--map-user=65534", "--map-group=65534"] if os.getuid() == 0 else []
 
     def run(*command):
         result = subprocess.run([*as_user, *map(str, command)], capture_output=True, text=True, timeout=90)
