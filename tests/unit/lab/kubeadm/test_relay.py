@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import socket
 
-from lab.kubeadm.servers import hold_port
-
 from lab.kubeadm import relay
 
 LOOPBACK = "127.0.0.1"
@@ -41,5 +39,6 @@ def test_bytes_go_both_ways_and_so_does_their_end():
 
 
 def test_nobody_behind_it_ends_the_connection():
-    with hold_port() as behind:
+    with socket.socket() as behind:
+        behind.bind((LOOPBACK, 0))  # reserves the port without listening
         assert asyncio.run(talk(behind.getsockname()[1], say=b"hello")) == b""
