@@ -18,6 +18,7 @@ EXIT_UNDECIDED = 11
 """A requirement in scope was not verified, or nothing was. pytest itself uses 0 to 5."""
 
 _UNTESTED = (Outcome.NOT_TESTED, Outcome.NOT_COVERED)
+_OPTIONAL_OUTAGE = "needs --outages all"
 
 WAIVER_LINE = "{status}: {requirement} for {object}, until {expiry}, by {owner}: {reason}"
 """Formats an entry of `waivers` in compliance.json."""
@@ -113,12 +114,12 @@ class Gate:
     def result(self, exit_code: int) -> str:
         """Return FAILED for a nonzero exit code, INCOMPLETE if a requirement is undecided, and otherwise PASSED.
 
-        Outages beyond the default ones are optional. `coverage` counts the requirements that need them.
+        Outages beyond the default ones are optional. `coverage` counts the requirements that lack only those.
         """
         if exit_code != EXIT_MET:
             return "FAILED"
         untested = (row for row in self.results.rows if row.verdict in _UNTESTED)
-        incomplete = any(not row.requirement.needs_all_outages for row in untested)
+        incomplete = any(row.reason != _OPTIONAL_OUTAGE for row in untested)
         return "INCOMPLETE" if incomplete or self.results.with_outcome(Outcome.INCONCLUSIVE) else "PASSED"
 
     @property

@@ -1,0 +1,41 @@
+"""The result in the headline: PASSED allows no untested requirement, except for lack of `--outages all`."""
+
+from datetime import date
+
+import pytest
+
+from analysis.core.catalogue import load_catalogue
+from analysis.core.plan import GateScope
+from analysis.core.verdict import Outcome
+from reporting.aggregation import RequirementResult, RunResults
+from reporting.gate import Gate
+
+TWO_REGIONS = "DB-SURV-006"
+
+
+def headline(requirement, outcome, reason):
+    rows = (
+        RequirementResult(load_catalogue().get("NET-ADDR-001"), Outcome.MET, ""),
+        RequirementResult(load_catalogue().get(requirement), outcome, reason, opt_in=True),
+    )
+    gate = Gate(RunResults(rows), "must", GateScope(exclude=("DB-SURV",)), (), date.min)
+    return f"{gate.result(gate.exit_code)}: {gate.coverage}"
+
+
+def test_passes_without_the_optional_outages_and_says_so():
+    assert headline(TWO_REGIONS, Outcome.NOT_TESTED, "needs --outages all") == (
+        "PASSED: 1 of 2 verified. Not tested: 1 (needs --outages all)."
+    )
+
+
+@pytest.mark.parametrize(
+    ("requirement", "outcome", "reason"),
+    [
+        (TWO_REGIONS, Outcome.NOT_TESTED, "needs an outage mode that this environment lacks"),
+        (TWO_REGIONS, Outcome.NOT_COVERED, "not selected in this run"),
+        (TWO_REGIONS, Outcome.INCONCLUSIVE, "the outage two-regions could not be run"),
+        ("DB-SURV-001", Outcome.NOT_TESTED, "needs --allow-disruption"),
+    ],
+)
+def test_any_other_undecided_requirement_is_incomplete(requirement, outcome, reason):
+    assert headline(requirement, outcome, reason).startswith("INCOMPLETE: 1 of 2 verified")
