@@ -31,9 +31,10 @@ help: ## List the targets
 setup: ## Install missing system tools (apt) and Python packages (.venv)
 	@tools/setup.sh --test
 
+# The recording has violations, so exit code 1 is the expected one.
 demo: ## Write the reports for a recording of a broken mesh; needs neither Linux nor root
 	@tools/setup.sh --no-lab
-	@$(PYTHON_BIN) -m meshproof demo $(ARGS)
+	@$(PYTHON_BIN) -m meshproof demo $(ARGS) || [ $$? = 1 ]
 
 verify: ## Verify ENV and write reports; fails unless the gate passes (docs/reference/gate.md)
 	@tools/setup.sh $(if $(IS_LAB),,--no-lab)
