@@ -1,1 +1,1 @@
-"""The lab: multi-region Kubernetes clusters simulated in network namespaces on one Linux host."""
+"""The lab: multi-region Kubernetes clusters whose nodes are namespaces on one Linux host."""

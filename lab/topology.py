@@ -70,7 +70,6 @@ NATIVE_BLOCK_SIZE = 24
 API_SERVER_PORT = 6443
 UNDERLAY_MTU = 1500
 VXLAN_PORT = 4789
-VXLAN_VNI = 4096
 CILIUM_PORT = 8472
 CILIUM_VNI = 2
 """Cilium uses the source's security identity as the VNI; the lab always sends `world`."""
