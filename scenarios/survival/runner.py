@@ -25,9 +25,11 @@ from analysis.survival.impact import describe_impact, missing_acceptance, predic
 from analysis.survival.quorum import MIN_WRITE_ATTEMPTS
 from analysis.survival.stalls import longest_stall
 from analysis.survival.user_data import longest_excess, spared_canaries, unavailable_ranges
+from kube.errors import ProbeError
 from probes.database.concurrency import map_concurrently
 from probes.database.interface import OPERATION_TIMEOUTS, DatabaseError, SessionError
 from probes.runtime.polling import poll
+from provision.outages import OutageRequest, Outages
 from scenarios.survival.durations import OVERRUN, FaultDurations, takes_majority
 from scenarios.survival.history import HistoryRecorder
 from scenarios.survival.workload import SqlWorkload, WorkloadKeys, WorkloadRate, no_arguments
@@ -37,7 +39,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from probes.database.interface import DatabaseAdapter, DatabaseSession
-    from provision.outages import Outages
     from scenarios.survival.experiments import Experiment
     from scenarios.survival.monitor import MonitorSamples, OutageMonitor
 
@@ -121,8 +122,6 @@ class OutageRunner:
 
     def __exit__(self, *_: object) -> None:
         """Stop the clients and drop their data, unless the database has not recovered and could not drop it."""
-        from kube.errors import ProbeError
-
         if self._workload is not None:
             self._workload.stop()
             if self._recovered:
@@ -260,8 +259,6 @@ class _ExperimentRun:
 
     def _pods_after(self) -> tuple[DatabasePod, ...]:
         """List the pods, or record a gap: an API server that has not returned must not cost the whole record."""
-        from kube.errors import ProbeError
-
         try:
             return self._context.monitor.pods()
         except ProbeError as error:
@@ -324,8 +321,6 @@ class _ExperimentRun:
 
     def _inject_and_heal(self, history: HistoryRecorder, samples: MonitorSamples, targets: Sequence[str]) -> None:
         """Inject the fault, observe it, and heal it."""
-        from provision.outages import OutageRequest
-
         order = OutageRequest(self._experiment.mode, tuple(targets), ttl=self._durations.ttl)
         survivors = [name for name in self._regions if name not in targets]
         minority = survivors if self._takes_majority else targets if order.mode is OutageMode.ISOLATION else ()

@@ -24,9 +24,9 @@ from analysis.history.operation import (
     OperationResult,
     OperationType,
 )
+from probes.database.interface import DatabaseAdapter, DatabaseSession, OperationResponse, SessionError
 
 if TYPE_CHECKING:
-    from probes.database.interface import DatabaseAdapter, DatabaseSession
     from scenarios.survival.history import HistoryRecorder
 
 Request: TypeAlias = tuple[OperationType, str, Callable[[int], tuple[int, ...]]]
@@ -240,8 +240,6 @@ class _Client:
         within: timedelta,
     ) -> Operation:
         """Execute and record one operation."""
-        from probes.database.interface import OperationResponse, SessionError
-
         invocation = history.invoke(self._number, self._region, op_type, key, value)
         self.connect_failed = False
         try:
@@ -282,20 +280,15 @@ class OperationGenerator:
             return OperationType.READ, CANARY + self.data.name, no_arguments
         read, *writes = TABLE_OPERATIONS[self.data]
         op_type = {"read": read, "write": writes[0], "conditional write": writes[-1]}[next(self._schedule)]
-        if op_type in (OperationType.APPEND, OperationType.READ_LEDGER):
-            return (
-                op_type,
-                self._keys.ledger,
-                (lambda number: (number,)) if op_type is OperationType.APPEND else no_arguments,
-            )
+        if op_type is OperationType.APPEND:
+            return op_type, self._keys.ledger, lambda number: (number,)
+        if op_type is OperationType.READ_LEDGER:
+            return op_type, self._keys.ledger, no_arguments
         if op_type in (OperationType.TRANSFER, OperationType.READ_BANK):
             source, target = self._random.sample(range(BANK_ACCOUNTS), 2)
             amount = self._random.randint(1, MAX_TRANSFER)
-            return (
-                op_type,
-                self._keys.bank,
-                (lambda _: (source, target, amount)) if op_type is OperationType.TRANSFER else no_arguments,
-            )
+            arguments = (lambda _: (source, target, amount)) if op_type is OperationType.TRANSFER else no_arguments
+            return op_type, self._keys.bank, arguments
         if op_type in (OperationType.INCREMENT, OperationType.READ_COUNTER):
             return op_type, self._random.choice(self._keys.counters), no_arguments
         register = self._random.choice(self._keys.registers)
