@@ -55,7 +55,7 @@ def plan(
 
     Nothing is disrupted. Temporary probe pods read the replica placement. Exits with 1 if an outage could be refused.
     """
-    selection = OutageSelection(outages == "all", outage, region or "")
+    selection = OutageSelection(outages == "all", outage, region)
     with StatusLine(str(file)) as status:
         status.stage("reading the replica placement")
         fleet = connect_existing(load_environment(file))

@@ -67,31 +67,31 @@ class OutageSelection:
     Attributes:
         everything: `--outages all`.
         names: `--outage`.
-        region: `--region`, or "".
+        region: `--region`. An empty value, as of an unset shell variable, is an error and does not select everything.
     """
 
     everything: bool = False
     names: tuple[str, ...] = ()
-    region: str = ""
+    region: str | None = None
 
     @property
     def is_narrow(self) -> bool:
         """Whether the user named the outages or their region, and so expects no other disruption."""
-        return bool(self.names or self.region)
+        return bool(self.names) or self.region is not None
 
     def experiments(self, fleet: Fleet) -> tuple[Experiment, ...]:
         """Return the selected experiments in execution order. Raises `ProvisionError` if an option matches none."""
         default, extended = (plan_experiments(fleet.plan, fleet.outage_modes, all_outages=x) for x in (False, True))
         if not self.is_narrow:
             return extended if self.everything else default
-        if self.region not in ("", *(regions := [region.name for region in fleet.plan.regions])):
+        if self.region not in (None, *(regions := [region.name for region in fleet.plan.regions])):
             raise ProvisionError("no such region", where=f"--region {self.region}", expected=", ".join(regions))
-        known = {each.name: each for each in (*extended, *default) if self.region in ("", each.region)}
-        for name in self.names or ("",):
-            if not known or name not in ("", *known):
+        known = {each.name: each for each in (*extended, *default) if self.region in (None, each.region)}
+        for name in self.names or (None,):
+            if not known or name not in (None, *known):
                 raise ProvisionError(
                     "no such outage",
-                    where=f"--outage {name}" if name else f"--region {self.region}",
+                    where=f"--region {self.region}" if name is None else f"--outage {name}",
                     expected=", ".join(known) or "--allow-disruption NAME, and a database section",
                 )
         if self.names:

@@ -52,6 +52,8 @@ def test_lists_order_duration_impact_and_rollback(plan):
         (("--outage", f"pods-{WEST}"), 0, "1 outage,"),
         (("--outages", "all"), 1, "pods-two-regions"),
         (("--outage", "pods-mars"), 4, "no such outage"),
+        (("--outage", ""), 4, "no such outage"),
+        (("--region", ""), 4, "no such region"),
     ],
 )
 def test_takes_the_options_of_a_run(plan, options, code, text):
