@@ -15,6 +15,9 @@ from analysis.survival.availability import format_errors, is_error, measure_data
 from analysis.survival.impact import SYSTEM, describe_impact
 from analysis.survival.outages import surviving_regions
 
+MAX_SAMPLE_AGE_S = 20.0
+"""A region's last count must be this recent when the fault is healed. Nodes refresh the metric every 10 s."""
+
 
 @dataclass(frozen=True)
 class UserDataFindings:
@@ -74,11 +77,12 @@ def _check_ranges(plan: Plan, outage: Outage, impact: Impact, found: UserDataFin
     subject, expected = f"{outage.name}: ranges_unavailable", f"at most {impact.ranges} after {budget:g} s"
     excess, most = longest_excess(totals, impact.ranges), max((total for _, total in totals), default=0)
     observed = f"up to {pluralize(most, 'range')} unavailable for {excess:.1f} s, of {impact.ranges} predicted"
+    late = max(since, until - MAX_SAMPLE_AGE_S)
     if excess > budget:
         cause = "replicas moved after the prediction, or a node in a surviving region failed"
         found.violations.append(Finding(subject, expected, observed, cause))
-    elif missing := [region for region in survivors if not unavailable_ranges(outage.ranges, [region], since, until)]:
-        found.gaps.append(Finding(subject, expected, f"not read in {format_list(missing)} during the outage"))
+    elif missing := [region for region in survivors if not unavailable_ranges(outage.ranges, [region], late, until)]:
+        found.gaps.append(Finding(subject, expected, f"not read in {format_list(missing)} at the end of the outage"))
     elif totals and totals[-1][1] > impact.ranges:
         found.gaps.append(Finding(subject, expected, f"{observed}, until the fault was healed"))
     elif most > impact.ranges:

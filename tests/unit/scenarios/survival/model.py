@@ -225,7 +225,8 @@ class Model(CockroachDB):
             if first in counts and (unpredicted or not self.has_quorum(first, owner)):
                 counts[first] += 1
         samples = [RangeSample(self.clock.now, region, str(node), number) for node, number in counts.items()]
-        return [] if "no metrics" in self.defects else samples
+        stopped = "metrics stop" in self.defects and self.lost_for(6)
+        return [] if stopped or "no metrics" in self.defects else samples
 
 
 def pod_name(node):

@@ -205,3 +205,13 @@ def test_data_loss_is_judged_after_a_missed_rejoin_budget(tmp_path, defects, dur
 def test_data_loss_is_judged_without_the_api_server(tmp_path):
     outages = record(tmp_path, [POWER], "API stays down")
     assert (judge_durability(PLAN, outages).outcome, judge_no_restarts(PLAN, outages).outcome) == (MET, INCONCLUSIVE)
+
+
+def test_ranges_are_counted_until_the_end_of_the_outage(tmp_path):
+    verdict = judge_pods_lost(DEFAULTS, record(tmp_path, [PODS_WEST], "metrics stop", "replicas moved", plan=DEFAULTS))
+    assert (verdict.outcome, "not read in" in verdict.observed) == (INCONCLUSIVE, True), verdict.observed
+
+
+def test_early_counts_of_zero_prove_nothing(tmp_path):
+    verdict = judge_pods_lost(DEFAULTS, record(tmp_path, [PODS_WEST], "metrics stop", plan=DEFAULTS))
+    assert verdict.outcome is INCONCLUSIVE
