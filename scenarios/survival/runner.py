@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from itertools import chain
+from itertools import chain, product
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -32,7 +32,7 @@ from probes.runtime.polling import poll
 from provision.outages import OutageRequest, Outages
 from scenarios.survival.durations import OVERRUN, FaultDurations, takes_majority
 from scenarios.survival.history import HistoryRecorder
-from scenarios.survival.workload import SqlWorkload, WorkloadKeys, WorkloadRate, no_arguments
+from scenarios.survival.workload import Request, SqlWorkload, WorkloadKeys, WorkloadRate, no_arguments
 from storage.files import write_text
 
 if TYPE_CHECKING:
@@ -41,6 +41,8 @@ if TYPE_CHECKING:
     from probes.database.interface import DatabaseAdapter, DatabaseSession
     from scenarios.survival.experiments import Experiment
     from scenarios.survival.monitor import MonitorSamples, OutageMonitor
+
+    _MinoritySession = tuple[str, timedelta, Request, DatabaseSession]
 
 DATA_PLANE_INTACT = frozenset({OutageMode.CONTROL_PLANE, OutageMode.ROUTING, OutageMode.SHUTDOWN})
 """The modes in which no region loses its data plane, so all clients must keep working."""
@@ -331,7 +333,7 @@ class _ExperimentRun:
                 self._mark(Milestone.INJECTING)
                 self._terminations = self._context.outages.begin(order)
                 since = self._mark(Milestone.EFFECTIVE)
-                writers = self._start_minority_writes(history, sessions, stack)
+                writers = self._start_minority_requests(history, sessions, stack)
                 self._observe(history, samples, targets, since, writers)
                 if order.mode is OutageMode.PODS:
                     self._gaps += reverted_outage_gaps(samples, targets, since)
@@ -343,35 +345,37 @@ class _ExperimentRun:
                 self._context.outages.heal()
                 self._mark(Milestone.HEALED)
 
-    def _open_minority_sessions(
-        self, regions: Sequence[str], stack: ExitStack
-    ) -> list[tuple[str, timedelta, DatabaseSession]]:
-        """Return (region, the delay of its one write, session) for nodes that are about to lose their quorum.
+    def _open_minority_sessions(self, regions: Sequence[str], stack: ExitStack) -> list[_MinoritySession]:
+        """Return (region, delay, its one request, session) for nodes that are about to lose their quorum.
 
-        Such a node accepts no login, and the workload's sessions end with the first statement that blocks.
+        Such a node accepts no login, and the workload's sessions end with the first statement that blocks. The reads
+        come after the majority has written, so that a stale one shows in the history.
         """
         step = self._durations.hold / _HOLD_STEPS
-        delays = [timedelta(0)] * MIN_WRITE_ATTEMPTS + [step * number for number in range(1, _HOLD_STEPS) if step]
+        append: Request = (OperationType.APPEND, self._keys.ledger, lambda number: (number,))
+        read: Request = (OperationType.READ, self._keys.registers[0], no_arguments)
+        delays = [step * number for number in range(1, _HOLD_STEPS) if step]
+        requests = [(timedelta(0), append)] * MIN_WRITE_ATTEMPTS + list(product(delays, (append, read)))
 
-        def connect(attempt: tuple[str, timedelta]) -> DatabaseSession:
+        def connect(attempt: tuple[str, timedelta, Request]) -> DatabaseSession:
             return stack.enter_context(
                 closing(self._context.database.connect(attempt[0], within=self._timeout, local=True))
             )
 
-        attempts = [(region, delay) for region in regions for delay in delays]
+        attempts = [(region, *request) for region in regions for request in requests]
         return [(*attempt, session) for attempt, session in map_concurrently(connect, attempts)]
 
-    def _start_minority_writes(
-        self, history: HistoryRecorder, sessions: Iterable[tuple[str, timedelta, DatabaseSession]], stack: ExitStack
+    def _start_minority_requests(
+        self, history: HistoryRecorder, sessions: Iterable[_MinoritySession], stack: ExitStack
     ) -> list[threading.Thread]:
-        """Start a thread for each session's write. Closing `stack` cancels those that are not yet due."""
-        cancelled, append = threading.Event(), (OperationType.APPEND, self._keys.ledger, lambda number: (number,))
+        """Start a thread for each session's request. Closing `stack` cancels those that are not yet due."""
+        cancelled = threading.Event()
 
-        def write(region: str, delay: timedelta, session: DatabaseSession) -> None:
+        def send(region: str, delay: timedelta, request: Request, session: DatabaseSession) -> None:
             if not cancelled.wait(delay.total_seconds()):
-                self._workload.run(region, session, history, [append], self._timeout)
+                self._workload.run(region, session, history, [request], self._timeout)
 
-        threads = [threading.Thread(target=write, args=each, name="minority-write", daemon=True) for each in sessions]
+        threads = [threading.Thread(target=send, args=each, name="minority", daemon=True) for each in sessions]
         for thread in threads:
             thread.start()
             stack.callback(thread.join)

@@ -265,6 +265,10 @@ class Session:
 
     def run(self, op_type, key, value, *, within):
         model = self._model
+        cut_off = self.node_region == self._region and self._region in model.isolated
+        if cut_off and op_type in READS and "minority reads" in model.defects:
+            model.clock.sleep(round_trip(self._region, self._region))
+            return self._apply(op_type, model.snapshot[key], value)
         try:
             self._reach(TABLE_OF[op_type], within)
         except DatabaseError as error:

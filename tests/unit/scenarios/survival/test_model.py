@@ -215,3 +215,8 @@ def test_ranges_are_counted_until_the_end_of_the_outage(tmp_path):
 def test_early_counts_of_zero_prove_nothing(tmp_path):
     verdict = judge_pods_lost(DEFAULTS, record(tmp_path, [PODS_WEST], "metrics stop", plan=DEFAULTS))
     assert verdict.outcome is INCONCLUSIVE
+
+
+def test_isolated_node_that_serves_stale_reads(tmp_path):
+    verdict = judge_durability(DEFAULTS, record(tmp_path, [ISOLATION], "minority reads", plan=DEFAULTS))
+    assert (verdict.outcome, "register" in verdict.observed) == (VIOLATED, True), verdict.observed
