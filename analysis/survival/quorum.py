@@ -24,7 +24,7 @@ from analysis.survival.availability import (
     select_operations,
 )
 from analysis.survival.impact import SYSTEM, describe_impact, predict_impact
-from analysis.survival.outages import complete_outages, conclude_outages, sample_size_gaps, select_outages
+from analysis.survival.outages import complete_outages, conclude_outages, outage_gaps, sample_size_gaps, select_outages
 from analysis.survival.recovery import history_findings
 
 MIN_WRITE_ATTEMPTS = 3
@@ -42,8 +42,9 @@ def judge_no_split_brain(plan: Plan, outages: Sequence[Outage]) -> Verdict:
     violations: list[Finding] = []
     gaps: list[Finding] = []
     examined = 0
-    for outage in complete_outages(isolations, gaps, "operations", "readiness"):
+    for outage in complete_outages(isolations, gaps, "readiness"):
         examined += 1
+        gaps += outage_gaps(outage, "operations")  # a refused operation does not excuse an acknowledged one
         for region in outage.regions:
             acknowledged, missing = _check_minority_writes(outage, region)
             violations += acknowledged
@@ -176,6 +177,8 @@ def _check_minority_writes(outage: Outage, region: str) -> tuple[list[Finding], 
     before = sum(write.result is OperationResult.OK and write.completed < injected for write in writes)
     attempted = [write for write in writes if effective < write.invoked < healing]
     acknowledged = [write for write in attempted if write.result is OperationResult.OK and write.completed < healing]
+    if outage.mode is OutageMode.ISOLATION:  # a load balancer outside the mesh may still lead to the majority
+        acknowledged = [write for write in acknowledged if write.node_region in (region, "", None)]
     subject, expected = f"{outage.name}: writes in {region}", "none acknowledged"
     if acknowledged:
         first = acknowledged[0]

@@ -220,3 +220,18 @@ def test_early_counts_of_zero_prove_nothing(tmp_path):
 def test_isolated_node_that_serves_stale_reads(tmp_path):
     verdict = judge_durability(DEFAULTS, record(tmp_path, [ISOLATION], "minority reads", plan=DEFAULTS))
     assert (verdict.outcome, "register" in verdict.observed) == (VIOLATED, True), verdict.observed
+
+
+def test_a_refusal_does_not_hide_a_split_brain(tmp_path):
+    for defects, outcome in ((["split brain"], VIOLATED), ([], INCONCLUSIVE)):
+        (outage,) = record(tmp_path, [ISOLATION], *defects)
+        refused = replace(outage.operations[-1], result=OperationResult.FAILED, code="53300", message="too many")
+        assert (
+            judge_no_split_brain(PLAN, [replace(outage, operations=(*outage.operations, refused))]).outcome is outcome
+        )
+
+
+def test_a_write_acknowledged_by_the_majority_is_no_split_brain(tmp_path):
+    (outage,) = record(tmp_path, [ISOLATION], "split brain")
+    operations = tuple(replace(op, node_region=CENTRE) for op in outage.operations)
+    assert judge_no_split_brain(PLAN, [replace(outage, operations=operations)]).outcome is INCONCLUSIVE
