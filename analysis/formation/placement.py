@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from analysis.core.formatting import check_file_first, format_list, pluralize
 from analysis.core.measurements import format_counts, format_groups
@@ -16,7 +16,14 @@ from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import Database, Placement, SurvivalGoal, ZoneConfiguration
 from analysis.facts.findings import gap_findings
-from analysis.formation.members import WORKLOADS_DATABASE, database_of, has_primary, is_stand_in, stand_in_lacks
+from analysis.formation.members import (
+    WORKLOADS_DATABASE,
+    database_of,
+    has_primary,
+    is_stand_in,
+    region_of_node,
+    stand_in_lacks,
+)
 from analysis.formation.zone_config import find_restricting_zone
 
 MIN_REGIONS = 3
@@ -77,6 +84,18 @@ def critical_regions(layout: ReplicaLayout, *, primary: bool) -> tuple[str, ...]
     return tuple(region for region in regions if not keeps_quorum(layout, voters.get(region, 0), primary=primary))
 
 
+def by_actual_region(plan: Plan, database: Database) -> Database:
+    """Locate replicas by their pods where possible: an outage hits a pod whatever its locality says."""
+    regions = {node.name: "" if node.live is False else region_of_node(plan, node) for node in database.nodes}
+    placement = tuple(
+        replace(
+            unit, replicas=tuple(replace(r, region=r.region and regions.get(r.node, r.region)) for r in unit.replicas)
+        )
+        for unit in database.placement
+    )
+    return replace(database, placement=placement)
+
+
 def placement_gaps(plan: Plan, database: Database) -> list[Finding]:
     """Return the reasons why the placement cannot show what the loss of a planned region does."""
     reported = {replica.region for unit in database.placement for replica in unit.replicas} - {""}
@@ -106,6 +125,7 @@ class Survival:
 
 def survival_table(plan: Plan, database: Database) -> list[Survival]:
     """Predict from the current voters whether each database survives the loss of each region."""
+    database = database if has_primary(database) else by_actual_region(plan, database)
     gaps = placement_gaps(plan, database)
     table: list[Survival] = []
     groups = group_by_layout(unit for unit in database.placement if not unit.dropped)
@@ -199,6 +219,7 @@ def judge_range_health(database: Database) -> Verdict:
 
 def judge_replica_placement(plan: Plan, database: Database) -> Verdict:
     """DB-FORM-014: verify that replicas span the regions and tolerate the loss of any one."""
+    database = database if has_primary(database) else by_actual_region(plan, database)
     min_regions = min(MIN_REGIONS, len(plan.regions))
     zonal = {goal.database for goal in database.goals if goal.goal == ZONE} - set(database_of(plan).must_survive)
     judged = [unit for unit in database.placement if not unit.dropped and not _is_declared(plan, unit)]

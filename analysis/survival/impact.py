@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Sequence
-from dataclasses import replace
 
 from analysis.core.fleet import OutageMode
 from analysis.core.formatting import format_list
 from analysis.core.plan import Plan
 from analysis.facts import Database, Impact, Placement
-from analysis.formation.members import has_primary, member_of, region_of_node
-from analysis.formation.placement import keeps_quorum, placement_gaps, replica_layout
+from analysis.formation.members import has_primary, member_of
+from analysis.formation.placement import by_actual_region, keeps_quorum, placement_gaps, replica_layout
 from analysis.survival.downtime import HITLESS_MODES
 
 SYSTEM, UNKNOWN, ALL = "system", "unknown", "all"
@@ -28,7 +27,7 @@ def predict_impact(plan: Plan, database: Database, mode: OutageMode, regions: Se
     """
     if mode in HITLESS_MODES:
         return Impact()
-    database = _by_actual_region(plan, database)
+    database = by_actual_region(plan, database)
     pods = {node.name: (member.region, member.pod) for node in database.nodes if (member := member_of(plan, node))}
     first = {min(pod for pod in database.pods if pod[0] == region) for region, _ in database.pods}
     spared = {node for node, pod in pods.items() if pod in database.pods and pod not in first}
@@ -72,15 +71,3 @@ def _databases(unit: Placement) -> set[str]:
     owners = (owner for owner in unit.owners if "." in owner or not (unit.system or owner.startswith("/")))
     names = {owner.partition(".")[0] for owner in owners if owner != "timeseries"}
     return names | {SYSTEM} if unit.system or not names else names
-
-
-def _by_actual_region(plan: Plan, database: Database) -> Database:
-    """Locate replicas by their pods where possible: an outage hits a pod whatever its locality says."""
-    regions = {node.name: "" if node.live is False else region_of_node(plan, node) for node in database.nodes}
-    placement = tuple(
-        replace(
-            unit, replicas=tuple(replace(r, region=r.region and regions.get(r.node, r.region)) for r in unit.replicas)
-        )
-        for unit in database.placement
-    )
-    return replace(database, placement=placement)

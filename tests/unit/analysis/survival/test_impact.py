@@ -147,3 +147,14 @@ def test_single_region_data_can_be_declared(declared, outcome):
     assert judge_replica_placement(plan, database).outcome is judge_zone_goals(plan, database).outcome is outcome
     assert survival_table(plan, database)[0].survives is False
     assert predict_impact(plan, database, OutageMode.PODS, [A]).databases == ("shop",), "declaring accepts no outage"
+
+
+def test_table_and_verdicts_locate_replicas_as_the_prediction_does():
+    database = facts(IN_A)
+    system, orders, items = database.placement
+    mislabelled = replace(orders, replicas=(replace(orders.replicas[0], region=C), *orders.replicas[1:]))
+    database = replace(database, placement=(system, mislabelled, items))
+    plan = planned(must_survive=("shop",))
+    assert [cell.survives for cell in survival_table(plan, database)] == [False, True, True]
+    assert judge_replica_placement(plan, database).outcome is judge_zone_goals(plan, database).outcome
+    assert judge_zone_goals(plan, database).outcome is Outcome.VIOLATED
