@@ -16,11 +16,11 @@ from analysis.core.plan import DATABASE, Cni, PolicyPlan, RegionPlan
 from analysis.dns.zones import headless_name
 from analysis.facts import DatabasePod, DnsSample, Gap, PathSample, RangeSample, ReadinessSample, RouteSample
 from analysis.formation.members import database_of
+from kube.errors import ProbeError
+from probes.database.interface import DatabaseAdapter, DatabaseError
 
 if TYPE_CHECKING:
     from kube.cluster import Cluster, KubeObject
-    from kube.errors import ProbeError
-    from probes.database.interface import DatabaseAdapter
     from probes.runtime.mesh import Mesh
     from probes.runtime.probe_pods import ProbeSet
 
@@ -124,7 +124,6 @@ class ProbeMonitor:
 
     def pods(self) -> tuple[DatabasePod, ...]:
         """See `OutageMonitor.pods`."""
-        from kube.errors import ProbeError
         from probes.observers.formation.workloads import read_pods
 
         database = self._mesh.fleet.plan.database
@@ -139,7 +138,6 @@ class ProbeMonitor:
     def logs(self) -> Mapping[str, str | ProbeError]:
         """See `OutageMonitor.logs`."""
         from kube.database import database_container, is_member
-        from kube.errors import ProbeError
 
         plan = self._mesh.fleet.plan
         database, policy = database_of(plan), plan.policy or PolicyPlan((), ())
@@ -172,9 +170,6 @@ class ProbeMonitor:
 
     def _sample_until_stopped(self, region: str, parts: tuple[str, ...], sample: Callable[[str], None]) -> None:
         """Sample until stopped. Report the first error as a gap if there are no samples, otherwise as a remark."""
-        from kube.errors import ProbeError
-        from probes.database.interface import DatabaseError
-
         errors: list[str] = []
         while not self._stopped.is_set():
             try:
