@@ -90,6 +90,8 @@ def describe(fleet: Fleet, database: Database, experiment: Experiment, accepted:
     held = f"{durations.hold.total_seconds():g} s, " if durations.hold else ""
     yield f"   Duration:  {held}{longest}; then up to {plan.budgets.rejoin.total_seconds():g} s to rejoin"
     for regions in candidates:
+        if mode is OutageMode.PODS and (pods := ["/".join(pod) for pod in database.pods if pod[0] in regions]):
+            yield f"   Targets:   {', '.join(pods)}"
         impact = predict_impact(plan, database, mode, regions)
         refusal = f"; {_REFUSED} {options}" if (options := missing_acceptance(impact, accepted)) else ""
         yield f"   Impact:    {format_list(regions)}: {describe_impact(impact)}{refusal}"

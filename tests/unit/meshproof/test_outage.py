@@ -27,6 +27,7 @@ FLEET = Fleet(
 def plan(monkeypatch, capsys):
     """Return a function that runs the command on a cluster whose database shop has all voters in one region."""
     placement = Model(Clock(), PLAN, voters={"shop.orders": (1, 2, 3)}).read_placement()
+    placement = replace(placement, pods=((EAST, "db-0"), (EAST, "db-1"), (WEST, "db-0")))
     monkeypatch.setattr(outage, "load_environment", str)
     monkeypatch.setattr(outage, "connect_existing", lambda _environment: FLEET)
     monkeypatch.setattr(outage, "read_placement", lambda _fleet: placement)
@@ -40,6 +41,7 @@ def test_lists_order_duration_impact_and_rollback(plan):
     assert "60 s, at most 92 s once in effect" in text
     assert f"{EAST}: quorum is lost by shop (range 2); REFUSED without --accept-quorum-loss shop" in text
     assert f"{WEST}: no range loses quorum" in text
+    assert f"Targets:   {EAST}/db-0, {EAST}/db-1\n" in text
     assert "a timer does that after 244 s" in text
     assert "scaled back; if the runner is lost, NO timer" in text
 
