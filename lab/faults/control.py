@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from datetime import timedelta
 from http import HTTPStatus
 from pathlib import Path
+from textwrap import shorten
 from typing import Any
 
 from kubernetes import client, config
@@ -72,7 +73,7 @@ class LabControl:
             command = self._entry.command(location, argv, network_only=True)
         except ProvisionError as error:
             raise FaultError(str(error)) from error
-        return _run_command(command, f"{location}: {' '.join(argv)}", text, check)
+        return _run_command(command, f"{location}: {shorten(' '.join(argv), 400)}", text, check)
 
     def get(self, region: str, path: str) -> dict[str, Any] | None:
         """Return the object at an API path, or None if it does not exist."""

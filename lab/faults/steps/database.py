@@ -124,7 +124,8 @@ def succeeds_in_container(region: str, command: str) -> Confirm:
 
 
 def _copy_to_program(command: str) -> str:
-    return f"COPY (SELECT 1) TO PROGRAM '{command}'"
+    # No rows: writing one to a command that has already exited fails with EPIPE.
+    return f"COPY (SELECT 1 WHERE false) TO PROGRAM '{command}'"
 
 
 def serve_plaintext_console(plan: DatabasePlan, region: LabRegion, clients: Iterable[LabRegion]) -> tuple[Step, ...]:
