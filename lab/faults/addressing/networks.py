@@ -9,12 +9,12 @@ from datetime import timedelta
 from analysis.core.layer import Layer
 from lab.faults.control import wait_for
 from lab.faults.expectations import MESH_PATHS, ids
-from lab.faults.model import Control, Create, Fault, RunCommand
+from lab.faults.model import Control, Fault, RunCommand
 from lab.faults.steps.cloud import router_location
 from lab.faults.steps.node import ip_add
 from lab.faults.steps.objects import create_service
 from lab.network.cloud import SUBNET_BRIDGE
-from lab.topology import LabRegion, LabTopology
+from lab.topology import LabTopology
 
 _NODE_ABSENT = (
     MESH_PATHS
@@ -75,21 +75,35 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         ("node-name-used-twice", "NET-ADDR-012", second, twin, second.plan.node_cidr[99], f"named {twin}"),
         ("unplanned-node", "NET-ADDR-013", third, "unplanned", third.plan.node_cidr[99], "that is NotReady"),
     ):
-        summary, step = f"{region.name} has a further node {description}", _create_node(region, node, address)
+        summary, step = f"{region.name} has a further node {description}", CreateNode(region.name, node, str(address))
         yield Fault(name, summary, Layer.ADDRESSING, requirement, (step,), follows=_NODE_ABSENT)
 
 
-def _create_node(region: LabRegion, name: str, address: object) -> Create:
-    manifest = {
-        "apiVersion": "v1",
-        "kind": "Node",
-        "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}},
-        "status": {
-            "addresses": [{"type": "InternalIP", "address": str(address)}],
+@dataclass(frozen=True)
+class CreateNode:
+    """Create a Node that has no machine."""
+
+    region: str
+    name: str
+    address: str
+
+    def apply(self, control: Control) -> None:
+        """Create the Node."""
+        metadata = {"name": self.name, "labels": {"kubernetes.io/hostname": self.name}}
+        status = {
+            "addresses": [{"type": "InternalIP", "address": self.address}],
             "conditions": [{"type": "Ready", "status": "False", "reason": "KubeletNotReady"}],
-        },
-    }
-    return Create(region.name, "/api/v1/nodes", manifest)
+        }
+        control.create(
+            self.region, "/api/v1/nodes", {"apiVersion": "v1", "kind": "Node", "metadata": metadata, "status": status}
+        )
+
+    def heal(self, control: Control, saved: None) -> None:
+        """Delete the Node, and the pods that DaemonSets created for it, which can otherwise stay Pending."""
+        control.delete(self.region, f"/api/v1/nodes/{self.name}")
+        for pod in (control.get(self.region, "/api/v1/pods?fieldSelector=status.phase=Pending") or {})["items"]:
+            if f"'{self.name}'" in str(pod["spec"].get("affinity")):
+                control.delete(self.region, "/api/v1/namespaces/{namespace}/pods/{name}".format_map(pod["metadata"]))
 
 
 @dataclass(frozen=True)

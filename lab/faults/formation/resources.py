@@ -11,7 +11,7 @@ from analysis.formation.members import database_of
 from lab.cluster.manifests import DEFAULT_CLASS, STORAGE_CLASS
 from lab.faults.expectations import DATABASE_POD_DOWN, TLS_PROBES, ids
 from lab.faults.model import Control, Create, Delete, Fault, Patch
-from lab.faults.steps.database import database_fault, stateful_set_path
+from lab.faults.steps.database import NO_ROLLOUT, database_fault, stateful_set_path
 from lab.faults.steps.database_client import pod_path
 from lab.faults.steps.objects import EditObject, FillCpu, RestartPod, all_of
 from lab.topology import LabTopology
@@ -103,7 +103,7 @@ def _change_image(stateful_set: dict[str, Any]) -> dict[str, Any]:
     """Return a patch that changes the template's image without a rollout: no node has that image."""
     container = stateful_set["spec"]["template"]["spec"]["containers"][0]
     changed = container | {"image": f"{container['image']}-rc.1"}
-    return {"spec": {"updateStrategy": {"type": "OnDelete"}, "template": {"spec": {"containers": [changed]}}}}
+    return {"spec": {**NO_ROLLOUT, "template": {"spec": {"containers": [changed]}}}}
 
 
 @dataclass(frozen=True)

@@ -11,7 +11,7 @@ from lab.calico.policy.engine import TABLE as CALICO_TABLE
 from lab.cilium.policy.enforcer import TABLE as CILIUM_TABLE
 from lab.faults.expectations import CROSS_REGION_FLOWS, DATABASE_POD_DOWN, DENIALS, ids
 from lab.faults.model import Confirm, Fault, Patch, Step
-from lab.faults.steps.database import stateful_set_path
+from lab.faults.steps.database import NO_ROLLOUT, stateful_set_path
 from lab.faults.steps.database_client import pod_path
 from lab.faults.steps.node import command_succeeds, drop_in_region, match_pod_traffic, node_location, source_nat
 from lab.faults.steps.objects import RestartPod, all_of
@@ -57,9 +57,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         "policy-label-not-in-template",
         f"database pods in {second.name} have the label {label}, but their template does not",
         "NET-POL-002",
-        # Prevent a rollout, so that the fault stays latent.
-        Patch(second.name, stateful_set, {"spec": {"updateStrategy": {"type": "OnDelete"}}}),
-        Patch(second.name, stateful_set, {"spec": {"template": unlabelled}}),
+        Patch(second.name, stateful_set, {"spec": {**NO_ROLLOUT, "template": unlabelled}}),
     )
     yield policy_fault(
         "policy-label-missing-on-a-pod",

@@ -445,6 +445,10 @@ def database_fault(
 _LAYERS = {"DB-FORM": Layer.SQL, "DB-SURV": Layer.SERVICE, "SEC-TLS": Layer.TLS}
 
 
+NO_ROLLOUT = {"updateStrategy": {"type": "OnDelete", "rollingUpdate": None}}
+"""Part of a patch to a StatefulSet's spec: running pods keep their previous template."""
+
+
 def stateful_set_path(plan: DatabasePlan, region: LabRegion) -> str:
     """Return the API path of the database's StatefulSet."""
     return f"/apis/apps/v1/namespaces/{plan.namespace(region.name)}/statefulsets/{plan.service}"
