@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import cache, partial
-from typing import Any
+from typing import Any, cast
 
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
@@ -113,7 +113,7 @@ _SERVED = "/cockroach/cockroach-data/served"
 
 def _serve(region: LabRegion, issuer: Issuer) -> tuple[Step, ...]:
     """Replace the certificate that a member serves, leaving its Secret unchanged."""
-    issued: Issuer = cache(issuer)  # the key and the certificate must match
+    issued = cast("Issuer", cache(issuer))  # the key and the certificate must match
     settings = {"ssl_key_file": f"{_SERVED}.key", "ssl_cert_file": f"{_SERVED}.crt"}
     inject = (f"ALTER SYSTEM SET {setting} = '{value}'" for setting, value in settings.items())
     revert = (f"ALTER SYSTEM RESET {setting}" for setting in settings)
