@@ -211,9 +211,3 @@ class LabFirstScheduling(LoadFileScheduling):
 
 def pytest_xdist_make_scheduler(config, log):
     return LabFirstScheduling(config, log) if config.getvalue("dist") == "load" else None
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_xdist_auto_num_workers():
-    """Add a worker for the lab tests, which mostly wait."""
-    return (yield) + 1
