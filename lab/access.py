@@ -95,7 +95,7 @@ class LabAccess:
                 VantagePoint(
                     VantageKind.NODE,
                     node.name,
-                    tuple(self.command(f"{region.name}/{node.name}", path)),
+                    tuple(self.command(f"{region.name}/{node.name}", ())),  # a node has its own PATH
                     region.name,
                     node.address,
                 )

@@ -5,6 +5,7 @@ Azure.
 """
 
 from dataclasses import replace
+from unittest.mock import patch
 
 from analysis.core.plan import Encapsulation
 from lab import topology
@@ -20,12 +21,17 @@ class SampleTopology(topology.LabTopology):
         return replace(plan, database=database, embedded_etcd=None)
 
 
+def _sample(build, name, **options):
+    with patch.object(topology, "_check_size"):  # a lab has at least two nodes per region, but a cluster need not
+        return SampleTopology(**vars(build(name, **options)))
+
+
 def aws_calico(name, *, nodes=4, **options):
-    return SampleTopology(**vars(topology.aws_calico(name, nodes=nodes, **options)))
+    return _sample(topology.aws_calico, name, nodes=nodes, **options)
 
 
 def azure_cilium(name, *, nodes=3, **options):
-    return SampleTopology(**vars(topology.azure_cilium(name, nodes=nodes, **options)))
+    return _sample(topology.azure_cilium, name, nodes=nodes, **options)
 
 
 SAMPLES = {"aws-calico": aws_calico, "azure-cilium": azure_cilium}

@@ -3,10 +3,8 @@
 import json
 from contextlib import closing
 
-import pytest
-
 from analysis.core.fleet import ClusterHandle
-from analysis.facts import COCKROACHDB
+from analysis.facts import POSTGRESQL
 from kube.cluster import Cluster
 from kube.transport import Transport
 from lab.calico.resources import cluster_object
@@ -15,17 +13,13 @@ from tests.lab.drafts import assert_recovers_design, init
 POLICIES = "/apis/crd.projectcalico.org/v1/globalnetworkpolicies"
 
 
-@pytest.fixture
-def idle_database(monkeypatch):
-    """Let the shared labs' placeholder pods count as the database."""
-    monkeypatch.setattr("probes.observers.formation.discovery._engine", lambda _container: COCKROACHDB)
-
-
 def test_recovers_calico_design(lab, tmp_path):
-    assert_recovers_design(lab, tmp_path / "draft.yaml", "network")
+    drafted = assert_recovers_design(lab, tmp_path / "draft.yaml", "network")
+
+    assert drafted.database.engine == POSTGRESQL
 
 
-def test_only_reads_and_requests_no_secret(lab, idle_database, tmp_path, monkeypatch):
+def test_only_reads_and_requests_no_secret(lab, tmp_path, monkeypatch):
     requests, send = [], Transport.request
 
     def record(self, method, path, *arguments, **options):
@@ -39,7 +33,7 @@ def test_only_reads_and_requests_no_secret(lab, idle_database, tmp_path, monkeyp
     assert not [path for _, path in requests if "secrets" in path]
 
 
-def test_run_reports_policy_hole_that_predates_the_draft(lab, idle_database, meshproof, tmp_path):
+def test_run_reports_policy_hole_that_predates_the_draft(lab, meshproof, tmp_path):
     path, region = tmp_path / "draft.yaml", next(iter(lab.state.api))
     assert init(lab, path) == 0
     healthy = path.read_text()

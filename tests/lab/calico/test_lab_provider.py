@@ -139,9 +139,8 @@ def test_lab_files_are_private(lab):
 
 
 def test_no_token_on_command_lines(lab):
-    tokens = {
-        word for file in lab.folder.pki.rglob("tokens.json") for word in file.read_text().split('"') if len(word) > 40
-    }
+    rows = (row for file in lab.folder.pki.rglob("tokens.csv") for row in file.read_text().splitlines())
+    tokens = {row.partition(",")[0] for row in rows}
     assert tokens
     command_lines = subprocess.run(["ps", "-eo", "args"], capture_output=True, text=True).stdout
 

@@ -264,4 +264,6 @@ def test_routing_outage_restarts_clustermesh_apiserver(east, outages):
 
 
 def test_init_recovers_design(lab, tmp_path):
-    assert_recovers_design(lab, tmp_path / "draft.yaml", "network", "node_cidr")
+    drafted = assert_recovers_design(lab, tmp_path / "draft.yaml", "network", "node_cidr")
+
+    assert drafted.database is None, "idle pods are no database"

@@ -24,6 +24,7 @@ from provision.errors import ProvisionError
 from provision.lab_options import DEFAULT_LAB_PROFILE
 from provision.provider import resolve_environment
 from provision.providers.lab import lab_environment
+from tests import topologies
 
 ROOT = Path(__file__).resolve().parents[4]
 SAMPLES = ROOT / "environments"
@@ -45,7 +46,7 @@ def test_samples_are_valid(path: Path) -> None:
 
 def test_aws_sample_matches_reference_design() -> None:
     plan = sample("aws-calico.yaml")
-    published = aws_calico("aws-calico", engine=COCKROACHDB).plan
+    published = topologies.aws_calico("aws-calico", engine=COCKROACHDB).plan
     assert plan.cni is Cni.CALICO_BGP
     assert plan.encapsulation is Encapsulation.IPIP
     assert plan.services_routed
