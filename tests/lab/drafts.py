@@ -20,5 +20,5 @@ def assert_recovers_design(lab, path, *unknown):
         planned = design.region(region.name)
         assert planned.node_cidr.subnet_of(region.node_cidr)
         assert replace(region, **{key: getattr(planned, key) for key in unknown}) == planned
-    assert drafted.waivers == drafted.scope.exclude == ()
+    assert drafted.waivers == ()
     return drafted

@@ -267,3 +267,4 @@ def test_init_recovers_design(lab, tmp_path):
     drafted = assert_recovers_design(lab, tmp_path / "draft.yaml", "network", "node_cidr")
 
     assert drafted.database is None, "idle pods are no database"
+    assert drafted.scope.exclude == ()
