@@ -42,6 +42,13 @@ POLICY_FAMILIES = ("policies", "enforcement")
 OPEN, SEED = ProbeOutcome.OPEN, "run"
 
 
+class LargeNode(LabNode):
+    @property
+    def is_control_plane(self) -> bool:
+        """Unlike a lab, a large cluster has three."""
+        return self.number <= 3
+
+
 def widen(region: LabRegion, count: int) -> LabRegion:
     """Return the region with up to 511 nodes, in a larger subnet and with smaller blocks than a lab's."""
     plan = replace(
@@ -53,7 +60,7 @@ def widen(region: LabRegion, count: int) -> LabRegion:
     first, blocks = region.nodes[0], list(plan.pod_cidr.subnets(new_prefix=plan.block_size))
     nodes = (
         replace(
-            first,
+            LargeNode(**vars(first)),
             number=number,
             name=f"{first.name[:-1]}{number}",
             alias=f"node-{number}",
