@@ -50,8 +50,6 @@ def objects(topology: LabTopology, region: LabRegion, plan: DatabasePlan, node: 
             {"name": "certificates", "mountPath": _CERTIFICATES, "readOnly": True},
             {"name": "datadir", "mountPath": _DATA},
         ],
-        # A BestEffort pod gets no CPU while others start, and Patroni loses its lease.
-        "resources": {"limits": {"cpu": "500m", "memory": "512Mi"}},
     }
     spec = {
         "automountServiceAccountToken": False,

@@ -60,12 +60,10 @@ def objects(topology: LabTopology, region: LabRegion) -> list[KubeObject]:
 
 
 def _with_plugin(workload: KubeObject, cni: Cni) -> KubeObject:
-    """Add CPU requests to a workload, and to a DaemonSet the init container that installs the CNI plugin."""
+    """Shorten a workload's readiness period, and add to a DaemonSet the init container that installs the CNI plugin."""
     if workload["kind"] not in ("DaemonSet", "Deployment"):
         return workload
     pod = workload["spec"]["template"]["spec"]
-    # A BestEffort pod gets no CPU while probes run, and commands in it time out.
-    pod["containers"][0]["resources"] = {"requests": {"cpu": "100m"}}
     pod["containers"][0].get("readinessProbe", {}).update(periodSeconds=1, timeoutSeconds=5)
     if workload["kind"] == "DaemonSet":
         file, plugin = _PLUGINS[cni]

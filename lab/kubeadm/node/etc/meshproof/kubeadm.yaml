@@ -33,6 +33,9 @@ KubeletConfiguration:
   evictionHard: {nodefs.available: 0%, imagefs.available: 0%}
   localStorageCapacityIsolation: false
   cpuCFSQuota: false
+  # No cgroups for pods, whose CPU weights would override those of usr/local/sbin/oci-runtime.
+  cgroupsPerQOS: false
+  enforceNodeAllocatable: [none]
   allowedUnsafeSysctls: [net.ipv4.tcp_syn_retries]
   # Outages follow each other within seconds, and the default back-off would add up to minutes.
   featureGates: {KubeletCrashLoopBackOffMax: true}
