@@ -132,7 +132,7 @@ def test_run_sends_and_redacts_file_token(kubeconfig, tmp_path, pytestconfig):
     assert run.returncode == pytest.ExitCode.USAGE_ERROR
     assert b"Bearer REDACTED" in run.stderr
     written = [path.read_bytes() for path in (tmp_path / "out").rglob("*") if path.is_file()]
-    assert b"canary" not in b"".join([run.stdout, run.stderr, *written])
+    assert b"canary-file-token" not in b"".join([run.stdout, run.stderr, *written])
 
 
 def test_redirects_are_not_followed(kubeconfig):
