@@ -9,7 +9,7 @@ from datetime import date
 from analysis.core.catalogue import ALL, Level, Requirement
 from analysis.core.formatting import pluralize
 from analysis.core.plan import GateScope, Waiver
-from analysis.core.verdict import Outcome
+from analysis.core.verdict import NEEDS_ALL_OUTAGES, Outcome
 from reporting.aggregation import RequirementResult, RunResults
 
 EXIT_MET = 0
@@ -18,7 +18,6 @@ EXIT_UNDECIDED = 11
 """A requirement in scope was not verified, or nothing was. pytest itself uses 0 to 5."""
 
 _UNTESTED = (Outcome.NOT_TESTED, Outcome.NOT_COVERED)
-_OPTIONAL_OUTAGE = "needs --outages all"
 
 WAIVER_LINE = "{status}: {requirement} for {object}, until {expiry}, by {owner}: {reason}"
 """Formats an entry of `waivers` in compliance.json."""
@@ -119,7 +118,7 @@ class Gate:
         if exit_code != EXIT_MET:
             return "FAILED"
         untested = (row for row in self.results.rows if row.verdict in _UNTESTED)
-        incomplete = any(row.reason != _OPTIONAL_OUTAGE for row in untested)
+        incomplete = any(row.reason != NEEDS_ALL_OUTAGES for row in untested)
         return "INCOMPLETE" if incomplete or self.results.with_outcome(Outcome.INCONCLUSIVE) else "PASSED"
 
     @property

@@ -8,6 +8,9 @@ from enum import Enum
 
 from analysis.core.layer import Layer
 
+NEEDS_ALL_OUTAGES = "needs --outages all"
+"""The one reason for which a requirement can stay untested in a run whose headline is PASSED."""
+
 
 class Outcome(str, Enum):
     """The result of a requirement in one run, as written to compliance.json. Members are ordered best to worst."""

@@ -33,33 +33,33 @@ class FaultDurations:
 
     Attributes:
         hold: the minimum duration, unless the RTO budget is exceeded earlier.
-        patience: the longest wait for service. A statement without a quorum needs its whole timeout to fail.
+        timeout: the longest wait for service. A statement without a quorum needs its own timeout to fail.
         staged: the longest wait for service after the first of two regions is restored; zero in other outages.
     """
 
     hold: timedelta
-    patience: timedelta
+    timeout: timedelta
     staged: timedelta
 
     @classmethod
     def of(cls, plan: Plan, experiment: Experiment) -> FaultDurations:
         """Derive the limits. An outage that takes the majority of regions is not prolonged."""
         engine, zero = database_of(plan).engine, timedelta(0)
-        patience = max(plan.budgets.rto, OPERATION_TIMEOUTS[engine]) + OVERRUN
+        timeout = max(plan.budgets.rto, OPERATION_TIMEOUTS[engine]) + OVERRUN
         if takes_majority(plan, experiment):
-            return cls(zero, patience, plan.budgets.rejoin)
+            return cls(zero, timeout, plan.budgets.rejoin)
         hold = DEFAULT_HOLDS.get(engine, zero) if plan.outage_hold is None else plan.outage_hold
-        return cls(hold if experiment.mode in REGION_LOSS_MODES else zero, patience, zero)
+        return cls(hold if experiment.mode in REGION_LOSS_MODES else zero, timeout, zero)
 
     @property
     def longest(self) -> timedelta:
         """The latest time at which the runner heals the fault."""
-        return self.hold + self.patience + self.staged
+        return self.hold + self.timeout + self.staged
 
     @property
     def ttl(self) -> timedelta:
         """The delay of the dead man's switch. It must fire only if the runner dies, so it allows for the injection."""
-        return timedelta(minutes=2) + self.patience + self.longest
+        return timedelta(minutes=2) + self.timeout + self.longest
 
 
 def takes_majority(plan: Plan, experiment: Experiment) -> bool:

@@ -402,7 +402,7 @@ class _ExperimentRun:
             oldest = min((op.completed for op in last_acks()), default=time.monotonic())
             totals = unavailable_ranges(list(samples.ranges), survivors, since, time.monotonic())
             excess = longest_excess(totals, self._impact.ranges)
-            return max(time.monotonic() - max(since, oldest), excess) > durations.patience.total_seconds()
+            return max(time.monotonic() - max(since, oldest), excess) > durations.timeout.total_seconds()
 
         for _ in range(_HOLD_STEPS):
             if history.wait(exceeded, durations.hold / _HOLD_STEPS):
@@ -423,7 +423,7 @@ class _ExperimentRun:
                 and self._has_enough_samples(history, samples, targets, held)
             )
 
-        history.wait(lambda: done() or exceeded(), durations.patience)
+        history.wait(lambda: done() or exceeded(), durations.timeout)
 
     def _restore_quorum(self, history: HistoryRecorder, targets: Sequence[str]) -> None:
         """Restore one region, which restores quorum, and wait for service before the others are restored."""

@@ -37,7 +37,7 @@ def keys(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def stranger(tmp_path_factory):
+def other_ca(tmp_path_factory):
     return CertificateAuthority("west", tmp_path_factory.mktemp("other"))
 
 
@@ -122,12 +122,12 @@ def test_requests_carry_token_format_and_body(keys):
     assert seen["body"]["preconditions"] == {"uid": "u"}
 
 
-def test_a_server_with_another_authority_is_not_talked_to(keys, stranger):
+def test_a_server_with_another_authority_is_not_talked_to(keys, other_ca):
     async def answer(request):
         pytest.fail("the request must not arrive")
 
     async def ask():
-        async with serving(keys, answer, ca=stranger.certificate_file) as client:
+        async with serving(keys, answer, ca=other_ca.certificate_file) as client:
             await client.get(NODES, "n")
 
     with pytest.raises(Unreachable, match="certificate"):
