@@ -41,7 +41,7 @@ from analysis.core.catalogue import load_catalogue  # noqa: E402 - the path must
 from analysis.core.verdict import Outcome  # noqa: E402
 from lab import launcher, state  # noqa: E402
 from lab.access import LabAccess  # noqa: E402
-from lab.faults import CATALOGUES, catalogue  # noqa: E402
+from lab.faults import CATALOGUES, supported_faults  # noqa: E402
 from lab.faults.control import LabControl, wait_for  # noqa: E402
 from lab.faults.model import Fault, FaultError, PlantedFault  # noqa: E402
 from lab.faults.steps.database_client import database_health_error  # noqa: E402
@@ -466,7 +466,7 @@ def _available_faults(options: argparse.Namespace) -> Catalogues:
     if not options.lab:
         return {profile: faults() for profile, faults in CATALOGUES.items()}
     lab = LabAccess(state.find_lab(options.lab)).topology
-    return {lab.profile: [fault for fault in catalogue(lab) if lab.database or not fault.database]}
+    return {lab.profile: supported_faults(lab)}
 
 
 def _select_faults(available: Catalogues, options: argparse.Namespace) -> dict[str, list[Fault]]:

@@ -90,7 +90,13 @@ def by_data(operations: Iterable[Operation], region: str) -> dict[str, list[Oper
     return groups
 
 
-def longest_table_stall(outage: Outage, region: str, since: float, until: float) -> float:
+def worst_stall(outage: Outage, region: str, work: AccessType, since: float, until: float) -> float:
+    """Return the longest stall (s) of a region's reads or writes, or of any one table."""
+    operations = select_operations(outage.operations, region, work)
+    return max(longest_stall(operations, since, until), _longest_table_stall(outage, region, since, until))
+
+
+def _longest_table_stall(outage: Outage, region: str, since: float, until: float) -> float:
     """Return the longest stall (s) of one table for a region's clients. The other tables would hide it."""
     tables = by_data((op for op in outage.operations if not op.declined), region)
     return max((longest_stall(operations, since, until) for operations in tables.values()), default=0.0)
@@ -104,16 +110,17 @@ def measure_availability(
     The downtime is that of the worst table. A table counts only if its operations failed or blocked for longer than
     the whole workload was down, because a rarely used table also has long intervals between acknowledgements.
     """
-    worst = whole = _measure(outage, select_operations(outage.operations, region, work), region, work, until)
-    if whole is None or worst is None:
+    whole = _measure(outage, select_operations(outage.operations, region, work), region, work, until)
+    if whole is None:
         return None
+    worst = whole
     for table, operations in by_data(outage.operations, region).items():
         selected = select_operations(operations, region, work)
         part = _measure(outage, selected, region, work, until) if selected else None
         if part and part.downtime > worst.downtime and _blocked(operations, part) > whole.downtime:
             worst = replace(whole, since=part.since, until=part.until, resumed=part.resumed, data=table)
     healing, ended = outage.at(until), outage.at(Milestone.ENDED)
-    stall = longest_table_stall(outage, region, healing, ended) if healing and ended else 0.0
+    stall = _longest_table_stall(outage, region, healing, ended) if healing and ended else 0.0
     return replace(worst, rejoin_downtime=max(whole.rejoin_downtime, stall))
 
 

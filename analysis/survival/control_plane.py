@@ -18,9 +18,9 @@ from analysis.survival.availability import (
     Availability,
     format_errors,
     is_error,
-    longest_table_stall,
     measure_regions,
     select_operations,
+    worst_stall,
 )
 from analysis.survival.outages import (
     complete_outages,
@@ -198,10 +198,7 @@ def _measure_stall(outage: Outage, availability: Availability, limit: float) -> 
     assert injected is not None
     assert healing is not None
     operations = select_operations(outage.operations, availability.region, availability.work)
-    stall = max(
-        longest_stall(operations, injected, healing),
-        longest_table_stall(outage, availability.region, injected, healing),
-    )
+    stall = worst_stall(outage, availability.region, availability.work, injected, healing)
     subject, expected = f"{outage.name}: {availability.subject}", f"no stall above {limit:g} s"
     before = longest_stall(operations, steady, injected)
     if before > limit:

@@ -10,11 +10,10 @@ from analysis.facts.outage import Milestone, Outage
 from analysis.survival.availability import (
     AccessType,
     format_errors,
-    longest_table_stall,
     measure_availability,
     select_operations,
+    worst_stall,
 )
-from analysis.survival.stalls import longest_stall
 
 HITLESS_MODES = (OutageMode.CONTROL_PLANE, OutageMode.ROUTING)
 """The modes to which `budgets.stall` applies instead of `budgets.rto`."""
@@ -76,10 +75,7 @@ def downtime_rows(plan: Plan, outage: Outage) -> tuple[DowntimeRow, ...]:
             if availability is None or injected is None:
                 continue
             operations = select_operations(outage.operations, region, work)
-            healing = outage.at(Milestone.HEALING) or injected
-            stall = max(
-                longest_stall(operations, injected, healing), longest_table_stall(outage, region, injected, healing)
-            )
+            stall = worst_stall(outage, region, work, injected, outage.at(Milestone.HEALING) or injected)
             rows.append(
                 DowntimeRow(
                     region=region,

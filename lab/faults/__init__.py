@@ -51,6 +51,11 @@ def catalogue(lab: LabTopology) -> tuple[Fault, ...]:
     return tuple(_with_same_paths(fault) for area in AREAS for fault in _discover(f"{__name__}.{area}", lab))
 
 
+def supported_faults(lab: LabTopology) -> list[Fault]:
+    """Return the lab's `catalogue`, without the faults that need a database if it runs none."""
+    return [fault for fault in catalogue(lab) if lab.database or not fault.database]
+
+
 def _catalogue(profile: str) -> tuple[Fault, ...]:
     return catalogue(TOPOLOGIES[profile]("faults"))
 

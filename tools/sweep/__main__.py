@@ -25,7 +25,7 @@ import yaml
 
 from analysis.core.verdict import Outcome
 from lab.access import LabAccess
-from lab.faults import CATALOGUES, catalogue
+from lab.faults import CATALOGUES, supported_faults
 from lab.faults.control import wait_for
 from lab.faults.model import Fault, FaultError, PlantedFault
 from lab.state import find_lab
@@ -42,7 +42,7 @@ STATES = ("healthy", "broken")
 def record(name: str, folders: dict[str, Path], options: argparse.Namespace) -> None:
     """Record a running lab in each of these states, and heal it. Raises FaultError if it does not reach one."""
     topology = LabAccess(find_lab(name)).topology
-    known = {fault.name: fault for fault in catalogue(topology) if topology.database or not fault.database}
+    known = {fault.name: fault for fault in supported_faults(topology)}
     faults = [known[each] for each in options.fault or FAULTS if each in known]
     selection = [f"--requirement={each}" for each in options.requirement]
     selection += (f"--family={each}" for each in options.family or ())

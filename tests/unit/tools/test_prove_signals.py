@@ -35,7 +35,7 @@ class Step:
 faults = [Fault(name, "", Layer.POLICY, "NET-POD-001", (Step(),)) for name in "ab"]
 topology = TOPOLOGIES["aws-calico"]("test")
 launcher.launch, launcher.await_stage = launch, lambda *_, **__: None
-prove.CATALOGUES, prove.catalogue = {"aws-calico": lambda: faults}, lambda _lab: faults
+prove.CATALOGUES, prove.supported_faults = {"aws-calico": lambda: faults}, lambda _lab: faults
 prove.LabAccess = lambda _lab: SimpleNamespace(topology=topology)
 prove.LabControl = lambda name: SimpleNamespace(folder=state.find_lab(name).folder, wait_healthy=lambda _timeout: None)
 # In place of pytest: leave a temporary file and a child, report both processes, and wait.
