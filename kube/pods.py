@@ -36,6 +36,7 @@ _REMEDIES = {
 }
 _UNPRIVILEGED = {
     "NET_ADMIN": "remove outages.partition_image",
+    "SYS_ADMIN": "set probes.workload_access: none",
     "NET_RAW": "set probes.host_network: false and probes.capture: false",
 }
 

@@ -54,6 +54,12 @@ class Capability(str, Enum):
     PACKET_CAPTURE = "packet-capture"
     """Host-network probe pods may capture and craft packets (NET_RAW)."""
 
+    WORKLOAD_PROBES = "workload-probes"
+    """Host-network probe pods may send probes from the network namespaces of the database's pods and its clients."""
+
+    WORKLOAD_LISTENERS = "workload-listeners"
+    """They may also open temporary UDP and SCTP listeners in the network namespaces of the database's pods."""
+
     OUTSIDE = "outside"
     """Probes can run on an external host that no firewall rule authorizes."""
 
@@ -88,6 +94,8 @@ ENABLED_BY = {
     Capability.CLOUD_NETWORK: "underlay.cloud_facts",
     Capability.NODE_PROBES: "probes.host_network",
     Capability.PACKET_CAPTURE: "probes.capture (with the extra meshproof[capture])",
+    Capability.WORKLOAD_PROBES: "probes.workload_access",
+    Capability.WORKLOAD_LISTENERS: "probes.workload_access: listen",
     Capability.PROBE_TRAFFIC: "underlay.probe_traffic",
     Capability.EGRESS_TARGET: "the egress section",
     Capability.NODE_SHELL: "the ssh section",

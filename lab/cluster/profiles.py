@@ -30,6 +30,8 @@ _COMMON = frozenset(
         Capability.NODE_SHELL,
         Capability.OUTSIDE,
         Capability.PACKET_CAPTURE,
+        Capability.WORKLOAD_PROBES,
+        Capability.WORKLOAD_LISTENERS,
         Capability.DATABASE_PODS,
         Capability.POLICY,
     }

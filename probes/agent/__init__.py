@@ -8,6 +8,8 @@ Request, on stdin after a line with its length (exec before v5 cannot close stdi
 
     {"deadline": seconds, "control": [address, port, identity] or null, "operations": [{"op": name, ...}, ...]}
 
+With the key "enter", an IPv4 address, the request runs in the network namespace of the pod that has this address.
+
 Response, on stdout after `\x1eRESULT <length> `:
 
     {"operations": [result, ...], "control_failure": reason or ""}

@@ -16,6 +16,7 @@ from probes.agent.flows import check_idle, flow_loss, hold_idle
 from probes.agent.listeners import counters, listen, stop, wait_marks
 from probes.agent.monitor import hold, watch
 from probes.agent.mtu import mtu
+from probes.agent.namespaces import enter_namespace, link_mtus
 from probes.agent.netlink import kernel, route_get
 from probes.agent.outcomes import OPEN
 from probes.agent.payloads import payloads
@@ -58,6 +59,7 @@ OPERATIONS = {
     "check_idle": check_idle,
     "payloads": payloads,
     "route_get": route_get,
+    "link_mtus": link_mtus,
 }
 
 
@@ -78,6 +80,11 @@ def run(request: dict[str, Any]) -> dict[str, Any]:
     deadline = time.monotonic() + request["deadline"]
     _soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    try:
+        if request.get("enter"):
+            enter_namespace(request["enter"])
+    except OSError as error:  # no operation may run: its probes would come from the node
+        return {"control_failure": str(error), "operations": [{"error": str(error)}] * len(request["operations"])}
     before = control_probe(request.get("control"))
     results = []
     for operation in request["operations"]:

@@ -130,12 +130,14 @@ def run_agent(
     *,
     within: timedelta,
     control: tuple[str, int, str] | None = None,
+    enter: str | None = None,
     on_stdout: StdoutHandler | None = None,
 ) -> AgentRun:
     """Run operations in a pod. A broken exec stream is retried; a completed measurement never is.
 
     Probes that are unfinished after `within` are inconclusive. `control` is the (address, port, identity) of a listener
-    that must respond before and after the operations.
+    that must respond before and after the operations. `enter` is the address of a pod on the node, in whose network
+    namespace they run.
 
     Raises:
         PodGone: the pod was deleted or has terminated.
@@ -143,7 +145,7 @@ def run_agent(
         AgentCrashed: the agent exited without a valid result.
         DeadlineExceeded: no result arrived in time.
     """
-    request = {"deadline": within.total_seconds(), "control": control, "operations": operations}
+    request = {"deadline": within.total_seconds(), "control": control, "enter": enter, "operations": operations}
     payload = framed(json.dumps(request).encode("ascii"))
     retries = 0
 
@@ -180,7 +182,7 @@ def run_probe(cluster: CommandExecutor, pod: ProbePod, operations: list[Operatio
     Raises:
         ProbeError: as `run_agent`, or the control probe failed.
     """
-    run = run_agent(cluster, pod.namespace, pod.name, operations, within=within, control=pod.control)
+    run = run_agent(cluster, pod.namespace, pod.name, operations, within=within, control=pod.control, enter=pod.enters)
     if run.control_failure:
         raise ProbeError(f"{pod.identity}: {run.control_failure}")
     return run

@@ -25,6 +25,8 @@ class ProbePod:
         on_host: it uses hostNetwork and represents the node.
         sink_port: the TCP port for bulk transfers.
         family: the IP version of its listeners and probes; see `over_ipv6`.
+        may_enter: it uses hostNetwork and may enter the network namespaces of the node's pods.
+        workload: the name of the pod in whose network namespace it acts; see `inside`.
     """
 
     region: str
@@ -38,6 +40,19 @@ class ProbePod:
     sink_port: int = 0
     ipv6_address: IPv6Address | None = None
     family: int = 4
+    may_enter: bool = False
+    workload: str = ""
+
+    def inside(self, name: str, address: IPv4Address, ipv6_address: IPv6Address | None = None) -> ProbePod:
+        """Return this pod acting in the network namespace of a pod on its node, without listeners. See `may_enter`."""
+        return ProbePod(
+            self.region, self.node, self.namespace, self.name, False, address, ipv6_address=ipv6_address, workload=name
+        )
+
+    @property
+    def enters(self) -> str | None:
+        """The address of the pod whose network namespace the agent must enter, if any."""
+        return str(self.address) if self.workload else None
 
     def over_ipv6(self, plan: Plan) -> ProbePod:
         """Return the pod as an IPv6 endpoint, without listeners yet. Raises ProbeError if it has no planned address."""
@@ -54,7 +69,7 @@ class ProbePod:
     @property
     def identity(self) -> str:
         """The name that the pod's listeners reply with, unique in the mesh."""
-        return f"{self.region}/{self.name}"
+        return f"{self.region}/{self.workload or self.name}"
 
     @property
     def listener_name(self) -> str:
@@ -67,9 +82,9 @@ class ProbePod:
         return self.address is not None and self.tcp_port > 0
 
     @property
-    def control(self) -> tuple[str, int, str]:
-        """The (address, port, identity) of the pod's TCP listener, for the control probe."""
-        return (str(self.ip), self.tcp_port, self.identity)
+    def control(self) -> tuple[str, int, str] | None:
+        """The (address, port, identity) of the pod's TCP listener, for the control probe; None in a workload pod."""
+        return None if self.workload else (str(self.ip), self.tcp_port, self.identity)
 
     @property
     def endpoint(self) -> ProbeEndpoint:
@@ -78,7 +93,7 @@ class ProbePod:
         return ProbeEndpoint(
             self.region,
             self.node,
-            self.node if self.on_host else self.name,
+            self.node if self.on_host else self.workload or self.name,
             self.address,
             self.on_host,
             self.ipv6_address if self.family == 6 else None,
@@ -115,6 +130,10 @@ class ProbeSet:
     def on_hosts(self) -> tuple[ProbePod, ...]:
         """Return the hostNetwork probes."""
         return tuple(pod for pod in self.pods if pod.on_host)
+
+    def entering(self, region: str, node: str) -> ProbePod | None:
+        """Return the probe that may enter the network namespaces of a node's pods, if there is one."""
+        return next((pod for pod in self.pods if pod.may_enter and (pod.region, pod.node) == (region, node)), None)
 
 
 def first_on_each_node(probe_set: ProbeSet) -> list[ProbePod]:

@@ -59,7 +59,7 @@ def check_plan(environment: Environment) -> Iterator[Problem]:
     yield from check_database(environment)
     yield from check_policy(environment)
     yield from check_gate(environment)
-    yield from _check_capture(environment)
+    yield from _check_host_network(environment)
     yield from _check_lab(environment)
     yield from check_provider(environment)
 
@@ -467,14 +467,13 @@ def _check_external_hosts(environment: Environment) -> Iterator[Problem]:
                 )
 
 
-def _check_capture(environment: Environment) -> Iterator[Problem]:
-    if environment.probes.capture and not environment.probes.host_network:
-        yield Problem(
-            ("probes", "capture"),
-            "requires hostNetwork probe pods",
-            "host_network: true as well, or no capture",
-            "true",
-        )
+def _check_host_network(environment: Environment) -> Iterator[Problem]:
+    probes = environment.probes
+    enabled = {"capture": probes.capture and "true", "workload_access": probes.workload_access.replace("none", "")}
+    for key, value in enabled.items():
+        if value and not probes.host_network:
+            expected = f"host_network: true as well, or no {key}"
+            yield Problem(("probes", key), "requires hostNetwork probe pods", expected, value)
 
 
 def _check_lab(environment: Environment) -> Iterator[Problem]:

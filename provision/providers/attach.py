@@ -155,6 +155,8 @@ def capabilities(environment: Environment) -> frozenset[Capability]:
         Capability.FEDERATION: environment.cni.federation or environment.cni.kind is Cni.CILIUM_CLUSTERMESH,
         Capability.NODE_PROBES: environment.probes.host_network,
         Capability.PACKET_CAPTURE: environment.probes.capture and has_extra("capture"),
+        Capability.WORKLOAD_PROBES: environment.probes.workload_access != "none",
+        Capability.WORKLOAD_LISTENERS: environment.probes.workload_access == "listen",
         Capability.EGRESS_TARGET: environment.egress,
         Capability.OUTSIDE: environment.outside,
         Capability.NODE_SHELL: environment.ssh,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 from pydantic import Field, StrictBool
 
@@ -107,6 +107,11 @@ class Probes(Section):
     capture: StrictBool = Field(
         default=False,
         description="whether hostNetwork probes and policy test pods get NET_RAW, to capture and craft packets",
+    )
+    workload_access: Literal["none", "send", "listen"] = Field(
+        default="none",
+        description="send: probe from the network namespaces of the real database pods and clients, which needs "
+        "hostPID and SYS_ADMIN on their nodes; listen: also open UDP and SCTP listeners in those of the database pods",
     )
     pull_secret: DnsNames = Field(default=(), description="an image pull Secret in that namespace, or a list of them")
     resources: Resources | None = Field(default=None, description="replaces the resources of every container")

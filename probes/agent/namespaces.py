@@ -1,0 +1,63 @@
+"""Enter the network namespace of another pod on the node (setns(2)), and read the links of a namespace."""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from typing import Any
+
+from probes.agent.mtu import local_mtus
+from probes.agent.netlink import RTM_GETLINK, decode_u32, dump, parse_attributes, parse_link
+
+CLONE_NEWNET = 0x40000000
+IFLA_LINK, IFLA_LINK_NETNSID = 5, 37
+
+
+def enter_namespace(address: str) -> None:
+    """Move this process into the network namespace that has an IPv4 address. Nothing is changed in that namespace.
+
+    Needs the node's PID namespace, CAP_SYS_PTRACE and CAP_SYS_ADMIN. The pod is found by its address, because that is
+    what policy applies to, and because the names of cgroups and namespace files depend on the container runtime.
+
+    Raises:
+        OSError: no other namespace has the address, or it cannot be entered.
+    """
+    import ctypes  # os.setns needs Python 3.12
+
+    local_route = "|-- %s /32 host LOCAL" % address
+    seen, denied = {os.readlink("/proc/self/ns/net")}, 0
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        try:
+            name = os.readlink("/proc/%s/ns/net" % pid)
+            if name in seen:
+                continue
+            # Opened first, so that the address belongs to this namespace even if the process exits.
+            with open("/proc/%s/ns/net" % pid, "rb") as namespace, open("/proc/%s/net/fib_trie" % pid) as routes:
+                if local_route not in " ".join(routes.read().split()):
+                    seen.add(name)
+                    continue
+                if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET) == 0:
+                    return
+        except OSError as error:
+            denied += isinstance(error, PermissionError)  # otherwise the process has exited
+            continue
+        raise OSError("setns to the network namespace of %s: %s" % (address, os.strerror(ctypes.get_errno())))
+    unread = "; access to %d processes was denied" % denied if denied else ""
+    raise OSError("no process on the node has a network namespace with the address %s%s" % (address, unread))
+
+
+def link_mtus(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
+    """Return the MTUs of this namespace's links and, as `local_mtus` does, of its route to `address`.
+
+    `links` has [index, MTU, the index of the veth peer in another namespace or null, name] for each link.
+    """
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 0) as sock:
+        sock.bind((0, 0))
+        sock.settimeout(max(0.001, deadline - time.monotonic()))
+        links = []
+        for body in dump(sock, RTM_GETLINK, bytes(16)):
+            link, attrs = parse_link(body), parse_attributes(body[16:])
+            paired = link["kind"] in ("veth", "netkit") and IFLA_LINK_NETNSID in attrs
+            links.append([link["index"], link["mtu"], decode_u32(attrs[IFLA_LINK]) if paired else None, link["name"]])
+        return dict(local_mtus(sock, operation["address"], {link[0]: link[1] for link in links}), links=links)
