@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import date, timedelta
 from enum import Enum
@@ -376,11 +377,32 @@ class UnderlayPlan:
 
 @dataclass(frozen=True)
 class PolicyRole:
-    """A named group of pods, selected by one label: "database" is app=cockroachdb."""
+    """A named group of pods: those that meet every condition that is set. "database" is app=cockroachdb.
+
+    Attributes:
+        key: the key of the pods' label; "" if any pod of the namespaces has the role.
+        namespaces: empty means any. They apply to every cluster, and need not exist in each.
+        service_account: "" means any. It is set only together with `namespaces`.
+    """
 
     name: str
-    key: str
-    value: str
+    key: str = ""
+    value: str = ""
+    namespaces: tuple[str, ...] = ()
+    service_account: str = ""
+
+    @property
+    def labels(self) -> dict[str, str]:
+        """The labels that a pod needs."""
+        return {self.key: self.value} if self.key else {}
+
+    def matches(self, labels: Mapping[str, str], namespace: str, service_account: str) -> bool:
+        """Return whether a pod has this role. A pod without a service account has the one named "default"."""
+        return (
+            self.labels.items() <= labels.items()
+            and (not self.namespaces or namespace in self.namespaces)
+            and self.service_account in ("", service_account or "default")
+        )
 
 
 @dataclass(frozen=True)
@@ -404,10 +426,19 @@ class AllowedFlow:
 
 @dataclass(frozen=True)
 class ExternalFlow:
-    """TCP connections that database pods may open to any address of a CIDR, such as those for telemetry."""
+    """TCP connections that are permitted between database pods and hosts outside the clusters. None is probed.
 
-    cidr: IPv4Network
+    Attributes:
+        dns_names: names, or patterns with a leading "*." that stands for any number of labels. Only for egress.
+        ingress: the hosts open the connection.
+        role: the hosts' name in the environment file; "" for a CIDR that the flow itself states.
+    """
+
+    cidrs: tuple[IPv4Network, ...]
     ports: tuple[int, ...]
+    dns_names: tuple[str, ...] = ()
+    ingress: bool = False
+    role: str = ""
 
 
 @dataclass(frozen=True)
@@ -417,6 +448,7 @@ class PolicyPlan:
     Every role may query its own cluster's DNS.
 
     Attributes:
+        roles: the roles of pods. `allow` has the flows between them, and `external` those of all other roles.
         region_label: the pod template label that holds a database pod's region; "" if a cluster label is used instead.
         namespace: the namespace for test pods; empty means the probe namespace.
     """
@@ -433,10 +465,7 @@ class PolicyPlan:
 
     def labels(self, role: str, region: str) -> dict[str, str]:
         """Return the labels of a pod with this role in this region."""
-        selector = self.role(role)
-        return {selector.key: selector.value} | (
-            {self.region_label: region} if role == DATABASE and self.region_label else {}
-        )
+        return self.role(role).labels | ({self.region_label: region} if role == DATABASE and self.region_label else {})
 
     def ports(self, source: tuple[str, str], target: tuple[str, str]) -> frozenset[int]:
         """Return the TCP ports that must be allowed from source to target, each given as (role, region)."""

@@ -31,8 +31,8 @@ def policy_settings(facts: Policies, context: Context) -> Settings:
 
 def _synced_addresses(facts: Policies, plan: Plan) -> Callable[[IPv4Address], bool]:
     """Return a predicate for the addresses of test pods, deleted pods and pods that have a policy role."""
-    roles = {(role.key, role.value) for role in plan.policy.roles} if plan.policy else set()
-    known = {pod.address: not (pod.host_network or roles.isdisjoint(pod.labels)) for pod in facts.endpoints}
+    roles = plan.policy.roles if plan.policy else ()
+    known = {pod.address: not pod.host_network and any(map(pod.has_role, roles)) for pod in facts.endpoints}
     known |= {address: True for address in facts.transient if isinstance(address, IPv4Address)}
     only_pods = [cidr for cidr in plan.pod_cidrs if not any(map(cidr.overlaps, plan.node_cidrs))]
     return lambda address: known.get(address, any(address in cidr for cidr in only_pods))

@@ -7,6 +7,7 @@ from enum import Enum
 from ipaddress import IPv4Address, IPv4Network, IPv6Address
 
 from analysis.core.cidr import IpAddress
+from analysis.core.plan import PolicyRole
 from analysis.facts.gap import Gap
 from analysis.facts.reachability import ProbeOutcome
 
@@ -53,6 +54,10 @@ class PolicyEndpoint:
     template_labels: LabelPairs | None = None
     ipv6_address: IPv6Address | None = None
     database_controller: str = ""
+
+    def has_role(self, role: PolicyRole) -> bool:
+        """Return whether the pod belongs to a role of the policy intent."""
+        return role.matches(dict(self.labels), self.namespace, self.service_account)
 
 
 @dataclass(frozen=True)

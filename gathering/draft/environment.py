@@ -51,12 +51,12 @@ _ACCESS = """\
   #   key: certs/client.root.key"""
 _POLICY = (
     "A least-privilege baseline, NOT derived from the rules of your policies. A run reports any other flow that they "
-    "allow to or from the database. Add a role and a flow for each one that you intend, such as metrics or backups."
+    "allow to or from the database. Add a role and a flow for each one that you intend, such as metrics "
+    "({namespace: monitoring, service_account: prometheus}) or backups ({cidr: 203.0.113.0/24}, or a dns_name)."
 )
 _NO_POLICY = (
-    "NETWORK POLICY IS NOT VERIFIED: no policy for the database's label was found that also applies to test pods. See "
-    "docs/reference/areas/policy.md, then uncomment this section. If a policy in the database's namespace restricts "
-    "ingress, it must admit the probe pods (probes.labels)."
+    "NETWORK POLICY IS NOT VERIFIED: no policy that selects the database pods was found. See "
+    "docs/reference/areas/policy.md, then uncomment this section."
 )
 _SCOPE = "These requirements may remain unverified. Reports list them, and a violation still fails the run."
 _OPT_INS = """\

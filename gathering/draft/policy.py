@@ -11,8 +11,7 @@ from collections.abc import Iterator, Mapping
 from http import HTTPStatus
 from typing import Any
 
-from analysis.core.fleet import Fleet
-from analysis.core.plan import CLIENT, DATABASE, Cni
+from analysis.core.plan import CLIENT, DATABASE
 from analysis.facts import POSTGRESQL
 from gathering.draft.document import Entries, Entry, assumed, observed
 from gathering.draft.survey import Survey, labels_of
@@ -21,25 +20,22 @@ from kube.errors import suppress_status
 CLIENT_LABEL = "app=cockroachdb-client"
 ETCD_PORT = 2379
 
-_TEST_NAMESPACE = f"namespaces/{Fleet.probe_namespace}"
-_CNI_POLICIES = {
-    Cni.CALICO_BGP.value: ("crd.projectcalico.org/v1", "globalnetworkpolicies", "networkpolicies"),
-    Cni.CILIUM_CLUSTERMESH.value: ("cilium.io/v2", "ciliumclusterwidenetworkpolicies", "ciliumnetworkpolicies"),
-}
-"""API version, cluster-scoped resource and namespaced resource."""
-
-_KUBERNETES_POLICIES = (
-    f"networking.k8s.io/v1/{_TEST_NAMESPACE}/networkpolicies",
+_POLICIES = (
+    "networking.k8s.io/v1/namespaces/{}/networkpolicies",
     "policy.networking.k8s.io/v1alpha1/adminnetworkpolicies",
     "policy.networking.k8s.io/v1alpha2/clusternetworkpolicies",
+    "crd.projectcalico.org/v1/globalnetworkpolicies",
+    "crd.projectcalico.org/v1/namespaces/{}/networkpolicies",
+    "cilium.io/v2/ciliumclusterwidenetworkpolicies",
+    "cilium.io/v2/namespaces/{}/ciliumnetworkpolicies",
 )
 _SUBJECT_FIELDS = ("podSelector", "selector", "endpointSelector", "subject")
 
 
 def policy_section(regions: Mapping[str, Survey], database: Entries) -> tuple[dict[str, Any], bool]:
-    """Return the section, and whether a policy in any cluster would apply to test pods with the database's label."""
+    """Return the section, and whether a policy in any cluster names the database's label or selects every pod."""
     survey = next(each for each in regions.values() if each.members)
-    subjects = [words for each in regions.values() for words in _subjects(each)]
+    subjects = [words for each in regions.values() if each.members for words in _subjects(each)]
     region_label = _region_label(regions)
     labels = sorted(_service_selector(survey).items(), key=lambda label: (label[0] == region_label, label))
     selected = [label for label in labels if any(words.issuperset(label) for words in subjects)]
@@ -54,7 +50,7 @@ def policy_section(regions: Mapping[str, Survey], database: Entries) -> tuple[di
         roles["dcs"] = observed(dcs, "the etcd pods of Patroni")
         allow.append(_flow(DATABASE, "dcs", [ETCD_PORT], same_region=True))
     label = observed(region_label, "the label of database pods that has their region, if any")
-    return {"roles": roles, "allow": allow, "region_label": label}, bool(selected)
+    return {"roles": roles, "allow": allow, "region_label": label}, bool(selected) or set() in subjects
 
 
 def _flow(source: str, target: str, ports: list[int], **options: bool) -> Entry:
@@ -62,16 +58,14 @@ def _flow(source: str, target: str, ports: list[int], **options: bool) -> Entry:
 
 
 def _subjects(survey: Survey) -> Iterator[set[str]]:
-    """Yield the words in the subject selector of each policy that is cluster-wide or in the test pods' namespace."""
-    paths = list(_KUBERNETES_POLICIES)
-    if "kind" in survey.cni and (resources := _CNI_POLICIES.get(survey.cni["kind"].value)):
-        version, cluster_scoped, namespaced = resources
-        paths += [f"{version}/{cluster_scoped}", f"{version}/{_TEST_NAMESPACE}/{namespaced}"]
-    for path in paths:
+    """Yield the words in the subject selector of each policy that is cluster-wide or in the database's namespace."""
+    for path in _POLICIES:
         with survey.reading("network policies"), suppress_status(HTTPStatus.NOT_FOUND):
-            for policy in survey.cluster.items(f"/apis/{path}"):
+            for policy in survey.cluster.items(f"/apis/{path.format(survey.members[0]['metadata']['namespace'])}"):
                 for spec in (policy.get("spec") or {}, *(policy.get("specs") or ())):
-                    yield set(re.findall(r"[\w./-]+", str([spec.get(name) for name in _SUBJECT_FIELDS])))
+                    subject = [spec[name] for name in _SUBJECT_FIELDS if name in spec]
+                    if subject:
+                        yield set(re.findall(r"[\w./-]+", str(subject))) - {"all", "matchLabels"}
 
 
 def _service_selector(survey: Survey) -> dict[str, str]:

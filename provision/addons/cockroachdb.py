@@ -186,6 +186,6 @@ def _client(plan: Plan, region: RegionPlan, server_pod: Manifest, settings: PodS
         "containers": [container],
         "volumes": [_secret_volume("certs", database.client_secret)],
     }
-    labels = {role.key: role.value for role in (plan.policy.roles if plan.policy else ()) if role.name == CLIENT}
+    labels = next((role.labels for role in (plan.policy.roles if plan.policy else ()) if role.name == CLIENT), {})
     settings = replace(settings, requests=(), limits=())  # sized for Python, not for cockroach
     return deployment(f"{database.service}-client", database.namespace(region.name), pod, settings, labels)

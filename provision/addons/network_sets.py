@@ -52,7 +52,9 @@ def install(cluster: AddonCluster) -> None:
             sources.append(
                 {
                     "name": network_set["metadata"]["name"],
-                    "selector": f"{role.key}={role.value}",
+                    "selector": f"{role.key}={role.value}" if role.key else "",
+                    "namespaces": role.namespaces,
+                    "account": role.service_account,
                     "cidr": str(other.pod_cidr),
                     "servers": servers,
                     "credentials": f"/remotes/{other.name}.",
@@ -69,10 +71,18 @@ def network_sets(plan: Plan, remote: RegionPlan) -> dict[PolicyRole, Manifest]:
         return {}
     sets = {}
     for role in plan.policy.roles:
-        name = re.sub("[^a-z0-9]+", "-", f"{role.name}-in-{remote.name}".lower())
-        sets[role] = manifest(calico.API_VERSION, "GlobalNetworkSet", name)
-        sets[role]["metadata"]["labels"] |= plan.policy.labels(role.name, remote.name)
+        sets[role] = manifest(calico.API_VERSION, "GlobalNetworkSet", _as_name(f"{role.name}-in-{remote.name}"))
+        sets[role]["metadata"]["labels"] |= plan.policy.labels(role.name, remote.name) | role_label(role)
     return sets
+
+
+def role_label(role: PolicyRole) -> dict[str, str]:
+    """Return the label that a role's sets have in place of its namespaces and service account, if it names any."""
+    return {"meshproof/remote-role": _as_name(role.name)} if role.namespaces else {}
+
+
+def _as_name(text: str) -> str:
+    return re.sub("[^a-z0-9]+", "-", text.lower())
 
 
 def _controller(installation: Installation, sources: list[Manifest]) -> list[Manifest]:

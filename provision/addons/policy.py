@@ -9,12 +9,13 @@ from dataclasses import dataclass
 
 from analysis.core.plan import DATABASE, Cni, Plan, PolicyPlan, PolicyRole, RegionPlan, mesh_name
 from analysis.formation.members import database_of
-from provision.addons import calico, dns
+from analysis.policy import identity
+from analysis.policy.selectors.endpoint_labels import NAMESPACE, SERVICE_ACCOUNT
+from provision.addons import calico, dns, network_sets
 from provision.addons.cluster import AddonCluster
 from provision.addons.manifests import Manifest, manifest
 
 NAME = "database-isolation"
-_CLUSTER_LABEL = "io.cilium.k8s.policy.cluster"
 
 
 @dataclass(frozen=True)
@@ -57,7 +58,13 @@ def _calico(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
             if rule.regions == plan.regions
             else {"nets": [str(cidr) for each in rule.regions for cidr in each.pod_cidrs]}
         )
-        return {"selector": _selector({rule.role.key: rule.role.value}), **nets}
+        return {"selector": _calico_role(rule.role), **nets}
+
+    def peers(*, ingress: bool) -> list[tuple[Manifest, list[int]]]:
+        return [
+            *((peer(rule), list(rule.ports)) for rule in peer_rules(plan, intent, region, ingress=ingress)),
+            *(({"nets": cidrs}, list(ports)) for cidrs, ports in _cidr_rules(intent, ingress=ingress)),
+        ]
 
     tcp = {"action": "Allow", "protocol": "TCP"}
     resolver = {
@@ -70,22 +77,29 @@ def _calico(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
         "selector": _selector(_subject(intent)),
         "types": ["Ingress", "Egress"],
         "ingress": [
-            {**tcp, "source": peer(rule), "destination": {"ports": list(rule.ports)}}
-            for rule in peer_rules(plan, intent, region, ingress=True)
+            {**tcp, "source": source, "destination": {"ports": ports}} for source, ports in peers(ingress=True)
         ],
         "egress": [
             *({"action": "Allow", "protocol": protocol, "destination": resolver} for protocol in ("UDP", "TCP")),
-            *(
-                {**tcp, "destination": peer(rule) | {"ports": list(rule.ports)}}
-                for rule in peer_rules(plan, intent, region, ingress=False)
-            ),
-            *(
-                {**tcp, "destination": {"nets": [str(each.cidr)], "ports": list(each.ports)}}
-                for each in intent.external
-            ),
+            *({**tcp, "destination": target | {"ports": ports}} for target, ports in peers(ingress=False)),
         ],
     }
     return manifest(calico.API_VERSION, "GlobalNetworkPolicy", NAME, spec=spec)
+
+
+def _calico_role(role: PolicyRole) -> str:
+    """A GlobalNetworkSet has no namespace, so it gets a label for the role, which counts only on such a set."""
+    if not role.namespaces:
+        return _selector(role.labels)
+    labels = role.labels | ({SERVICE_ACCOUNT: role.service_account} if role.service_account else {})
+    pods = filter(None, (_selector(labels), f"{NAMESPACE} in {{{', '.join(map(json.dumps, role.namespaces))}}}"))
+    return f"({' && '.join(pods)}) || ({_selector(network_sets.role_label(role))} && !has({NAMESPACE}))"
+
+
+def _cidr_rules(intent: PolicyPlan, *, ingress: bool) -> list[tuple[list[str], tuple[int, ...]]]:
+    """Return the CIDRs and ports of each external flow in one direction."""
+    flows = (each for each in intent.external if each.cidrs and each.ingress == ingress)
+    return [(list(map(str, each.cidrs)), each.ports) for each in flows]
 
 
 def _cilium(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
@@ -94,28 +108,41 @@ def _cilium(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
     def to_ports(ports: Iterable[int]) -> list[Manifest]:
         return [{"ports": [{"port": str(port), "protocol": "TCP"} for port in ports]}]
 
-    def rules(field: str, *, ingress: bool) -> list[Manifest]:
+    def pods(role: PolicyRole, peer_region: RegionPlan) -> Manifest:
+        account = {identity.SERVICE_ACCOUNT: role.service_account} if role.service_account else {}
+        labels = role.labels | account | {identity.CLUSTER: mesh_name(peer_region)}
+        return {"matchLabels": labels} | _one_of(identity.NAMESPACE, role.namespaces)
+
+    def rules(side: str, *, ingress: bool) -> list[Manifest]:
         return [
-            {
-                field: [
-                    {"matchLabels": {rule.role.key: rule.role.value, _CLUSTER_LABEL: mesh_name(each)}}
-                    for each in rule.regions
-                ],
-                "toPorts": to_ports(rule.ports),
-            }
-            for rule in peer_rules(plan, intent, region, ingress=ingress)
+            *(
+                {f"{side}Endpoints": [pods(rule.role, each) for each in rule.regions], "toPorts": to_ports(rule.ports)}
+                for rule in peer_rules(plan, intent, region, ingress=ingress)
+            ),
+            *(
+                {f"{side}CIDR": cidrs, "toPorts": to_ports(ports)}
+                for cidrs, ports in _cidr_rules(intent, ingress=ingress)
+            ),
         ]
 
-    labels = dns.LABELS | {"io.kubernetes.pod.namespace": dns.NAMESPACE, _CLUSTER_LABEL: mesh_name(region)}
+    by_name = [
+        {
+            "toFQDNs": [{"matchPattern" if "*" in name else "matchName": name} for name in each.dns_names],
+            "toPorts": to_ports(each.ports),
+        }
+        for each in intent.external
+        if each.dns_names
+    ]
+    proxy = {"rules": {"dns": [{"matchPattern": "*"}]}} if by_name else {}  # toFQDNs learns addresses from the proxy
+    labels = dns.LABELS | {identity.NAMESPACE: dns.NAMESPACE, identity.CLUSTER: mesh_name(region)}
     resolver = {
         "toEndpoints": [{"matchLabels": labels}],
-        "toPorts": [{"ports": [{"port": "53", "protocol": protocol} for protocol in ("UDP", "TCP")]}],
+        "toPorts": [{"ports": [{"port": "53", "protocol": protocol} for protocol in ("UDP", "TCP")], **proxy}],
     }
-    external = ({"toCIDR": [str(each.cidr)], "toPorts": to_ports(each.ports)} for each in intent.external)
     spec = {
         "endpointSelector": {"matchLabels": _subject(intent)},
-        "ingress": rules("fromEndpoints", ingress=True),
-        "egress": [resolver, *rules("toEndpoints", ingress=False), *external],
+        "ingress": rules("from", ingress=True),
+        "egress": [resolver, *rules("to", ingress=False), *by_name],
     }
     return manifest("cilium.io/v2", "CiliumClusterwideNetworkPolicy", NAME, spec=spec)
 
@@ -130,16 +157,22 @@ def kubernetes_policy(
 
     def peers(role: PolicyRole, peer_region: RegionPlan) -> list[Manifest]:
         if peer_region == region:
-            return [{"namespaceSelector": {}, "podSelector": {"matchLabels": {role.key: role.value}}}]
+            namespaces = _one_of("kubernetes.io/metadata.name", role.namespaces)
+            return [{"namespaceSelector": namespaces, "podSelector": {"matchLabels": role.labels}}]
         return [{"ipBlock": {"cidr": cidr}} for cidr in cidrs(role, peer_region)]
 
     def rules(field: str, *, ingress: bool) -> list[Manifest]:
-        return [
-            {
-                field: [peer for each in rule.regions for peer in peers(rule.role, each)],
-                "ports": [{"port": port, "protocol": "TCP"} for port in rule.ports],
-            }
+        pods = (
+            ([peer for each in rule.regions for peer in peers(rule.role, each)], rule.ports)
             for rule in peer_rules(plan, intent, region, ingress=ingress)
+        )
+        external = (
+            ([{"ipBlock": {"cidr": cidr}} for cidr in blocks], ports)
+            for blocks, ports in _cidr_rules(intent, ingress=ingress)
+        )
+        return [
+            {field: listed, "ports": [{"port": port, "protocol": "TCP"} for port in ports]}
+            for listed, ports in (*pods, *external)
         ]
 
     namespace = {"matchLabels": {"kubernetes.io/metadata.name": dns.NAMESPACE}}
@@ -147,23 +180,23 @@ def kubernetes_policy(
         "to": [{"namespaceSelector": namespace, "podSelector": {"matchLabels": dns.LABELS}}],
         "ports": [{"port": 53, "protocol": protocol} for protocol in ("UDP", "TCP")],
     }
-    external = (
-        {"to": [{"ipBlock": {"cidr": str(each.cidr)}}], "ports": [{"port": n, "protocol": "TCP"} for n in each.ports]}
-        for each in intent.external
-    )
     spec = {
         "podSelector": {"matchLabels": _subject(intent)},
         "policyTypes": ["Ingress", "Egress"],
         "ingress": rules("from", ingress=True),
-        "egress": [resolver, *rules("to", ingress=False), *external],
+        "egress": [resolver, *rules("to", ingress=False)],
     }
     return manifest("networking.k8s.io/v1", "NetworkPolicy", NAME, database_of(plan).namespace(region.name), spec=spec)
 
 
 def _subject(intent: PolicyPlan) -> dict[str, str]:
     """Omit the region label, so that a database pod without it is still isolated."""
-    role = intent.role(DATABASE)
-    return {role.key: role.value}
+    return intent.role(DATABASE).labels
+
+
+def _one_of(key: str, values: tuple[str, ...]) -> Manifest:
+    """Return a label selector for any of the values; without values, one that selects everything."""
+    return {"matchExpressions": [{"key": key, "operator": "In", "values": list(values)}]} if values else {}
 
 
 def _selector(labels: dict[str, str]) -> str:

@@ -210,6 +210,10 @@ def _unsupported(environment: Environment) -> Iterator[tuple[Addon, str, str]]:
             yield "policy", "regions[].pod_cidr", "one CIDR per region"
     if plan.cni is Cni.CILIUM_CLUSTERMESH and plan.services_routed:
         yield "cni", "cni.services_routed", "false"
+    if plan.policy and plan.cni is not Cni.CILIUM_CLUSTERMESH and any(each.dns_names for each in plan.policy.external):
+        yield "policy", "policy.roles.*.dns_name", "a cidr instead, because only Cilium matches DNS names"
+    if plan.policy and plan.cni is Cni.NATIVE and any(role.service_account for role in plan.policy.roles):
+        yield "policy", "policy.roles.*.service_account", "unset, because NetworkPolicy cannot match it"
     if plan.uses_clusterset:
         yield "dns", "regions[].clusterset_id", "unset"
         yield "cockroachdb", "regions[].clusterset_id", "unset"

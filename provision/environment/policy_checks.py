@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from analysis.core.plan import DATABASE
+from analysis.core.plan import CLIENT, DATABASE, PolicyRole
 from analysis.core.suggestions import closest_match
 from provision.environment.errors import Location, Problem, one_of
 from provision.environment.model import Environment
-from provision.environment.sections.policy import PolicyIntent
+from provision.environment.sections.policy import PolicyIntent, RoleSettings
 
 
 def check_policy(environment: Environment) -> Iterator[Problem]:
@@ -22,7 +22,7 @@ def check_policy(environment: Environment) -> Iterator[Problem]:
 
 def _check_probe_labels(environment: Environment, policy: PolicyIntent) -> Iterator[Problem]:
     for key, value in environment.probes.labels.items():
-        if key == policy.region_label or f"{key}={value}" in policy.roles.values():
+        if key == policy.region_label or any(role.label == f"{key}={value}" for role in policy.roles.values()):
             what = "would give every test pod a role or region of the policy section"
             yield Problem(("probes", "labels", key), what, "a label that network policy does not select", value)
 
@@ -40,17 +40,36 @@ def _check_roles(policy: PolicyIntent) -> Iterator[Problem]:
             else f"{DATABASE}: app=cockroachdb, or the label of your pods",
             ", ".join(roles) or None,
         )
-    first: dict[str, str] = {}
-    for role, label in policy.roles.items():
-        if (other := first.setdefault(label, role)) != role:
-            yield Problem((*at, role), f"is also the label of {other}", "a unique label", label)
-        if label.partition("=")[0] == policy.region_label:
-            yield Problem(
-                (*at, role),
-                "uses the same label key as region_label",
-                "another label of these pods",
-                label,
-            )
+    earlier: list[PolicyRole] = []
+    for name, role in policy.roles.items():
+        yield from _check_role((*at, name), name, role)
+        pods = role.pods(name)
+        if pods.key and pods.key == policy.region_label:
+            what = "uses the same label key as region_label"
+            yield Problem((*at, name), what, "another label of these pods", role.label)
+        if pods.key or pods.namespaces:
+            for other in (each for each in earlier if _includes(each, pods) or _includes(pods, each)):
+                what = f"cannot be distinguished from {other.name}"
+                yield Problem((*at, name), what, "a unique label, namespace or service_account", role.label)
+            earlier.append(pods)
+
+
+def _check_role(at: Location, name: str, role: RoleSettings) -> Iterator[Problem]:
+    if role.external and (role.label or role.namespace or role.service_account):
+        yield Problem(at, "describes both pods and external hosts", "a separate role for cidr and dns_name")
+    elif role.external and name == CLIENT:
+        yield Problem(at, "is the role of client pods", "another name for external clients, like applications")
+    elif name == DATABASE and not role.label:
+        yield Problem(at, "has no label", "label: app=cockroachdb, or the label of your pods")
+    elif role.service_account and not role.namespace:
+        yield Problem(at, "has a service_account without a namespace", "the ServiceAccount's namespace too")
+    elif not (role.external or role.label or role.namespace):
+        yield Problem(at, "is empty", "a label, namespace, cidr or dns_name")
+
+
+def _includes(outer: PolicyRole, inner: PolicyRole) -> bool:
+    """Return whether a test pod for `inner` could have the role `outer` too, so that its flows would be ambiguous."""
+    return any(outer.matches(inner.labels, namespace, inner.service_account) for namespace in inner.namespaces or [""])
 
 
 def _check_flows(policy: PolicyIntent) -> Iterator[Problem]:
@@ -60,8 +79,12 @@ def _check_flows(policy: PolicyIntent) -> Iterator[Problem]:
         at: Location = ("policy", "allow", index)
         ends = (("from", flow.source), ("to", flow.target))
         unknown = [(key, role) for key, role in ends if role not in known and not (key == "to" and flow.cidr)]
-        if flow.cidr and (flow.regions or flow.same_region):
-            yield Problem(at, "limits a CIDR to regions", "neither regions nor same_region", flow.target)
+        external = flow.cidr or any(policy.roles[role].external for _, role in ends if role in roles)
+        if external and (flow.regions or flow.same_region):
+            yield Problem(at, "limits external hosts to regions", "neither regions nor same_region", flow.target)
+        if flow.source in roles and policy.roles[flow.source].dns_name:
+            what = "has a dns_name, which no policy can match as a source"
+            yield Problem((*at, "from"), what, "a role with only a cidr", flow.source)
         for key, role in unknown:
             yield Problem((*at, key), "is not one of the roles", one_of(role, roles), role)
         if not unknown and DATABASE not in (flow.source, flow.target):

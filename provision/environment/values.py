@@ -30,6 +30,7 @@ _DNS_LABEL = re.compile(r"^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$")
 _CLUSTER_NAME = re.compile(r"^[a-z0-9]([-a-z0-9]{0,30}[a-z0-9])?$")
 _DNS_NAME = re.compile(r"^[a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?$")
 _DNS_DOMAIN = re.compile(r"^{0}(\.{0})*$".format(_DNS_LABEL.pattern.strip("^$")))
+_DNS_PATTERN = re.compile(r"^(\*\.)?({0}\.)*(?!\d+$){0}$".format(_DNS_LABEL.pattern.strip("^$")))
 _LABEL_SELECTOR = re.compile(r"^([A-Za-z0-9][-A-Za-z0-9_./]*)=([-A-Za-z0-9_.]*)$")
 _LABEL_KEY = re.compile(r"^([A-Za-z0-9][-A-Za-z0-9_./]*)?$")
 _LABEL_NAME = r"[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?"
@@ -255,7 +256,8 @@ def _parse_cluster_id(value: Any) -> str:
     return str(int(value) if str(value).isdecimal() else value)
 
 
-def _parse_selector(value: Any) -> str:
+def parse_selector(value: Any) -> str:
+    """Validate a label of the form key=value."""
     if not isinstance(value, str) or not _LABEL_SELECTOR.match(value):
         raise invalid_value("is not a label", f"key=value, like {REFLECTOR_LABEL}=true")
     return value
@@ -395,7 +397,7 @@ Command = Annotated[tuple[Argument, ...], at_least(1, "argument"), Field(json_sc
 UserName = Annotated[str, _matching(_USER, "a user name", "lowercase letters, digits, hyphens and dots, like ubuntu")]
 JumpHost = Annotated[str, _matching(_JUMP, "a jump host", "user@host or user@host:port, like me@bastion.example")]
 ClusterId = Annotated[str, BeforeValidator(_parse_cluster_id), WithJsonSchema({"type": ["string", "integer"]})]
-Selector = Annotated[str, BeforeValidator(_parse_selector), WithJsonSchema({"type": "string"})]
+Selector = Annotated[str, BeforeValidator(parse_selector), WithJsonSchema({"type": "string"})]
 DnsLabel = Annotated[
     str, _matching(_DNS_LABEL, "a DNS label", "lowercase letters, digits and hyphens, at most 63, like us-east-1")
 ]
@@ -406,11 +408,14 @@ ClusterName = Annotated[
     ),
 ]
 DnsName = Annotated[str, _matching(_DNS_NAME, "a DNS name", "lowercase letters, digits, hyphens and dots, like node-1")]
-DnsNames = Annotated[
-    tuple[DnsName, ...],
-    BeforeValidator(lambda value: [value] if isinstance(value, str) else () if value is None else value),
-    WithJsonSchema({"type": ["string", "array"], "items": {"type": "string"}}),
+_AS_LIST = BeforeValidator(lambda value: [value] if isinstance(value, str) else () if value is None else value)
+_STRINGS_SCHEMA = WithJsonSchema({"type": ["string", "array"], "items": {"type": "string"}})
+DnsNames = Annotated[tuple[DnsName, ...], _AS_LIST, _STRINGS_SCHEMA]
+DnsLabels = Annotated[tuple[DnsLabel, ...], _AS_LIST, _STRINGS_SCHEMA]
+DnsPattern = Annotated[
+    str, _matching(_DNS_PATTERN, "a DNS name", "a lowercase name without a final dot, like s3.example or *.s3.example")
 ]
+DnsPatterns = Annotated[tuple[DnsPattern, ...], _AS_LIST, _STRINGS_SCHEMA]
 LabelValue = Annotated[
     str, _matching(re.compile(f"^({_LABEL_NAME})?$"), "a label value", "at most 63 letters, digits, -, _ and dots")
 ]

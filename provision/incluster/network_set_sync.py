@@ -1,7 +1,7 @@
 """Keep GlobalNetworkSets equal to the addresses of labelled pods in other clusters.
 
-The argument is a JSON list with, for each set: name, selector, cidr, servers (URLs) and credentials (see `request`).
-While a cluster cannot be reached, its sets stay as they are.
+The argument is a JSON list with, for each set: name, selector, namespaces, account (each empty for any), cidr, servers
+(URLs) and credentials (see `request`). While a cluster cannot be reached, its sets stay as they are.
 """
 
 from __future__ import annotations
@@ -29,6 +29,11 @@ def addresses(pods: list[Any], cidr: str) -> list[str]:
     return sorted({f"{address}/32" for address in running if address and ip_address(address) in ip_network(cidr)})
 
 
+def _in_scope(pod: Any, source: dict[str, Any]) -> bool:
+    in_namespace = not source["namespaces"] or pod["metadata"]["namespace"] in source["namespaces"]
+    return in_namespace and source["account"] in ("", pod["spec"].get("serviceAccountName"))
+
+
 def sync(source: dict[str, Any], written: threading.Event) -> None:
     """List, write, wait for a change, and start over."""
     pods = f"/api/v1/pods?labelSelector={quote(source['selector'])}"
@@ -37,7 +42,8 @@ def sync(source: dict[str, Any], written: threading.Event) -> None:
         try:
             while True:
                 pod_list = request("GET", pods, **remote)
-                patch = {"spec": {"nets": addresses(pod_list["items"], source["cidr"])}}
+                members = [pod for pod in pod_list["items"] if _in_scope(pod, source)]
+                patch = {"spec": {"nets": addresses(members, source["cidr"])}}
                 request("PATCH", f"/apis/projectcalico.org/v3/globalnetworksets/{source['name']}", patch)
                 written.set()
                 version = pod_list["metadata"]["resourceVersion"]

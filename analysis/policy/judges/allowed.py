@@ -134,7 +134,7 @@ def _declared_ports(plan: Plan, source: str, target: str) -> set[tuple[str, str,
 def _dependency_ports(plan: Plan, policies: Policies, role: str) -> set[tuple[str, str, int]]:
     """Return the `_declared_ports` from the database to a role, for the regions in which the role has pods."""
     selector = intent_of(plan).role(role)
-    regions = {pod.region for pod in policies.endpoints if pod.address and (selector.key, selector.value) in pod.labels}
+    regions = {pod.region for pod in policies.endpoints if pod.address and pod.has_role(selector)}
     return {(a, b, port) for a, b, port in _declared_ports(plan, DATABASE, role) if b in regions}
 
 

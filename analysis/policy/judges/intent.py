@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from analysis.core.plan import DATABASE, Plan, PolicyPlan
+from analysis.core.plan import DATABASE, ExternalFlow, Plan, PolicyPlan
 from analysis.facts import PeerKind, ProbeMode
 from analysis.policy.judges.observed import ObservedFlow, role_of
 
@@ -30,10 +30,17 @@ def is_intended(intent: PolicyPlan, flow: ObservedFlow) -> bool | None:
     )
     if trial.mode is ProbeMode.NODE_PORT and declared:
         return None  # SNAT gives it a node's address, and the intent covers only pods
-    external = (each for each in intent.external if target.ip in each.cidr and trial.port in each.ports)
-    if not declared and role_of(source) == DATABASE != role_of(target) and trial.protocol == "TCP" and any(external):
+    if not declared and trial.protocol == "TCP" and any(_may_cover(each, flow) for each in intent.external):
         return None  # permitted, but whether a CIDR covers pods and nodes depends on the CNI
     return declared
+
+
+def _may_cover(external: ExternalFlow, flow: ObservedFlow) -> bool:
+    """Return whether a flow may be a declared external one. A DNS name can resolve to any host outside."""
+    peer = flow.source if external.ingress else flow.target
+    by_name = bool(external.dns_names) and peer.kind is PeerKind.OUTSIDE
+    by_address = any(peer.ip in cidr for cidr in external.cidrs)
+    return role_of(peer) != DATABASE and flow.trial.port in external.ports and (by_name or by_address)
 
 
 def is_dns_query(flow: ObservedFlow) -> bool:

@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from ipaddress import IPv4Address
+from itertools import product
 
 from analysis.core.formatting import format_list
 from analysis.core.measurements import format_groups
@@ -120,17 +121,17 @@ def _placeholder_pods(plan: Plan, policies: Policies) -> Iterator[Endpoint]:
     """
     intent = intent_of(plan)
     deployed = {pod.region for pod in database_pods(plan, policies)}
-    roles = [(role.name, region.name) for region in plan.regions for role in intent.roles]
-    for number, (role, region) in enumerate(roles, 1):
-        if role == DATABASE and region in deployed:
+    for number, (region, role) in enumerate(product(plan.regions, intent.roles), 1):
+        if role.name == DATABASE and region.name in deployed:
             continue
-        namespaces = {plan.database.namespace(region)} if plan.database else set()
-        for namespace in sorted(namespaces | {intent.namespace} - {""}):
+        usual = {plan.database.namespace(region.name) if plan.database else "", intent.namespace} - {""}
+        for namespace in role.namespaces or sorted(usual):
             yield Endpoint(
-                f"{role} of {region}",
+                f"{role.name} of {region.name}",
                 EndpointKind.POD,
                 _PLACEHOLDER_BASE + number,
-                region,
+                region.name,
                 namespace,
-                labels=intent.labels(role, region),
+                service_account=role.service_account,
+                labels=intent.labels(role.name, region.name),
             )

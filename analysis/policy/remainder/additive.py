@@ -94,8 +94,9 @@ class _Translator:
         for field in filter(None, peers.unresolved.split(", ")):
             kind = _NODES if field.lower().endswith("nodes") else _WORLD
             if action is CalicoAction.ALLOW and field.endswith(("FQDNs", "Nodes", "Groups", "nodes", "domainNames")):
-                # These never resolve to pods, and the intent lists only pods.
-                yield all_of(kind, In(flows.NAME, frozenset(peers.domains or [f"selected by {field}"])))
+                # These never resolve to pods, so the intent can list them only by name.
+                named = flows.with_names(peers.domains) if peers.domains else Equal(flows.NAME, f"selected by {field}")
+                yield all_of(kind, named)
             else:
                 yield all_of(kind, flows.unresolved(action))
 

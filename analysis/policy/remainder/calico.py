@@ -27,7 +27,7 @@ from analysis.policy.remainder.flows import (
 )
 from analysis.policy.selectors import endpoint_labels as labels
 from analysis.policy.selectors.label_index import bit_positions
-from analysis.policy.selectors.terms import Equal, Has, In, LabelTest, Selector
+from analysis.policy.selectors.terms import Equal, Has, LabelTest, Selector
 from analysis.policy.sets.cidrs import address_number, dual_stack_set
 from analysis.policy.sets.ports import PortSet
 
@@ -177,7 +177,7 @@ def _ports(side: EntityRule, key: str, named: Callable[[str], Selector]) -> Sele
 
 
 def _domains(names: frozenset[str]) -> Selector:
-    return all_of(Equal(flows.KIND, flows.WORLD), In(flows.NAME, names))
+    return all_of(Equal(flows.KIND, flows.WORLD), flows.with_names(names))
 
 
 def _to_peer_test(test: Selector) -> Selector:

@@ -10,7 +10,7 @@ from analysis.core.cidr import IpAddress
 from analysis.policy.additive import PORT_PROTOCOLS
 from analysis.policy.calico.rules import CalicoAction
 from analysis.policy.model import Endpoint, Protocol
-from analysis.policy.selectors.terms import All, And, Equal, Has, Not, Or, Selector, Within, conjoin
+from analysis.policy.selectors.terms import All, And, Equal, Has, In, Not, Or, Selector, Within, conjoin
 from analysis.policy.sets.cidrs import ALL_IPV4, ALL_IPV6, address_number
 from analysis.policy.sets.intervals import IntervalSet
 
@@ -133,6 +133,11 @@ def with_protocol(*protocols: Protocol) -> Selector:
 def with_labels(labels: Mapping[str, str]) -> Selector:
     """Match flows whose peer is a pod with these labels."""
     return all_of(*(Equal(LABEL + key, value) for key, value in labels.items()))
+
+
+def with_names(names: Iterable[str]) -> Selector:
+    """Match flows whose peer is known by one of these DNS names or patterns."""
+    return In(NAME, frozenset(name.lower().removesuffix(".") for name in names))
 
 
 def namespace_label(key: str) -> str:

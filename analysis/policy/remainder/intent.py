@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from ipaddress import IPv4Address
 
-from analysis.core.plan import DATABASE, Plan, PolicyPlan
+from analysis.core.plan import DATABASE, ExternalFlow, Plan, PolicyPlan, PolicyRole
 from analysis.policy.calico.effects import DNS_PORT
 from analysis.policy.cluster_dns import dns_labels
 from analysis.policy.identity import Identities, same_node
 from analysis.policy.model import Direction, Endpoint, EndpointKind, Protocol, World
 from analysis.policy.remainder import flows
 from analysis.policy.remainder.flows import ADDRESS, PORT, all_of, among, any_of, with_labels, with_protocol
-from analysis.policy.selectors.terms import Equal, Has, NotIn, Selector
+from analysis.policy.selectors.terms import EndsWith, Equal, Has, In, NotIn, Selector
 from analysis.policy.sets.cidrs import ipv4_set
 
 NODE_LOCAL_DNS = IPv4Address("169.254.20.10")
@@ -29,8 +29,9 @@ def intended_flows(plan: Plan, intent: PolicyPlan, world: World, pod: Endpoint, 
     clusters[""] = NotIn(flows.CLUSTER, frozenset(names.values()))
     implied = _own_node(world, pod) if direction is Direction.INGRESS else _dns(plan, world, pod.cluster)
     external = (
-        all_of(flows.within(ADDRESS, ipv4_set([flow.cidr])), with_protocol(Protocol.TCP), among(PORT, flow.ports))
-        for flow in (intent.external if direction is Direction.EGRESS else ())
+        all_of(any_of(*_external_hosts(flow)), with_protocol(Protocol.TCP), among(PORT, flow.ports))
+        for flow in intent.external
+        if flow.ingress == (direction is Direction.INGRESS)
     )
     return any_of(*_declared(intent, clusters, pod.cluster, direction), *external, implied)
 
@@ -46,10 +47,27 @@ def _declared(
                 by_ports.setdefault(ports, []).append(cluster)
         for ports, peer_clusters in by_ports.items():
             yield all_of(
-                with_labels({role.key: role.value}),
+                _pods(role),
                 flows.ALL_FLOWS if len(peer_clusters) == len(clusters) else any_of(*peer_clusters),
                 any_of(all_of(with_protocol(Protocol.TCP), among(PORT, ports)), _NAMED_PORT),
             )
+
+
+def _pods(role: PolicyRole) -> Selector:
+    return all_of(
+        with_labels(role.labels),
+        In(flows.NAMESPACE, frozenset(role.namespaces)) if role.namespaces else flows.ALL_FLOWS,
+        Equal(flows.ACCOUNT, role.service_account) if role.service_account else flows.ALL_FLOWS,
+    )
+
+
+def _external_hosts(flow: ExternalFlow) -> Iterator[Selector]:
+    outside = Equal(flows.KIND, flows.WORLD)
+    yield flows.within(ADDRESS, ipv4_set(flow.cidrs))
+    if any(cidr.prefixlen == 0 for cidr in flow.cidrs):  # any host, in either IP family
+        yield outside
+    for name in flow.dns_names:
+        yield all_of(outside, EndsWith(flows.NAME, name[1:]) if name.startswith("*") else Equal(flows.NAME, name))
 
 
 def _own_node(world: World, pod: Endpoint) -> Selector:

@@ -346,7 +346,9 @@ def _workload_endpoints(region: str, pods: Iterable[KubeObject], role: PolicyRol
         metadata, spec = pod["metadata"], pod["spec"]
         labels, address = metadata.get("labels") or {}, ipv4_of(pod)
         running = pod.get("status", {}).get("phase") == "Running" and not metadata.get("deletionTimestamp")
-        has_role = labels.get(role.key) == role.value and OWNED not in labels
+        has_role = (
+            role.matches(labels, metadata["namespace"], spec.get("serviceAccountName", "")) and OWNED not in labels
+        )
         if has_role and running and not spec.get("hostNetwork") and address is not None:
             name, node, namespace = metadata["name"], spec["nodeName"], metadata["namespace"]
             member = Participant(region, PeerKind.MEMBER, name, address, role.name, node, namespace)

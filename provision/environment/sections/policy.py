@@ -1,15 +1,60 @@
-"""The environment file's `policy` section: pod roles and the flows allowed between them."""
+"""The environment file's `policy` section: roles and the flows allowed between them."""
 
 from __future__ import annotations
 
 from ipaddress import IPv4Network
-from typing import Self
+from typing import Annotated, Any, Self
 
-from pydantic import Field, StrictBool
+from pydantic import BeforeValidator, Field, StrictBool
 
 from analysis.core.plan import DATABASE, AllowedFlow, ExternalFlow, PolicyPlan, PolicyRole
 from provision.environment.sections.section import Section
-from provision.environment.values import DnsLabel, LabelKey, Ports, Selector, Word
+from provision.environment.values import (
+    Cidrs,
+    DnsLabel,
+    DnsLabels,
+    DnsName,
+    DnsPatterns,
+    LabelKey,
+    Ports,
+    Selector,
+    Word,
+    parse_selector,
+)
+
+
+class RoleSettings(Section):
+    """Either the pods that meet every given condition, or hosts outside the clusters."""
+
+    label: Selector | None = Field(default=None, description="a label of the pods", examples=["app=prometheus"])
+    namespace: DnsLabels = Field(
+        default=(), description="the pods' namespace, or a list; by default any", examples=["monitoring"]
+    )
+    service_account: DnsName | None = Field(default=None, description="the pods' ServiceAccount; by default any")
+    cidr: Cidrs | None = Field(
+        default=None, description="the CIDR of external hosts, or a list", examples=["203.0.113.0/24"]
+    )
+    dns_name: DnsPatterns = Field(
+        default=(), description="the DNS name of external hosts, or a list", examples=["*.s3.example.net"]
+    )
+
+    @property
+    def external(self) -> bool:
+        """Whether the role consists of hosts outside the clusters."""
+        return bool(self.cidr or self.dns_name)
+
+    def pods(self, name: str) -> PolicyRole:
+        """Convert a role that is not external to its plan."""
+        key, _, value = (self.label or "").partition("=")
+        return PolicyRole(name, key, value, self.namespace, self.service_account or "")
+
+
+def _expand_label(value: Any) -> Any:
+    """Accept a label in place of a mapping that has only that key."""
+    return value if isinstance(value, dict | RoleSettings) else {"label": parse_selector(value)}
+
+
+Role = Annotated[RoleSettings, BeforeValidator(_expand_label, json_schema_input_type=str | RoleSettings)]
 
 
 class PolicyFlow(Section):
@@ -39,9 +84,9 @@ class PolicyFlow(Section):
 class PolicyIntent(Section):
     """The intended effect of the network policy, independent of its implementation."""
 
-    roles: dict[str, Selector] = Field(
+    roles: dict[str, Role] = Field(
         default_factory=dict,
-        description="the pod label of each role",
+        description="each role's pod label, or a mapping that describes its pods or external hosts",
         examples=[{"database": "app=cockroachdb", "client": "app=cockroachdb-client"}],
     )
     allow: tuple[PolicyFlow, ...] = Field(default=(), description="the allowed flows")
@@ -55,23 +100,46 @@ class PolicyIntent(Section):
 
     def plan(self) -> PolicyPlan:
         """Convert to a plan."""
+        external = {flow: self._external(flow) for flow in self.allow}
         return PolicyPlan(
-            roles=tuple(PolicyRole(name, *label.split("=", 1)) for name, label in self.roles.items()),
+            roles=tuple(role.pods(name) for name, role in self.roles.items() if not role.external),
             allow=tuple(
                 AllowedFlow(flow.source, flow.target, flow.ports, flow.regions, flow.same_region)
                 for flow in self.allow
-                if not flow.cidr
+                if not external[flow]
             ),
             region_label=self.region_label,
             namespace=self.namespace or "",
-            external=tuple(ExternalFlow(flow.cidr, flow.ports) for flow in self.allow if flow.cidr),
+            external=tuple(filter(None, external.values())),
         )
+
+    def _external(self, flow: PolicyFlow) -> ExternalFlow | None:
+        for name in (flow.source, flow.target):
+            if (role := self.roles.get(name)) and role.external:
+                return ExternalFlow(role.cidr or (), flow.ports, role.dns_name, name == flow.source, name)
+        return ExternalFlow((flow.cidr,), flow.ports) if flow.cidr else None
 
     @classmethod
     def from_plan(cls, plan: PolicyPlan) -> Self:
         """Build the section for a plan."""
+        roles = {
+            role.name: RoleSettings(
+                label=f"{role.key}={role.value}" if role.key else None,
+                namespace=role.namespaces,
+                service_account=role.service_account or None,
+            )
+            for role in plan.roles
+        }
+        flows = list(plan.allow)
+        for each in plan.external:
+            peer = each.role or str(each.cidrs[0])
+            flows.append(
+                AllowedFlow(peer, DATABASE, each.ports) if each.ingress else AllowedFlow(DATABASE, peer, each.ports)
+            )
+            if each.role:
+                roles[peer] = RoleSettings(cidr=each.cidrs or None, dns_name=each.dns_names)
         return cls(
-            roles={role.name: f"{role.key}={role.value}" for role in plan.roles},
+            roles=roles,
             allow=tuple(
                 PolicyFlow.model_validate(
                     {
@@ -82,10 +150,7 @@ class PolicyIntent(Section):
                         "same_region": flow.same_region,
                     }
                 )
-                for flow in (
-                    *plan.allow,
-                    *(AllowedFlow(DATABASE, str(each.cidr), each.ports) for each in plan.external),
-                )
+                for flow in flows
             ),
             region_label=plan.region_label,
             namespace=plan.namespace or None,

@@ -223,7 +223,7 @@ def test_policy_rules_never_become_intent(clusters, rule):
     for cluster in clusters:
         database(cluster)
     spec = {"podSelector": {"matchLabels": {"app.kubernetes.io/name": "cockroachdb"}}, "ingress": [rule]}
-    clusters[1].add("networkpolicies", "meshproof/open", spec=spec)
+    clusters[1].add("networkpolicies", "db/open", spec=spec)
     policy = init()["policy"]
     assert policy["roles"] == {"database": "app.kubernetes.io/name=cockroachdb", "client": "app=cockroachdb-client"}
     assert policy["allow"] == [

@@ -18,7 +18,7 @@ from analysis.parsers.cockroach import parse_start_command
 from analysis.policy import model
 from analysis.policy.decide import Evaluator
 from analysis.policy.read import ApiObject, world_from
-from analysis.policy.remainder.search import compute_remainder
+from analysis.policy.remainder.search import Remainder, compute_remainder
 from analysis.routing.ip_pools import judge_remote_pools
 from meshproof.cli import main
 from probes.observers.calico.addressing import read_pool
@@ -268,3 +268,39 @@ def test_external_destination_can_be_declared(kind, cidr):
     assert not compute_remainder(plan, world, pods, frozenset()).excess
     undeclared = replace(plan, policy=replace(plan.policy, external=()))
     assert compute_remainder(undeclared, world, pods, frozenset()).excess
+
+
+@pytest.mark.parametrize(
+    ("kind", "role", "narrower"),
+    [
+        *(
+            (kind, role, narrower)
+            for kind in ("calico", "cilium")
+            for role, narrower in [
+                ({"namespace": ["a", "b"]}, {"namespace": "a"}),
+                ({"namespace": "a"}, {"namespace": "a", "label": "app=x"}),
+                ({"label": "app=x"}, {"namespace": "a", "label": "app=x"}),
+                ({"namespace": "a", "service_account": "x"}, {"namespace": "a", "service_account": "y"}),
+                ({"cidr": ["203.0.113.0/24", "198.51.100.0/24"]}, {"cidr": "203.0.113.0/24"}),
+            ]
+        ),
+        ("cilium", {"dns_name": "*.s3.example"}, {"dns_name": "a.s3.example"}),
+        ("cilium", {"dns_name": ["a.s3.example", "b.example"]}, {"dns_name": "*.s3.example"}),
+    ],
+)
+def test_policy_for_a_role_exceeds_only_a_narrower_role(kind, role, narrower):
+    def plan_with(peer):
+        ends = [("database", "database"), ("database", "peer"), *[("peer", "database")] * ("dns_name" not in peer)]
+        roles = {"database": "app=cockroachdb", "client": "app=client", "peer": peer}
+        plan = sample(
+            kind, policy={"roles": roles, "allow": [{"from": a, "to": b, "ports": [443]} for a, b in ends]}
+        ).plan()
+        return replace(plan, regions=tuple(replace(region, cluster_name=None) for region in plan.regions))
+
+    plan = plan_with(role)
+    assert PolicyIntent.from_plan(plan.policy).plan() == plan.policy
+    world, roles = policy_world(kind, plan)
+    pods = [pod for pod, name in roles if name == "database"]
+    assert compute_remainder(plan, world, pods) == Remainder()
+    directions = {each.direction.value for each in compute_remainder(plan_with(narrower), world, pods).excess}
+    assert directions == ({"egress"} if "dns_name" in role else {"ingress", "egress"})

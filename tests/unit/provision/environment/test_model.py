@@ -332,6 +332,7 @@ def test_every_key_is_documented(section: str, key: str) -> None:
         "CanarySettings": "database.canaries",
         "Database": "database",
         "PolicyIntent": "policy",
+        "RoleSettings": "policy.roles",
         "PolicyFlow": "policy.allow[]",
         "BudgetSettings": "budgets",
         "Egress": "egress",

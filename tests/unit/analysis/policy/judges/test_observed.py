@@ -441,7 +441,7 @@ def test_dry_run_does_not_cover_namesake_in_another_api_group():
 
 @pytest.mark.parametrize(("port", "intended"), [(443, None), (444, False)])
 def test_egress_to_a_declared_cidr_is_permitted(port, intended):
-    intent = replace(PLAN.policy, external=(ExternalFlow(IPv4Network("203.0.113.0/24"), (443,)),))
+    intent = replace(PLAN.policy, external=(ExternalFlow((IPv4Network("203.0.113.0/24"),), (443,)),))
     host = Participant("", PeerKind.OUTSIDE, "telemetry", IPv4Address("203.0.113.9"))
     flow = ObservedFlow(PARTICIPANTS[member(EAST)], host, FlowTrial(0, 1, "TCP", port, ProbeOutcome.OPEN))
     assert is_intended(intent, flow) is intended
