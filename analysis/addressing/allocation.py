@@ -181,6 +181,18 @@ def judge_cidrs_disjoint(plan: Plan, addressing: Addressing, configuration: Mesh
                 f"{cidr} and {nested} overlap",
             )
         )
+    # Clusters may share a LoadBalancer pool, and layer 2 announcement needs one inside the node subnet.
+    violations += (
+        Finding(
+            f"LoadBalancer pool {pool.name} of {pool.region} and the {kind} of {region}",
+            "disjoint CIDRs",
+            f"{pool.cidr} and {cidr} overlap",
+        )
+        for pool in addressing.pools
+        if pool.load_balancer and not pool.disabled
+        for cidr, (region, kind) in sorted(cidrs)
+        if kind == "pod CIDR" and region != pool.region and cidr.overlaps(pool.cidr)
+    )
     return conclude(
         expected="node, pod and service CIDRs of all clusters do not overlap",
         examined=len(cidrs),
@@ -472,7 +484,7 @@ def find_free_block(region: RegionPlan, addressing: Addressing) -> IPv4Network |
 
 def _enabled_pools(plan: Plan, addressing: Addressing) -> list[AddressPool]:
     planned = {region.name for region in plan.regions}
-    return [pool for pool in addressing.pools if not pool.disabled and pool.region in planned]
+    return [pool for pool in addressing.pools if pool.allocates_to_pods and pool.region in planned]
 
 
 def _service_cidrs(plan: Plan, configuration: MeshConfiguration) -> list[tuple[IPv4Network, str]]:

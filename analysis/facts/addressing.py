@@ -17,6 +17,7 @@ class AddressPool:
         encapsulation: "ipip", "vxlan" or "none"; "ipip+vxlan" for an invalid pool that enables both.
         encapsulation_mode: "always", "cross-subnet" or "never".
         block_size: the prefix length of its blocks.
+        load_balancer: it provides addresses for LoadBalancer Services only, and none for pods or tunnels.
     """
 
     region: str
@@ -27,6 +28,12 @@ class AddressPool:
     encapsulation: str
     encapsulation_mode: str
     block_size: int
+    load_balancer: bool = False
+
+    @property
+    def allocates_to_pods(self) -> bool:
+        """Whether pods or tunnel devices get addresses from it."""
+        return not self.disabled and not self.load_balancer
 
 
 @dataclass(frozen=True)

@@ -153,6 +153,7 @@ class Workloads:
         namespaces: (region, name) of every existing namespace that is named like any region's database namespace.
         service_accounts: (region, name) of the ServiceAccount of the database pods.
         services: (region, name) of every Service that selects a database pod.
+        service_ports: (region, Service, port name, port) of the named TCP ports of those Services.
     """
 
     stateful_sets: tuple[StatefulSet, ...] = ()
@@ -165,4 +166,5 @@ class Workloads:
     namespaces: tuple[tuple[str, str], ...] = ()
     service_accounts: tuple[tuple[str, str], ...] = ()
     services: tuple[tuple[str, str], ...] = ()
+    service_ports: tuple[tuple[str, str, str, int], ...] = ()
     gaps: tuple[Gap, ...] = ()

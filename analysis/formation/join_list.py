@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator, Mapping
 
@@ -21,12 +22,15 @@ from analysis.formation.members import (
     is_stand_in,
     stand_in_lacks,
 )
-from analysis.parsers.cockroach import CLUSTER_NAME, PROGRAM, StartCommand, expanded_start
+from analysis.parsers.cockroach import CLUSTER_NAME, DNS_SRV, PROGRAM, StartCommand, expanded_start
 
 JOINS_PER_REGION = 2
 """The manual of `cockroach start` advises more than one node of each region, and against listing all nodes."""
 
 DEFAULT_PORT = "26257"
+
+_SRV_NAME = re.compile(r"_(?P<port>[^.]+)\._tcp\.(?P<host>.+)")
+"""The name of the SRV record of a Service's named port (Kubernetes DNS specification, 2.3.2 and 2.4.2)."""
 
 
 def judge_join_lists(plan: Plan, workloads: Workloads, database: Database) -> Verdict:
@@ -106,11 +110,19 @@ def _check_join_list(
     unsupported: list[str] = []
     for entry in start.join_addresses:
         host, _, port = entry.lower().partition(":")
+        record = _SRV_NAME.fullmatch(host)
+        host = record["host"] if record else host
         joined |= (pods := targets.get(host.removesuffix("."), set()))
-        if not pods and (host.startswith("[") or parse_ipv4(host) or is_external_name(plan, host)):
+        if record and not start.enables(DNS_SRV):
+            errors.append(f"{entry} is the name of an SRV record, which needs {DNS_SRV}")
+        elif not pods and (host.startswith("[") or parse_ipv4(host) or is_external_name(plan, host)):
             unsupported.append(entry)
         elif not pods:
             errors.append(f"{entry} is not a planned node{did_you_mean(host, targets)}")
+        elif record:  # the record's port replaces the entry's
+            ports = {(pod.region, host.partition(".")[0], record["port"], database.rpc_port) for pod in pods}
+            if not ports.issubset(workloads.service_ports):
+                errors.append(f"{entry} does not name the Service's port {database.rpc_port}")
         elif (port or DEFAULT_PORT) != str(database.rpc_port):
             errors.append(f"{entry} does not use port {database.rpc_port}")
     if errors:
@@ -138,7 +150,7 @@ def _check_cluster_names(starts: Mapping[str, StartCommand]) -> Iterator[Finding
     names = {
         subject: start.value(CLUSTER_NAME)
         for subject, start in starts.items()
-        if not {"", "true"} & set(start.values("--disable-cluster-name-verification"))
+        if not start.enables("--disable-cluster-name-verification")
         and (start.value(CLUSTER_NAME) or not start.computed_arguments)
     }
     for usual, _ in Counter(names.values()).most_common(1):

@@ -569,4 +569,4 @@ def _nodes(source: ProbeEndpoint, target: ProbeEndpoint) -> tuple[str, str, str,
 
 def _is_local_pool(plan: Plan, pool: AddressPool) -> bool:
     """Return whether the pool allocates addresses to pods of its own cluster."""
-    return not pool.disabled and overlaps(plan.region(pool.region).pod_cidrs, pool.cidr)
+    return pool.allocates_to_pods and overlaps(plan.region(pool.region).pod_cidrs, pool.cidr)

@@ -210,12 +210,17 @@ def _masquerades(masquerading: Mapping[str, Any]) -> bool:
     return bool(masquerading.get("enabled")) and (protocols is None or bool(protocols.get("ipv4")))
 
 
+def _has_answered(status: str) -> bool:
+    """Return whether an etcd endpoint answers. Cilium's `connected` says only that a client exists (issue 29161)."""
+    return re.search(r"\b[1-9]\d*/\d+ connected", status) is not None
+
+
 def _remote(remote: Mapping[str, Any]) -> RemoteStatus:
     config, synced = remote.get("config") or {}, remote.get("synced") or {}
     before_1_14 = bool(remote.get("ready")) and not remote.keys() & {"connected", "synced"}
     return RemoteStatus(
         name=remote["name"],
-        connected=before_1_14 or bool(remote.get("connected")),
+        connected=(before_1_14 or bool(remote.get("connected"))) and _has_answered(remote.get("status") or ""),
         ready=bool(remote.get("ready")),
         synced=None if before_1_14 else all(synced.get(kind) for kind in _SYNCED),
         nodes=remote.get("num-nodes") or 0,
@@ -297,7 +302,7 @@ def _remote_texts(output: str) -> Iterator[RemoteStatus]:
         synced = dict(re.findall(r"(\w+)=(true|false)", progress))
         yield RemoteStatus(
             name=head["name"],
-            connected=head["ready"] == "ready" or bool(re.search(r"\b[1-9]\d*/\d+ connected", status)),
+            connected=_has_answered(status),
             ready=head["ready"] == "ready",
             synced=all(synced.get(kind) == "true" for kind in _SYNCED) if head["endpoints"] else None,
             nodes=int(head["nodes"]),

@@ -14,7 +14,8 @@ STARTS = ("start", "start-single-node")
 JOIN, STORE = "--join", "--store"
 SHORT_FLAGS = {"-j": JOIN, "-s": STORE}
 CLUSTER_NAME, PRINCIPAL_MAP = "--cluster-name", "--cert-principal-map"
-SWITCHES = ("--insecure", "--logtostderr", "--accept-sql-without-tls", "--disable-cluster-name-verification")
+DNS_SRV = "--experimental-dns-srv"
+SWITCHES = (DNS_SRV, "--insecure", "--logtostderr", "--accept-sql-without-tls", "--disable-cluster-name-verification")
 """Common flags that do not take the next word as their value."""
 
 WORKING_DIRECTORY, DEFAULT_STORE = PurePosixPath("/cockroach"), "cockroach-data"
@@ -44,6 +45,10 @@ class StartCommand:
     def value(self, *flags: str) -> str:
         """Return the last value of any of these flags, or ""."""
         return next((value for name, value in reversed(self.flags) if name in flags), "")
+
+    def enables(self, switch: str) -> bool:
+        """Return whether a Boolean flag is on."""
+        return bool(self.values(switch)) and self.value(switch).lower() in ("", "true", "t", "1")
 
     @property
     def computed_arguments(self) -> list[str]:

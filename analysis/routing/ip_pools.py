@@ -79,7 +79,8 @@ def judge_remote_pools(plan: Plan, addressing: Addressing) -> Verdict:
                 "routes for the CIDR are imported and exported, and traffic to it is exempt from SNAT",
             )
             for pool in local
-            if pool.disabled and pool.cidr not in remote_cidrs and not covers(region.pod_cidrs, pool.cidr)
+            if pool.disabled and not pool.load_balancer
+            if pool.cidr not in remote_cidrs and not covers(region.pod_cidrs, pool.cidr)
         ]
     return conclude(
         expected="each remote pod or routed service CIDR has a disabled IPPool with matching encapsulation and no SNAT",
@@ -99,7 +100,7 @@ def judge_outgoing_nat(plan: Plan, addressing: Addressing) -> Verdict:
         reason = "cni.bgp is none: remote CIDRs need no local IPPool; NET-POD-004 verifies source addresses"
         return not_applicable("only local pools have natOutgoing", reason)
     pod_cidrs = {region.name: region.pod_cidrs for region in plan.regions}
-    pools = [pool for pool in addressing.pools if pool.region in pod_cidrs]
+    pools = [pool for pool in addressing.pools if pool.region in pod_cidrs and not pool.load_balancer]
     return conclude(
         expected="only a cluster's own pool has natOutgoing, and remote pod CIDRs are exempt from it",
         examined=len(pools),
@@ -279,7 +280,7 @@ def _pool_deviations(pool: AddressPool, encapsulation: tuple[str, str]) -> list[
 def _encapsulation(plan: Plan, region: RegionPlan, addressing: Addressing) -> tuple[str, str]:
     """Return (encapsulation, mode) of the region's local pool, or the planned values if it was not observed."""
     for pool in addressing.pools:
-        if pool.region == region.name and pool.cidr in region.pod_cidrs and not pool.disabled:
+        if pool.region == region.name and pool.cidr in region.pod_cidrs and pool.allocates_to_pods:
             return pool.encapsulation, pool.encapsulation_mode
     if plan.encapsulation is Encapsulation.NONE:
         return "none", "never"

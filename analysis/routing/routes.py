@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network
@@ -13,7 +13,7 @@ from analysis.core.cidr import ADDRESS_BITS, PrefixTable, covers
 from analysis.core.formatting import NodeKey, format_list, group_by_location, missing_region_gaps, qualify_name
 from analysis.core.layer import Layer
 from analysis.core.measurements import format_counts, format_groups, format_values
-from analysis.core.plan import Cni, Encapsulation, Plan, RegionPlan
+from analysis.core.plan import BgpTopology, Cni, Encapsulation, Plan, RegionPlan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import (
     Addressing,
@@ -46,6 +46,9 @@ from analysis.routing.native import judge_node_routes
 
 BGP_PROTOCOLS = frozenset({"bird", "12", "bgp"})
 """The kernel route protocols of BGP daemons. 12 is RTPROT_BIRD."""
+
+FELIX_PROTOCOL = "80"
+"""The default kernel route protocol of the routes that Felix programs to other nodes."""
 
 KERNEL_PROTOCOL = "kernel"
 """The name prefix of BIRD's kernel protocol instances."""
@@ -107,6 +110,11 @@ def judge_next_hops(
             deviations += product(nodes, [(block, problem)])
         elif not block.endpoints or (None in endpoints and route.prefix.prefixlen <= block.cidr.prefixlen):
             unknown += product(nodes, [block])
+    unrouted = [
+        (node, (address, f"no /32 route for the borrowed address, so the next hop is {format_list(hops)}"))
+        for nodes, address, hops in fib.unrouted_addresses()
+        for node in nodes
+    ]
     stale = [
         (node, (block, f"next hop {format_list(map(fib.describe_host, hops))}"))
         for nodes, block, hops in fib.stale_routes()
@@ -119,6 +127,11 @@ def judge_next_hops(
         measured=format_groups(next_hops, "via"),
         violations=[
             *fib.findings(deviations, "the block's owner as next hop", fib.next_hop_cause, fib.next_hop_layer),
+            *fib.findings(
+                unrouted,
+                "a route to the node that hosts the address",
+                lambda *_: "the address is outside its node's blocks, and its /32 is not advertised or is filtered",
+            ),
             *fib.findings(
                 stale, "no route to an unallocated block", lambda *_: "the route is stale", fib.next_hop_layer
             ),
@@ -143,7 +156,6 @@ def judge_tunnel_devices(plan: Plan, inventory: Inventory, addressing: Addressin
     expected = f"routes to remote blocks use a device of type {plan.encapsulation.value}"
     if plan.encapsulation is Encapsulation.NONE:
         return not_applicable(expected, "cni.encapsulation is none")
-    kinds = {(link.region, link.node, link.name): link.kind for link in forwarding.links}
     fib = _Fib(plan, inventory, addressing, forwarding, Routing((), ()))
     deviations: list[_Deviation] = []
     unknown: dict[tuple[str, str, str], None] = {}
@@ -155,9 +167,8 @@ def judge_tunnel_devices(plan: Plan, inventory: Inventory, addressing: Addressin
         for _, device in route.gateways:
             devices[device] += len(nodes)
             if (nodes[0], device) not in mismatches:
-                found = ((node, kinds.get((*node, device))) for node in nodes)
-                tunnels = plan.encapsulation.value, plan.encryption.value
-                mismatches[nodes[0], device] = [(node, kind) for node, kind in found if kind not in tunnels]
+                found = ((node, fib.device_kinds.get((*node, device))) for node in nodes)
+                mismatches[nodes[0], device] = [(node, kind) for node, kind in found if kind not in fib.tunnel_kinds]
             for node, kind in mismatches[nodes[0], device]:
                 if kind is None:
                     unknown[(*node, device)] = None
@@ -204,39 +215,39 @@ def judge_service_routes(
         if region.name in advertised and region.service_cidr not in advertised[region.name]
     ]
     fib = _Fib(plan, inventory, Addressing((), ()), forwarding, routing)
-    tables = fib.tables
     deviations: list[tuple[NodeKey, tuple[str, str]]] = []
     gaps = gap_findings([*inventory.gaps, *configuration.gaps])
-    deviations += (
-        (node, (other.name, f"{_describe_kind(route)} for {route.prefix}"))
+    # Calico advertises the ClusterIP of a Service with a local traffic policy as a /32.
+    routes = [
+        (node, other, route)
         for route, nodes in distinct_rows(forwarding.routes)
-        if route.kind != "unicast"
         for other in plan.others(route.region)
         if route.prefix != other.service_cidr and route.prefix.subnet_of(other.service_cidr)
         for node in nodes
-    )
+    ]
     examined = 0
     for node in inventory.nodes:
         key = (node.region, node.name)
-        if key not in tables:
+        if key not in fib.tables:
             gaps.append(node_gap(node, "routes", forwarding.gaps))
             continue
-        for region in plan.others(node.region):
+        for other in plan.others(node.region):
             examined += 1
-            route = _lowest_metric(tables[key].longest(region.service_cidr))
-            if route is None:
-                deviations.append((key, (region.name, "no route")))
-            elif route.kind != "unicast":
-                deviations.append((key, (region.name, _describe_kind(route))))
+            if route := _lowest_metric(fib.tables[key].longest(other.service_cidr)):
+                routes.append((key, other, route))
             else:
-                hops = fib.next_hops(key, route)
-                if None in hops:
-                    gaps.append(node_gap(node, f"the next hop of {region.service_cidr}", routing.gaps))
-                misrouted = [
-                    hop for hop in hops if hop and (hop not in fib.hosts or fib.hosts[hop].region != region.name)
-                ]
-                if misrouted:
-                    deviations.append((key, (region.name, f"next hop {format_list(misrouted)}, outside {region.name}")))
+                deviations.append((key, (other.name, "no route")))
+    unknown = []
+    for key, other, route in routes:
+        if problem := fib.service_route_problem(key, route, other):
+            scope = f" for {route.prefix}" if route.prefix.prefixlen > other.service_cidr.prefixlen else ""
+            deviations.append((key, (other.name, problem + scope)))
+        elif None in fib.next_hops(key, route):
+            unknown.append((key, route.prefix))
+    gaps += (
+        Finding(describe_nodes(nodes, inventory), f"the next hop of {format_list(prefixes)} to be observed", "unknown")
+        for nodes, prefixes in group_by_location(unknown)
+    )
     for nodes, details in group_by_location(deviations):
         for region_name, problem in details:
             planned = plan.region(region_name)
@@ -497,6 +508,29 @@ class _Fib:
         """The InternalIP of the node that hosts each pod or tunnel address, by its /32."""
         return address_hosts(self.plan, self.inventory)
 
+    @cached_property
+    def device_kinds(self) -> dict[tuple[str, str, str], str]:
+        """Device types by (region, node, device name)."""
+        return {(link.region, link.node, link.name): link.kind for link in self.forwarding.links}
+
+    @property
+    def tunnel_kinds(self) -> tuple[str, str]:
+        """The types of the devices through which packets may leave for another cluster."""
+        return self.plan.encapsulation.value, self.plan.encryption.value
+
+    def service_route_problem(self, node: NodeKey, route: FibRoute, remote: RegionPlan) -> str | None:
+        """Describe why a route to service addresses of `remote` does not deliver there; None if no hop is wrong."""
+        if route.kind != "unicast":
+            return _describe_kind(route)
+        hops = filter(None, self.next_hops(node, route))
+        if foreign := [hop for hop in hops if hop not in self.hosts or self.hosts[hop].region != remote.name]:
+            return f"next hop {format_list(foreign)}, outside {remote.name}"
+        kinds = {device: self.device_kinds.get((*node, device)) for _, device in route.gateways}
+        bypassing = [device for device, kind in kinds.items() if kind is not None and kind not in self.tunnel_kinds]
+        if bypassing and self.plan.encapsulation is not Encapsulation.NONE:
+            return f"output device {format_list(bypassing)} (not the {self.plan.encapsulation.value} tunnel)"
+        return None
+
     def next_hops(self, node: NodeKey, route: FibRoute) -> Sequence[IPv4Address | None]:
         """Return a route's underlay next hops, with None for each unresolved one.
 
@@ -577,6 +611,24 @@ class _Fib:
             for route in (covering, *more_specific):
                 if route is not None and route.kind == "unicast":
                     yield nodes, block, route
+
+    def unrouted_addresses(self) -> Iterator[tuple[Sequence[NodeKey], RemoteBlock, list[str]]]:
+        """Yield (nodes, address as a block, next hops) for borrowed addresses that follow another node's route."""
+        leaving = {pod.ip for pod in self.inventory.pods if pod.terminating}  # the address may already be released
+        borrowed: defaultdict[str, list[RemoteBlock]] = defaultdict(list)
+        for region, (_, blocks) in self._remote.items():
+            for address, hosts in self.address_hosts.items():
+                lenders = [block for block in blocks.longest(address) if hosts.isdisjoint(block.endpoints)]
+                if lenders and address.network_address not in leaving:
+                    names = tuple(sorted(self.hosts[host].name for host in hosts))
+                    borrowed[region].append(RemoteBlock(lenders[0].region, address, names, frozenset(hosts)))
+        for nodes in self._groups(self._routes):
+            for each in borrowed[nodes[0][0]]:
+                route = _lowest_metric(self.tables[nodes[0]].longest(each.cidr))
+                if route is not None and route.prefix != each.cidr:
+                    hops = [hop for hop in self.next_hops(nodes[0], route) if hop and hop not in each.endpoints]
+                    if hops:
+                        yield nodes, each, [self.describe_host(hop) for hop in hops]
 
     def stale_routes(self) -> Iterator[tuple[Sequence[NodeKey], RemoteBlock, list[IPv4Address]]]:
         """Yield (nodes, placeholder block, next hops) for unicast routes to unallocated parts of remote pod CIDRs."""
@@ -672,33 +724,47 @@ class _Fib:
             return "the routing agent cannot resolve the route's next hop" if "unreachable" in problem else None
         ribs = [(group[0][0], self._learned[group[0]]) for group in equivalent_nodes(nodes, self._learned)]
         learned = {(region, block.cidr) for region, rib in ribs for block in blocks if block.cidr in rib}
-        if not learned:
-            return _not_learned_cause(nodes, blocks)
-        if any(
-            region == pool.region and cidr.subnet_of(pool.cidr)
-            for pool in self._felix_only_pools
-            for region, cidr in learned
-        ):
+        uninstalled = {
+            pool.encapsulation
+            for pool in self._pools_without_bgp_routes
+            if any(region == pool.region and cidr.subnet_of(pool.cidr) for region, cidr in learned)
+        }
+        if Encapsulation.VXLAN.value in uninstalled:
             return (
                 "BIRD has learned the routes and does not install them: Calico leaves IPPools with vxlanMode to Felix, "
                 "which programs routes of its own cluster only. A BGP mesh needs ipipMode or no encapsulation"
             )
+        # Where Felix programs the routes, BIRD also stops exporting them to its iBGP peers.
+        for regions in ({region for region, _ in nodes}, {blocks[0].region}):
+            if uninstalled or regions <= self._routed_by_felix:
+                return (
+                    f"BIRD does not program cluster routes in {format_list(sorted(regions))}, and Felix programs those "
+                    "of its own cluster only. Set programClusterRoutes to Enabled in the BGPConfiguration and to "
+                    "Disabled in the FelixConfiguration: from Calico 3.33, the defaults leave IP-in-IP pools to Felix"
+                )
+        if not learned:
+            return _not_learned_cause(nodes, blocks)
         return "the routes are in BIRD's RIB but not in the FIB: check BIRD's kernel protocol and its export filter"
 
-    @cached_property
-    def _felix_only_pools(self) -> list[AddressPool]:
-        """VXLAN pools into which BIRD has installed no route on any node of their cluster."""
-        installed = {
-            (route.region, route.prefix)
-            for route, _ in distinct_rows(self.forwarding.routes)
-            if route.protocol in BGP_PROTOCOLS
-        }
-        return [
+    def _pools_routed_by(self, protocols: Container[str]) -> set[AddressPool]:
+        """Return the pools into which some node of their cluster has a route via a gateway from one of `protocols`."""
+        return {
             pool
+            for route, _ in distinct_rows(self.forwarding.routes)
+            if route.protocol in protocols and any(gateway for gateway, _ in route.gateways)
             for pool in self.addressing.pools
-            if pool.encapsulation == Encapsulation.VXLAN.value
-            and not any(region == pool.region and prefix.subnet_of(pool.cidr) for region, prefix in installed)
-        ]
+            if pool.region == route.region and route.prefix.subnet_of(pool.cidr)
+        }
+
+    @cached_property
+    def _pools_without_bgp_routes(self) -> set[AddressPool]:
+        return set(self.addressing.pools) - self._pools_routed_by(BGP_PROTOCOLS)
+
+    @cached_property
+    def _routed_by_felix(self) -> set[str]:
+        """The regions of a BGP mesh in which Felix programs the routes of a pool without VXLAN."""
+        pools = () if self.plan.bgp is BgpTopology.NONE else self._pools_routed_by({FELIX_PROTOCOL})
+        return {pool.region for pool in pools if pool.encapsulation != Encapsulation.VXLAN.value}
 
     def next_hop_cause(self, nodes: frozenset[NodeKey], blocks: Sequence[RemoteBlock], problem: str) -> str | None:
         """Return the likely cause of an incorrect next hop."""

@@ -17,6 +17,7 @@ NLM_F_REQUEST_DUMP = 0x301
 NLA_TYPE_MASK = 0x3FFF
 AF_BRIDGE = 7
 RTNH_F_ONLINK = 4
+RTM_F_CLONED = 0x200
 ARPHRD_TUNNEL = 768
 IFF_UP = 1
 FIB_RULE_INVERT = 2
@@ -40,7 +41,7 @@ def kernel(_operation: dict[str, Any], deadline: float) -> dict[str, Any]:
         sock.settimeout(max(0.001, deadline - time.monotonic()))
         route_header = struct.pack("=BBBBBBBBI", socket.AF_INET, 0, 0, 0, 0, 0, 0, 0, 0)
         return {
-            "routes": [parse_route(body) for body in dump(sock, RTM_GETROUTE, route_header)],
+            "routes": [parse_route(body) for body in dump(sock, RTM_GETROUTE, route_header) if not is_cached(body)],
             "rules": [parse_rule(body) for body in dump(sock, RTM_GETRULE, route_header)],
             "links": [parse_link(body) for body in dump(sock, RTM_GETLINK, bytes(16))],
             "addresses": [
@@ -104,6 +105,11 @@ def decode_ipv4(data: bytes | None) -> str | None:
 def decode_string(data: bytes | None) -> str | None:
     """Decode a NUL-terminated attribute."""
     return None if data is None else data.rstrip(b"\0").decode("ascii", "replace")
+
+
+def is_cached(body: bytes) -> bool:
+    """Return whether a struct rtmsg is a cached exception, such as a learnt path MTU or a redirect, and not a route."""
+    return bool(struct.unpack_from("=8xI", body)[0] & RTM_F_CLONED)
 
 
 def parse_route(body: bytes) -> dict[str, Any]:

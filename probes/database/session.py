@@ -10,14 +10,15 @@ import re
 import time
 from collections.abc import Mapping
 from datetime import timedelta
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, TypeVar
 
 import psycopg
-from psycopg import generators, waiting
-from psycopg.abc import PQGen
+from psycopg import waiting
+from psycopg.abc import PQGen, PQGenConn
 from psycopg.conninfo import make_conninfo
-from psycopg.pq import TransactionStatus
+from psycopg.pq import ConnStatus, PGconn, PollingStatus, TransactionStatus, abc
 
 from analysis.core.fleet import DatabaseAccess
 from analysis.formation.refusals import THROTTLED
@@ -33,7 +34,7 @@ INTERRUPT_INTERVAL_S = 0.5
 """Seconds between checks for Ctrl-C while waiting for the server."""
 
 MAX_MESSAGE_LENGTH = 300
-ADDRESS_PREFIX = re.compile(r"connection (?:failed|is bad): connection to server at .*?, port \d+ failed: ")
+ADDRESS_PREFIX = re.compile(r"connection to server at .*?, port \d+ failed: ")
 APPLICATION_NAME = "meshproof"
 
 _LOGIN_ERRORS = {
@@ -95,19 +96,38 @@ def open_connection(
     address, port = endpoint
     conninfo = make_conninfo(**parameters, host=host, hostaddr=address, port=port)
     try:
-        connecting = generators.connect(conninfo)
+        connecting = _connect(conninfo)
         pgconn = waiting.wait_conn(connecting, interval=INTERRUPT_INTERVAL_S, timeout=max(0.0, deadline - started))
     except psycopg.Error as error:
         if time.monotonic() >= deadline:
             raise SessionError(f"{host}: no connection within {deadline - started:.1f} s") from error
         message = _error_message(error)
         code = next((code for code, pattern in _LOGIN_ERRORS.items() if re.search(pattern, message)), "")
-        raise SessionError(f"{host}: {message}", code) from error
+        where = host if ip_address(address).is_loopback else f"{host} at {address}:{port}"
+        raise SessionError(f"{where}: {message}", code) from error
     connection = DeadlineConnection(pgconn)
     connection.deadline = deadline
     connection.autocommit = True
     connection.prepare_threshold = None
     return connection
+
+
+def _connect(conninfo: str) -> PQGenConn[abc.PGconn]:
+    """Connect as libpq's manual prescribes, by waiting until the socket is writable before the first poll.
+
+    psycopg 3.3 polls at once. libpq then takes the TCP connection for made, and reports a connect that fails later as
+    "server closed the connection unexpectedly".
+    """
+    pgconn, status = PGconn.connect_start(conninfo.encode()), int(PollingStatus.WRITING)
+    while pgconn.status != ConnStatus.BAD and status != PollingStatus.FAILED:
+        if status == PollingStatus.OK:
+            pgconn.nonblocking = 1
+            return pgconn
+        if (yield pgconn.socket, waiting.Wait.R if status == PollingStatus.READING else waiting.Wait.W):
+            status = pgconn.connect_poll()
+    message = pgconn.get_error_message()
+    pgconn.finish()
+    raise psycopg.OperationalError(message)
 
 
 class SqlSession:

@@ -136,8 +136,9 @@ requirements:
         literal environment variables. Short names that a pod's DNS search list completes are accepted. Not applicable
         to the PostgreSQL stand-in.
       met: >-
-        Every `--join` entry is a database pod or a Service of such pods, with the RPC port (26257 if omitted). Each
-        list covers two pods of every region, or its only one. Nodes that verify `--cluster-name` agree on it.
+        Every `--join` entry is a database pod or a Service of such pods, with the RPC port (26257 if omitted), or
+        with `--experimental-dns-srv` the SRV name of that port. Each list covers two pods of every region, or its only
+        one. Nodes that verify `--cluster-name` agree on it.
       violated: >-
         A list is absent, has an unplanned name or port, or has too few pods of a region; cluster names differ; or the
         command is `start-single-node`.

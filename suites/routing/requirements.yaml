@@ -201,8 +201,8 @@ requirements:
         Every next hop is the block's owner. A /32 for a pod or tunnel address points to the node that hosts it, because
         Calico can borrow addresses from another node's block.
       violated: >-
-        A route has another next hop or points into an unallocated part of a remote pod CIDR, or the VPC has no route
-        for a node's pod CIDR.
+        A route has another next hop or points into an unallocated part of a remote pod CIDR; a borrowed address has no
+        /32 route; or the VPC has no route for a node's pod CIDR.
       inconclusive: >-
         A node's routes, or a cluster's inventory or IPAM blocks, could not be read; a VPC could not be read; or a next
         hop or owner is unknown.
@@ -256,9 +256,8 @@ requirements:
         of that cluster; with native routing, a route to a gateway suffices. Without it, nothing is advertised, no
         unicast route lies inside a remote service CIDR, and no tunnel route covers one.
       violated: >-
-        A routed service CIDR is not advertised, has no unicast route or has a next hop outside its cluster; or an
-        unrouted one is advertised or has a route. A more specific route that discards routed service traffic is also a
-        violation.
+        A routed service CIDR is not advertised, has no unicast route, or has a next hop outside its cluster or outside
+        the tunnel; or an unrouted one is advertised or has a route. More specific routes count too.
       inconclusive: >-
         A node's routes, or a cluster's inventory or configuration, could not be read, or a next hop is unknown.
     remedy: >-

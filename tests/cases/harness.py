@@ -6,7 +6,6 @@ import tempfile
 from functools import cache
 from pathlib import Path
 
-import pytest
 import yaml
 
 from analysis.core.verdict import worst_outcome
@@ -17,11 +16,6 @@ ROOT = Path(__file__).parents[2]
 
 def read_case(path):
     return yaml.load(path.read_text(), getattr(yaml, "CSafeLoader", yaml.SafeLoader))
-
-
-def as_param(name, case):
-    """The case as a test parameter; a strict xfail if it has the key `xfail`, whose value is the reason."""
-    return pytest.param(case, id=name, marks=[pytest.mark.xfail(reason=case["xfail"])] if case.get("xfail") else [])
 
 
 def plan_of(text):

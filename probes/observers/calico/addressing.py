@@ -13,6 +13,7 @@ from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
 
 DEFAULT_BLOCK_SIZE = 26
+VIRTUAL = "virtual"
 MODES = {"Always": "always", "CrossSubnet": "cross-subnet", "Never": "never"}
 
 
@@ -60,26 +61,29 @@ def read_pool(region: str, item: KubeObject) -> AddressPool | None:
         encapsulation=encapsulation,
         encapsulation_mode=MODES.get(mode, mode),
         block_size=spec.get("blockSize") or DEFAULT_BLOCK_SIZE,
+        load_balancer=spec.get("allowedUses") == ["LoadBalancer"],
     )
 
 
 def read_blocks(region: str, blocks: list[KubeObject], affinities: list[KubeObject] | None) -> tuple[IpamBlock, ...]:
     """Merge IPAMBlock and BlockAffinity objects into one IPv4 block per (CIDR, owner) that either names.
 
-    `affinities` is None if they could not be listed. All blocks then count as confirmed.
+    `affinities` is None if they could not be listed. All blocks then count as confirmed. Blocks of LoadBalancer
+    addresses have a virtual owner instead of a node, and are omitted.
     """
     claims: dict[tuple[IPv4Network, str], bool] = {}
     for item in affinities or ():
         spec = item["spec"]
-        if ":" not in spec["cidr"] and str(spec.get("deleted", "false")).lower() != "true":
+        deleted = str(spec.get("deleted", "false")).lower() == "true"
+        if ":" not in spec["cidr"] and not deleted and spec.get("type") != VIRTUAL:
             claims[IPv4Network(spec["cidr"]), spec["node"]] = spec.get("state") in (None, "", "confirmed")
     merged: list[IpamBlock] = []
     for item in blocks:
         spec = item["spec"]
-        if ":" in spec["cidr"] or spec.get("deleted"):
+        kind, _, owner = (spec.get("affinity") or "").partition(":")
+        if ":" in spec["cidr"] or spec.get("deleted") or kind == VIRTUAL:
             continue
         cidr = IPv4Network(spec["cidr"])
-        kind, _, owner = (spec.get("affinity") or "").partition(":")
         node = owner if kind == "host" else None
         confirmed = node is None or affinities is None or claims.pop((cidr, node), False)
         used = [ordinal for ordinal, allocation in enumerate(spec.get("allocations") or ()) if allocation is not None]

@@ -145,11 +145,19 @@ def account_of(pod: KubeObject) -> str:
 
 
 def read_services(cluster: Cluster, database: DatabasePlan) -> Workloads:
-    """Read the names of the Services that select a database pod. Raises ApiError."""
+    """Read the names and ports of the Services that select a database pod. Raises ApiError."""
     pods = list_database_pods(cluster, database)
     services = cluster.items(f"/api/v1/namespaces/{database.namespace(cluster.region)}/services")
-    selecting = (service for service in services if any(service_selects(service, pod) for pod in pods))
-    return Workloads(services=tuple((cluster.region, service["metadata"]["name"]) for service in selecting))
+    selecting = {each["metadata"]["name"]: each for each in services if any(service_selects(each, pod) for pod in pods)}
+    return Workloads(
+        services=tuple((cluster.region, name) for name in selecting),
+        service_ports=tuple(
+            (cluster.region, name, port["name"], port["port"])
+            for name, service in selecting.items()
+            for port in service["spec"].get("ports") or ()
+            if port.get("name") and port.get("protocol", "TCP") == "TCP"
+        ),
+    )
 
 
 def _mounts(container: KubeObject) -> tuple[tuple[str, str], ...]:

@@ -22,7 +22,7 @@ from probes.observers.cilium import addressing, federation, forwarding, kvstore,
 from probes.observers.cilium.api import AgentPod, CliOutput
 from provision.cloud.aws_facts import parse_networks
 from storage.facts import facts_file, read_facts
-from tests.cases.harness import ROOT, as_param, judge, plan_of, read_case
+from tests.cases.harness import ROOT, judge, plan_of, read_case
 from tests.unit.analysis.formation import database_world
 
 AGENT = AgentPod("eastus", "crdb-eastus-node1", {"spec": {}})
@@ -187,7 +187,7 @@ KINDS = {
     kind.__name__: kind
     for kind in (agent, maps, config, corefile, aws, database, environment, troubleshoot, mesh_settings)
 }
-CASES = [as_param(path.stem, read_case(path)) for path in sorted(Path(__file__).parent.rglob("*.yaml"))]
+CASES = [pytest.param(read_case(path), id=path.stem) for path in sorted(Path(__file__).parent.rglob("*.yaml"))]
 
 
 @pytest.mark.parametrize("case", CASES)

@@ -33,7 +33,7 @@ from probes.observers.tls.certificates import describe_certificates
 from probes.observers.tls.secrets import observe_files, observe_secrets
 from probes.runtime.mesh import Mesh
 from tests.cases.field_files.fake_cluster import FakeCluster, merged
-from tests.cases.harness import as_param, judge, plan_of, read_case
+from tests.cases.harness import judge, plan_of, read_case
 from tests.unit.probes.certificate_authority import CertificateAuthority
 
 HERE = Path(__file__).parent
@@ -168,9 +168,9 @@ def cases():
     for path in sorted(HERE.glob("*-*.yaml")):
         overrides = read_case(path)
         case = merged(BASE, overrides)
-        yield as_param(path.stem, case)
+        yield pytest.param(case, id=path.stem)
         if "twin" in overrides:
-            yield as_param(f"{path.stem}-twin", merged({**case, "right": {}, "xfail": ""}, overrides["twin"]))
+            yield pytest.param(merged({**case, "right": {}}, overrides["twin"]), id=f"{path.stem}-twin")
 
 
 @pytest.mark.parametrize("case", list(cases()))

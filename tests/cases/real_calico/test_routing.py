@@ -145,6 +145,10 @@ def test_only_owner_may_advertise_prefix(prefix, node, expected):
 @pytest.mark.parametrize("requirement", ["NET-ROUTE-009", "NET-ROUTE-016"])
 def test_borrowed_address_routes_to_hosting_node(requirement):
     world = advertised(advertised(mesh("ip-route-host-routes.txt"), BORROWED, "r1n0"), CLUSTER_IP, "r2n1")
+    (captured,) = (route for route in world.forwarding.routes if route.prefix == network(BORROWED))
+    others = [node for node in world.inventory.nodes if node.region != OHIO and node.name != captured.node]
+    copies = (replace(captured, region=node.region, node=node.name) for node in others)
+    world = replace(world, forwarding=replace(world.forwarding, routes=(*world.forwarding.routes, *copies)))
     tunnel = setting(annotations=(("projectcalico.org/IPv4IPIPTunnelAddr", BORROWED),))
     assert outcome(requirement, with_pod(world, "r1n0")) is MET
     assert outcome(requirement, world.edit("inventory", "nodes", tunnel, where(name="r1n0"))) is MET

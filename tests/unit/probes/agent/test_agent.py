@@ -296,6 +296,22 @@ def test_kernel_dump_matches_configuration(in_namespace):
     assert {"index": device["index"], "address": "192.168.0.64", "length": 32} in tables["addresses"]
 
 
+def test_learnt_path_mtu_is_not_a_route(in_namespace):
+    quoted = struct.pack("!BxH4xBB2x4B4B8x", 0x45, 1500, 64, socket.IPPROTO_ICMP, 198, 51, 100, 1, 198, 51, 100, 9)
+    too_big = bytearray(struct.pack("!BB4xH", 3, 4, 1400) + quoted)  # ICMP Fragmentation Needed, for an echo reply
+    too_big[2:4] = (-int.from_bytes(too_big, "big") % 0xFFFF).to_bytes(2, "big")
+    send = f"import socket; socket.socket(2, 3, 1).sendto(bytes.fromhex('{too_big.hex()}'), ('198.51.100.1', 0))"
+    pod = in_namespace(
+        "ip link add near up type veth peer name far",
+        "ip link set far up",
+        "ip address add 198.51.100.1/24 dev near",
+        f'{sys.executable} -c "{send}"',
+        "ip route show cache | grep -q 198.51.100.9",
+    )
+    routes = pod.run({"op": "kernel"}).operations[0]["routes"]
+    assert [route["prefix"] for route in routes if route["table"] == 254] == ["198.51.100.0/24"]
+
+
 # --- portability ---
 
 STANDARD_IN_3_8 = {

@@ -1,0 +1,90 @@
+"""Calico objects, kernel routes and pod addresses from public reports, added to the recording `real-calico`."""
+
+import re
+from dataclasses import replace
+from fnmatch import fnmatch
+from ipaddress import IPv4Address
+from pathlib import Path
+
+import pytest
+
+from analysis.core.cidr import covers
+from analysis.routing.routes import judge_remote_routes
+from probes.observers.calico.addressing import read_blocks, read_pool
+from probes.observers.routing.kernel import read_routes
+from tests.cases.bug_reports.test_bug_reports import Recording
+from tests.cases.field_files.fake_cluster import merged
+from tests.cases.harness import read_case
+
+
+def kernel_tables(text):
+    """Convert `ip route` output to a result of the probe agent's `kernel` operation."""
+    devices, routes = {}, []
+    for line in re.sub(r"\n\s+nexthop", " nexthop", text).splitlines():
+        hops = [
+            (gateway, devices.setdefault(device, len(devices)), "onlink" in line)
+            for gateway, device in re.findall(r"via (\S+) dev (\S+)", line)
+        ]
+        route = {"kind": "unicast", "prefix": line.split()[0], "hops": hops, "protocol": 12}
+        routes.append(route | {"table": 254, "metric": None})
+    links = [{"index": n, "name": name, "kind": "ipip" if name == "tunl0" else ""} for name, n in devices.items()]
+    return {"links": links, "routes": routes, "neighbours": [], "forwarding": []}
+
+
+def patched_mesh(case):
+    mesh = Recording("real-calico")
+    pools, blocks, fib = list(mesh.addressing.pools), list(mesh.addressing.blocks), list(mesh.forwarding.routes)
+    for region in (each.name for each in mesh.plan.regions):
+        items = {"IPPool": [], "IPAMBlock": [], "BlockAffinity": []}
+        for each in case.get("calico", ()):
+            items[each["kind"]] += [each] if region in each.get("only_in", [region]) else []
+        pools += (read_pool(region, each) for each in items["IPPool"])
+        blocks += read_blocks(region, items["IPAMBlock"], items["BlockAffinity"])
+    for node in mesh.inventory.nodes:
+        for pattern, text in case.get("ip route", {}).items():
+            if fnmatch(node.name, pattern):
+                new = list(read_routes(node.region, node.name, kernel_tables(text)))
+                replaced = {(node.name, each.prefix) for each in new}
+                fib = [each for each in fib if (each.node, each.prefix) not in replaced] + new
+    addresses = case.get("pod addresses", {})
+    pods = [
+        replace(each, ip=IPv4Address(addresses[key])) if (key := f"{each.region}/{each.name}") in addresses else each
+        for each in mesh.inventory.pods
+    ]
+    mesh.addressing = replace(mesh.addressing, pools=tuple(pools), blocks=tuple(blocks))
+    mesh.forwarding = replace(mesh.forwarding, routes=tuple(fib))
+    mesh.inventory = replace(mesh.inventory, pods=tuple(pods))
+    return mesh
+
+
+def cases():
+    for path in sorted(Path(__file__).parent.glob("*.yaml")):
+        case = read_case(path)
+        yield pytest.param(case, id=path.stem)
+        if "twin" in case:
+            yield pytest.param(merged({**case, "right": {}}, case["twin"]), id=f"{path.stem}-twin")
+
+
+@pytest.mark.parametrize("case", list(cases()))
+def test_route_case(case):
+    mesh = patched_mesh(case)
+    for requirement, right in case["right"].items():
+        outcome, reason = mesh.judge(requirement)
+        assert outcome == right, f"{requirement}: {reason}"
+
+
+@pytest.mark.parametrize("learned", [True, False])
+def test_names_program_cluster_routes(learned):
+    """With Calico 3.33's defaults, Felix programs the local IP-in-IP routes and nothing programs the remote ones."""
+    mesh = Recording("real-calico")
+    upgraded = mesh.plan.regions[0]
+    fib = [
+        replace(route, protocol="80") if route.region == upgraded.name and route.protocol == "bird" else route
+        for route in mesh.forwarding.routes
+        if route.region != upgraded.name or route.protocol != "bird" or covers(upgraded.pod_cidrs, route.prefix)
+    ]
+    rib = [route for route in mesh.routing.routes if learned or route.region != upgraded.name or not route.from_bgp]
+    forwarding, routing = replace(mesh.forwarding, routes=tuple(fib)), replace(mesh.routing, routes=tuple(rib))
+    verdict = judge_remote_routes(mesh.plan, mesh.inventory, mesh.addressing, forwarding, routing)
+    assert f"in {upgraded.name}, and Felix" in verdict.cause
+    assert "programClusterRoutes" in verdict.cause
