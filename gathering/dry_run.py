@@ -17,7 +17,7 @@ from probes.observers.policy.pods import matrix_manifests
 from probes.quantity import parse_quantity
 from probes.runtime import deploy
 from probes.runtime.namespace import NAMESPACES, temporary_namespace
-from probes.runtime.probe_pods import ProbePod, ProbeSet
+from probes.runtime.probe_pods import ProbeSet
 from provision.outages.partition import partition_template
 from provision.outages.replicas import timer_template
 
@@ -62,13 +62,13 @@ def check_admission(fleet: Fleet, cluster: Cluster) -> Iterator[Diagnostic]:
 
 def planned_pods(fleet: Fleet, region: str, node: str) -> Iterator[tuple[str, KubeObject]]:
     """Yield (kind, Pod or pod template) for each kind of pod that a run would create."""
-    probe = ProbePod(region, node, fleet.probe_namespace, _RUN, on_host=False)
-    yield "probe", deploy.pod_manifest(fleet, probe, _RUN, "")
-    if Capability.NODE_PROBES in fleet.capabilities:
-        host = ProbePod(region, node, probe.namespace, _RUN, on_host=True)
-        yield "hostNetwork probe", deploy.pod_manifest(fleet, host, _RUN, "")
+    may_enter = Capability.WORKLOAD_PROBES in fleet.capabilities
+    probes = tuple(deploy.pods_for(fleet, region, node, _RUN, 1, may_enter=may_enter))
+    for probe in probes:
+        kind = "hostNetwork probe" if probe.on_host else "client" if probe.client_only else "probe"
+        yield kind, deploy.pod_manifest(fleet, probe, _RUN, "")
     if Capability.POLICY in fleet.capabilities and fleet.plan.policy:
-        for pod in matrix_manifests(fleet, fleet.plan.policy, ProbeSet(_RUN, probe.namespace, "", (probe,))):
+        for pod in matrix_manifests(fleet, fleet.plan.policy, ProbeSet(_RUN, fleet.probe_namespace, "", probes)):
             yield "policy test", pod
     if Capability.DISRUPTION in fleet.capabilities:
         if fleet.outage_timer:

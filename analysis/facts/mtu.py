@@ -7,6 +7,7 @@ from enum import Enum
 from ipaddress import IPv4Address
 
 from analysis.facts.gap import Gap
+from analysis.facts.quality import PayloadExchange
 from analysis.facts.reachability import ProbeEndpoint
 
 
@@ -80,9 +81,29 @@ class BulkTransfer:
 
 
 @dataclass(frozen=True)
+class DatabasePodMtu:
+    """The MTUs in a real database pod, in bytes, and the exchanges of full-size segments that were sent from it.
+
+    Attributes:
+        interface_mtu: of its interface towards other regions; `route_mtu` likewise, or None if the route sets none.
+        node_interface: the name and MTU of the node's end of that interface; None unless it is a veth or netkit pair.
+        exchanges: with database pods of other regions, because policy allows no other probe.
+    """
+
+    region: str
+    node: str
+    name: str
+    interface_mtu: int
+    route_mtu: int | None
+    node_interface: tuple[str, int] | None
+    exchanges: tuple[PayloadExchange, ...] = ()
+
+
+@dataclass(frozen=True)
 class Mtu:
     """Cross-region PMTUs and bulk transfers. `Endpoint.on_host` distinguishes node paths from pod paths."""
 
     paths: tuple[PathMtu, ...] = ()
     transfers: tuple[BulkTransfer, ...] = ()
     gaps: tuple[Gap, ...] = ()
+    database_pods: tuple[DatabasePodMtu, ...] = ()

@@ -13,6 +13,9 @@ from analysis.facts.reachability import ProbeOutcome
 
 LabelPairs = tuple[tuple[str, str], ...]
 
+TEST_PODS_UNUSED = "test-pods-unused"
+"""The gap part for a region in which policy treats database test pods differently from the real ones."""
+
 
 @dataclass(frozen=True)
 class PolicyObject:
@@ -196,7 +199,7 @@ class PeerKind(str, Enum):
     """A test pod without role labels."""
 
     MEMBER = "member"
-    """A workload pod of a role. It is only the target of TCP connect probes."""
+    """A real pod of a role. With `probes.workload_access`, probes are also sent from its network namespace."""
 
     NODE = "node"
     """A node's host network."""
@@ -309,7 +312,7 @@ class WitnessProbe:
 
 @dataclass(frozen=True)
 class Enforcement:
-    """The results of probing policy enforcement with test pods.
+    """The results of probing policy enforcement.
 
     Attributes:
         ipv6: regions whose pods have IPv6 addresses; None if unknown. They are probed only if the plan is dual-stack.

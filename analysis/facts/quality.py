@@ -142,12 +142,17 @@ class PayloadAttempt:
 
 @dataclass(frozen=True)
 class PayloadExchange:
-    """The connections from a probe pod to a port of a database pod, alternately with the full and a small MSS."""
+    """The connections from a pod to a port of a database pod, alternately with the full and a small MSS."""
 
     pair: NodePair
     pod: str
     port: int
     attempts: tuple[PayloadAttempt, ...]
+
+    @property
+    def size_dependent(self) -> bool:
+        """Whether only the connections with full-size segments stalled, and did so twice."""
+        return [attempt.outcome for attempt in self.attempts] == ["stalled", "answered", "stalled", "answered"]
 
 
 @dataclass(frozen=True)

@@ -31,6 +31,7 @@ from analysis.facts import (
     ProbeEndpoint,
 )
 from analysis.facts.findings import describe_nodes, gap_findings, node_gap
+from analysis.mtu.database_pods import database_pod_findings
 from analysis.routing.expected import planned_nodes
 
 TCP_HEADERS = 40
@@ -88,7 +89,7 @@ def judge_mtu_headroom(plan: Plan, mtu: Mtu) -> Verdict:
     overhead = plan.overhead
     protocols = plan.encapsulation.value + (f", {plan.encryption.value}" if plan.encrypted else "")
     deviations: dict[tuple[RegionPair, tuple[str, str, str]], set[ProbeEndpoint]] = defaultdict(set)
-    gaps = [*gap_findings(mtu.gaps), *_unprobed_pairs(plan, pod_paths)]
+    gaps = [*gap_findings(mtu.gaps, "paths"), *_unprobed_pairs(plan, pod_paths)]
     for path in pod_paths:
         if path.effective_mtu is None:
             gaps.append(_path_gap(path, "the pod MTU"))
@@ -137,9 +138,17 @@ def judge_pod_pmtu(plan: Plan, mtu: Mtu) -> Verdict:
     return conclude(
         expected="packets of exactly the pod MTU pass between all regions with DF set; larger ones are rejected",
         examined=examined,
-        measured=f"path MTU {format_list(sorted({path.largest for path in pod_paths if path.largest}))} bytes",
+        measured=f"path MTU {format_list(sorted({path.largest for path in pod_paths if path.largest}))} bytes; "
+        + (
+            f"also measured in {pluralize(len(mtu.database_pods), 'real database pod')}"
+            if mtu.database_pods
+            else "probe pods only"
+        ),
         what=_describe_paths(pod_paths),
-        violations=_merge_deviations(deviations, pod_paths),
+        violations=[
+            *_merge_deviations(deviations, pod_paths),
+            *database_pod_findings(mtu, failing_paths=bool(deviations)),
+        ],
         gaps=gaps,
         warnings=[
             *(
@@ -314,7 +323,7 @@ def judge_equal_mtu(plan: Plan, inventory: Inventory, mtu: Mtu) -> Verdict:
             if majority is not None
         ],
         gaps=[
-            *gap_findings(mtu.gaps),
+            *gap_findings(mtu.gaps, "paths"),
             *missing_region_gaps(plan, {region for region, _ in by_node}, "the MTU of its pods"),
             *(
                 _path_gap(path, "the MTU of the pod")

@@ -14,9 +14,6 @@ from analysis.facts.findings import gap_findings
 from analysis.reachability.localization import count_cells, localize, localize_connections
 from analysis.reachability.performance import rtt_limits
 
-_SIZE_DEPENDENT = ["stalled", "answered", "stalled", "answered"]
-"""The outcomes with the full and a small MSS in turn, if only full-size segments are lost."""
-
 _SLOW_ONCE = ["stalled", "answered", "answered"]
 
 
@@ -34,7 +31,7 @@ def judge_database_ports(plan: Plan, ports: DatabasePorts) -> Verdict:
     failures = {
         (qualify_name((each.pair.target[0], each.pod)), each.port, each.pair.source[0]): _shortfall(each)
         for each in ports.exchanges
-        if _shortfall(each) and _outcomes(each) != _SIZE_DEPENDENT
+        if _shortfall(each) and not each.size_dependent
     }
     gaps += (
         Finding(f"{source} -> {pod}", "a response", f"port {port}: {outcome}")
@@ -75,8 +72,7 @@ def _port_violations(plan: Plan, port: int, exchanges: Sequence[PayloadExchange]
 
     for direction, unacked in (("to", True), ("from", False)):
         stalls = count_cells(
-            (each.pair, _outcomes(each) == _SIZE_DEPENDENT and each.attempts[2].unacked == unacked, 1)
-            for each in exchanges
+            (each.pair, each.size_dependent and each.attempts[2].unacked == unacked, 1) for each in exchanges
         )
         for place in localize(stalls):
             observed = f"full-size segments {direction} port {port} of {pods(place.pairs)} are lost; small ones arrive"

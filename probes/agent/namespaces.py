@@ -8,7 +8,7 @@ import time
 from typing import Any
 
 from probes.agent.mtu import local_mtus
-from probes.agent.netlink import RTM_GETLINK, decode_u32, dump, parse_attributes, parse_link
+from probes.agent.netlink import RTM_GETLINK, decode_u32, dump, lookup_route, parse_attributes, parse_link, parse_route
 
 CLONE_NEWNET = 0x40000000
 IFLA_LINK, IFLA_LINK_NETNSID = 5, 37
@@ -48,16 +48,21 @@ def enter_namespace(address: str) -> None:
 
 
 def link_mtus(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
-    """Return the MTUs of this namespace's links and, as `local_mtus` does, of its route to `address`.
+    """Return the MTUs of the route to `address`, as `local_mtus` does, and of this namespace's links.
 
-    `links` has [index, MTU, the index of the veth peer in another namespace or null, name] for each link.
+    `links` has [name, MTU] by index. `peers` has the index that the route's interface is paired with in another
+    namespace, if it is.
     """
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 0) as sock:
         sock.bind((0, 0))
         sock.settimeout(max(0.001, deadline - time.monotonic()))
-        links = []
-        for body in dump(sock, RTM_GETLINK, bytes(16)):
-            link, attrs = parse_link(body), parse_attributes(body[16:])
-            paired = link["kind"] in ("veth", "netkit") and IFLA_LINK_NETNSID in attrs
-            links.append([link["index"], link["mtu"], decode_u32(attrs[IFLA_LINK]) if paired else None, link["name"]])
-        return dict(local_mtus(sock, operation["address"], {link[0]: link[1] for link in links}), links=links)
+        links = [(parse_link(body), parse_attributes(body[16:])) for body in dump(sock, RTM_GETLINK, bytes(16))]
+        result = local_mtus(sock, operation["address"], {link["index"]: link["mtu"] for link, _ in links})
+        hops = parse_route(lookup_route(sock, operation["address"]))["hops"] if result["interface_mtu"] else ()
+    result["links"] = {link["index"]: [link["name"], link["mtu"]] for link, _ in links}
+    result["peers"] = [
+        decode_u32(attrs[IFLA_LINK])
+        for link, attrs in links
+        if link["kind"] in ("veth", "netkit") and IFLA_LINK_NETNSID in attrs and link["index"] in [h[1] for h in hops]
+    ]
+    return result

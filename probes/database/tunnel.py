@@ -74,13 +74,13 @@ class Tunnels:
         """Start every region's relay, so that the time this takes does not count against a database request."""
         with self._lock:
             tunnels = [
-                self._tunnel(region) for region in dict.fromkeys(pod.region for pod in self._probe_set.on_pods())
+                self._tunnel(region) for region in dict.fromkeys(pod.region for pod in self._probe_set.clients())
             ]
         map_concurrently(_Tunnel.check, tunnels)
 
     def _tunnel(self, region: str) -> _Tunnel:
         if region not in self._tunnels:
-            pods = [pod for pod in self._probe_set.on_pods() if pod.region == region]
+            pods = [pod for pod in self._probe_set.clients() if pod.region == region]
             self._tunnels[region] = _Tunnel(self._mesh, region, pods)
         return self._tunnels[region]
 

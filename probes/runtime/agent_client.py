@@ -182,7 +182,9 @@ def run_probe(cluster: CommandExecutor, pod: ProbePod, operations: list[Operatio
     Raises:
         ProbeError: as `run_agent`, or the control probe failed.
     """
-    run = run_agent(cluster, pod.namespace, pod.name, operations, within=within, control=pod.control, enter=pod.enters)
+    run = run_agent(
+        cluster, pod.namespace, pod.name, operations, within=within, control=pod.self_check, enter=pod.enters
+    )
     if run.control_failure:
         raise ProbeError(f"{pod.identity}: {run.control_failure}")
     return run

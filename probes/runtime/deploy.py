@@ -21,7 +21,6 @@ from typing import TypeVar
 from tenacity import Retrying, retry_if_exception, stop_after_delay, wait_fixed
 
 from analysis.core.fleet import Capability, Fleet
-from analysis.core.plan import CLIENT, PolicyPlan
 from analysis.facts import Gap
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ApiError, ProbeError
@@ -36,6 +35,7 @@ from probes.runtime.namespace import ensure_namespace, release_namespace
 from probes.runtime.polling import poll
 from probes.runtime.probe_pods import POD_TTL as POD_TTL
 from probes.runtime.probe_pods import ProbePod, ProbeSet
+from probes.runtime.workloads import client_namespace, client_role, nodes_to_enter
 
 T = TypeVar("T")
 
@@ -65,7 +65,8 @@ INIT_SCRIPT = (
 def deploy(mesh: Mesh, per_node: int = 1) -> ProbeSet:
     """Create probe pods on every Ready node and wait for their listeners. A node where this fails becomes a gap.
 
-    Each node gets `per_node` pods, and a hostNetwork pod if node probes are enabled.
+    Each node gets `per_node` pods, a hostNetwork pod if node probes are enabled, and a client pod if the client role
+    names another namespace.
 
     Raises:
         ProbeError: no pod became ready; the created objects are deleted first.
@@ -94,7 +95,7 @@ def create_probe_pods(mesh: Mesh, per_node: int = 1, ttl: timedelta = POD_TTL) -
             created_namespaces.append(region)
         gaps += (Gap(region, f"probe pods on node {node}", "the node is not Ready") for node in prepared.unready)
         for node in prepared.nodes:
-            planned += _pods_for(mesh.fleet, region, node, run, per_node)
+            planned += pods_for(mesh.fleet, region, node, run, per_node, may_enter=node in prepared.to_enter)
     created = []
     for pod, outcome in mesh.each(
         planned,
@@ -105,8 +106,17 @@ def create_probe_pods(mesh: Mesh, per_node: int = 1, ttl: timedelta = POD_TTL) -
             gaps.append(Gap(pod.region, f"probe pod {pod.name} on node {pod.node}", str(outcome)))
         else:
             created.append(pod)
+    namespace = mesh.fleet.probe_namespace
+    separate = tuple(region for region in mesh.regions if client_namespace(mesh.fleet, region) != namespace)
     probe_set = ProbeSet(
-        run, mesh.fleet.probe_namespace, expires, tuple(created), tuple(created_namespaces), tuple(gaps), ttl=ttl
+        run,
+        namespace,
+        expires,
+        tuple(created),
+        tuple(created_namespaces),
+        tuple(gaps),
+        ttl=ttl,
+        separate_clients=separate,
     )
     if not created:
         with suppress(ProbeError):
@@ -168,7 +178,7 @@ def remove(mesh: Mesh, probe_set: ProbeSet) -> None:
 
     def clear(cluster: Cluster) -> None:
         # List by label: a create request whose response was lost may still have succeeded.
-        for namespace in namespaces(mesh.fleet):
+        for namespace in namespaces(mesh.fleet, cluster.region):
             pods = cluster.items(_pods_path(namespace), labelSelector=selector)
             paths = [_pod_path(namespace, pod["metadata"]["name"]) for pod in pods]
             concurrently(partial(cluster.delete, grace_seconds=GRACE_SECONDS), paths)
@@ -189,7 +199,7 @@ def delete_expired(mesh: Mesh) -> tuple[str, ...]:
 
     def clear(cluster: Cluster) -> list[str]:
         removed = []
-        for pod_namespace in namespaces(mesh.fleet):
+        for pod_namespace in namespaces(mesh.fleet, cluster.region):
             for pod in cluster.items(_pods_path(pod_namespace), labelSelector=f"{OWNED}=true"):
                 if expired(pod):
                     cluster.delete(_pod_path(pod_namespace, pod["metadata"]["name"]), grace_seconds=0)
@@ -204,11 +214,11 @@ def delete_expired(mesh: Mesh) -> tuple[str, ...]:
     return tuple(deleted)
 
 
-def namespaces(fleet: Fleet) -> tuple[str, ...]:
-    """Return the namespaces of the probe pods and the policy test pods."""
+def namespaces(fleet: Fleet, region: str) -> tuple[str, ...]:
+    """Return the namespaces of a region's probe pods, client pods and policy test pods."""
     policy = fleet.plan.policy if Capability.POLICY in fleet.capabilities else None
     own = (policy.namespace,) if policy and policy.namespace else ()
-    return tuple(dict.fromkeys((fleet.probe_namespace, *own)))
+    return tuple(dict.fromkeys((fleet.probe_namespace, client_namespace(fleet, region), *own)))
 
 
 def expired(resource: KubeObject) -> bool:
@@ -240,6 +250,15 @@ def grant_net_raw(spec: KubeObject) -> None:
     """Modify a pod spec to run as root with only CAP_NET_RAW, for raw sockets."""
     spec["securityContext"] |= {"runAsNonRoot": False, "runAsUser": 0, "runAsGroup": 0}
     spec["containers"][0]["securityContext"]["capabilities"]["add"] = ["NET_RAW"]
+
+
+def _grant_setns(spec: KubeObject) -> None:
+    """Modify the spec of a hostNetwork pod so that it can find and enter the network namespaces of other pods."""
+    spec["hostPID"] = True
+    spec["securityContext"]["seLinuxOptions"] = {"type": "spc_t"}  # SELinux hides other containers' processes
+    context = spec["containers"][0]["securityContext"]
+    context["capabilities"]["add"] = ["SYS_ADMIN", "SYS_PTRACE", "NET_RAW"]
+    del context["allowPrivilegeEscalation"]  # the API rejects `false` together with SYS_ADMIN
 
 
 def pod_manifest(fleet: Fleet, pod: ProbePod, run: str, expires: str, ttl: timedelta = POD_TTL) -> KubeObject:
@@ -275,6 +294,8 @@ def pod_manifest(fleet: Fleet, pod: ProbePod, run: str, expires: str, ttl: timed
         spec["dnsPolicy"] = "Default"
         spec["securityContext"] = seccomp
         grant_net_raw(spec)
+        if pod.may_enter:
+            _grant_setns(spec)
     else:
         spec["securityContext"] = {
             "runAsNonRoot": True,
@@ -283,14 +304,16 @@ def pod_manifest(fleet: Fleet, pod: ProbePod, run: str, expires: str, ttl: timed
             "sysctls": [{"name": "net.ipv4.ping_group_range", "value": "0 2147483647"}],
             **seccomp,
         }
+    role = client_role(fleet) if pod.namespace == client_namespace(fleet, pod.region) else None
+    if role and role.service_account:
+        spec["serviceAccountName"] = role.service_account
     manifest = {
         "apiVersion": "v1",
         "kind": "Pod",
         "metadata": {
             "name": pod.name,
             "namespace": pod.namespace,
-            "labels": _client_labels(fleet.plan.policy, pod.region)
-            | {OWNED: "true", RUN: run, ROLE: "host" if pod.on_host else "pod"},
+            "labels": (role.labels if role else {}) | {OWNED: "true", RUN: run, ROLE: "host" if pod.on_host else "pod"},
             "annotations": {EXPIRES: expires},
         },
         "spec": spec,
@@ -298,17 +321,12 @@ def pod_manifest(fleet: Fleet, pod: ProbePod, run: str, expires: str, ttl: timed
     return with_settings(manifest, fleet.pod_settings)
 
 
-def _client_labels(policy: PolicyPlan | None, region: str) -> dict[str, str]:
-    """Return the labels with which network policy admits probes as database clients."""
-    known = policy is not None and any(role.name == CLIENT for role in policy.roles)
-    return policy.labels(CLIENT, region) if policy and known else {}
-
-
 @dataclass(frozen=True)
 class _PreparedCluster:
     nodes: tuple[str, ...]
     unready: tuple[str, ...]
     namespace_created: bool
+    to_enter: set[str]
 
 
 @dataclass(frozen=True)
@@ -325,14 +343,20 @@ def _prepare(fleet: Fleet, cluster: Cluster) -> _PreparedCluster:
         if region.max_node_count and (is_leaving(node) or (is_new(node, datetime.now(UTC)) and not is_ready(node))):
             continue
         (nodes if is_ready(node) else unready).append(node["metadata"]["name"])
-    return _PreparedCluster(tuple(sorted(nodes)), tuple(sorted(unready)), ensure_namespace(fleet, cluster))
+    to_enter = nodes_to_enter(fleet, cluster)
+    return _PreparedCluster(tuple(sorted(nodes)), tuple(sorted(unready)), ensure_namespace(fleet, cluster), to_enter)
 
 
-def _pods_for(fleet: Fleet, region: str, node: str, run: str, per_node: int) -> Iterable[ProbePod]:
+def pods_for(fleet: Fleet, region: str, node: str, run: str, per_node: int, *, may_enter: bool) -> Iterable[ProbePod]:
+    """Yield the probe pods of a node."""
     for number in range(1, per_node + 1):
         yield ProbePod(region, node, fleet.probe_namespace, pod_name(run, node, str(number)), on_host=False)
     if Capability.NODE_PROBES in fleet.capabilities:
-        yield ProbePod(region, node, fleet.probe_namespace, pod_name(run, node, "host"), on_host=True)
+        yield ProbePod(
+            region, node, fleet.probe_namespace, pod_name(run, node, "host"), on_host=True, may_enter=may_enter
+        )
+    if (namespace := client_namespace(fleet, region)) != fleet.probe_namespace:
+        yield ProbePod(region, node, namespace, pod_name(run, node, "client"), on_host=False, client_only=True)
 
 
 def create(cluster: Cluster, pod: ProbePod, manifest: KubeObject) -> KubeObject:
@@ -378,7 +402,14 @@ def owned_by(pod: KubeObject, name: str, **annotations: str) -> KubeObject:
 def _start_region(cluster: Cluster, probe_set: ProbeSet, within: timedelta) -> list[tuple[ProbePod, _ReadyPod | str]]:
     pods = [pod for pod in probe_set.pods if pod.region == cluster.region]
     ttl = min(datetime.fromisoformat(probe_set.expires) - datetime.now(UTC), probe_set.ttl)
-    return start_when_ready(cluster, pods, probe_set.run, within, partial(_start_listeners, ttl=ttl))
+    start = partial(_start_listeners, ttl=ttl)
+    return [
+        outcome
+        for namespace in dict.fromkeys(pod.namespace for pod in pods)
+        for outcome in start_when_ready(
+            cluster, [pod for pod in pods if pod.namespace == namespace], probe_set.run, within, start
+        )
+    ]
 
 
 def start_when_ready(

@@ -35,7 +35,7 @@ def start_port_listeners(
         **{protocol: list(numbers) for protocol, numbers in ports.items()},
         "lifetime": ttl.total_seconds(),
     }
-    result = run_agent(cluster, pod.namespace, pod.name, [operation], within=within).operations[0]
+    result = run_agent(cluster, pod.namespace, pod.name, [operation], within=within, enter=pod.enters).operations[0]
     if "error" in result:
         raise ProbeError(f"{pod.identity}: {result['error']}")
     if ports.get("tcp") and not result["ports"]["tcp"]:

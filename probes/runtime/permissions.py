@@ -12,6 +12,7 @@ from itertools import product
 from analysis.core.fleet import Capability, Fleet
 from analysis.core.plan import Cni, DnsPlan, Plan
 from analysis.formation.members import database_of
+from probes.runtime.workloads import client_namespace
 
 CALICO_GROUPS = ("crd.projectcalico.org", "projectcalico.org")
 """Calico's objects are read in whichever of the two groups the cluster serves."""
@@ -175,6 +176,8 @@ def roles(
         FeatureRole("agent-reader", agent_rules(cni, cni_namespace)),
         *_policy_roles(fleet, dry_run=policy_dry_run),
     ]
+    if (clients := client_namespace(fleet, region)) != fleet.probe_namespace:
+        needed.append(FeatureRole("client-prober", probe_rules(clients) + selector_rules(clients)))
     if fleet.pod_settings.labels:
         needed.append(FeatureRole("selector-reader", selector_rules(fleet.probe_namespace)))
     if Capability.FEDERATION in enabled:

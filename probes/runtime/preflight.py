@@ -9,7 +9,7 @@ from functools import partial
 from http import HTTPStatus
 
 from analysis.core.fleet import Capability
-from analysis.core.plan import CLIENT, Cni
+from analysis.core.plan import CLIENT, DATABASE, Cni
 from kube.cluster import Cluster
 from kube.errors import ApiError, ProbeError
 from probes.runtime.calico_api import calico_group, calico_namespace
@@ -28,6 +28,7 @@ from probes.runtime.permissions import (
     roles,
 )
 from probes.runtime.selectors import pod_selectors
+from probes.runtime.workloads import client_namespace
 
 REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
 
@@ -100,10 +101,13 @@ def check_namespaces(mesh: Mesh, cluster: Cluster) -> None:
         pod_selectors(cluster, fleet.probe_namespace).refuse(labels)
     if policy is None or Capability.POLICY not in fleet.capabilities:
         return
-    selectors = {namespace: pod_selectors(cluster, namespace) for namespace in namespaces(fleet)}
+    selectors = {namespace: pod_selectors(cluster, namespace) for namespace in namespaces(fleet, cluster.region)}
     for role in policy.roles:
-        namespace = policy.namespace if policy.namespace and role.name != CLIENT else fleet.probe_namespace
-        selectors[namespace].refuse(labels | policy.labels(role.name, cluster.region))
+        if role.name == CLIENT:
+            selectors[client_namespace(fleet, cluster.region)].refuse(labels | role.labels)
+        elif role.name == DATABASE or not role.namespaces:
+            namespace = policy.namespace or fleet.probe_namespace
+            selectors[namespace].refuse(labels | policy.labels(role.name, cluster.region))
 
 
 def _missing_permissions(mesh: Mesh, cluster: Cluster) -> list[RbacRule]:

@@ -25,6 +25,7 @@ class ProbePod:
         on_host: it uses hostNetwork and represents the node.
         sink_port: the TCP port for bulk transfers.
         family: the IP version of its listeners and probes; see `over_ipv6`.
+        client_only: it runs in the client role's namespace, and only connects to the database.
         may_enter: it uses hostNetwork and may enter the network namespaces of the node's pods.
         workload: the name of the pod in whose network namespace it acts; see `inside`.
     """
@@ -40,6 +41,7 @@ class ProbePod:
     sink_port: int = 0
     ipv6_address: IPv6Address | None = None
     family: int = 4
+    client_only: bool = False
     may_enter: bool = False
     workload: str = ""
 
@@ -82,9 +84,14 @@ class ProbePod:
         return self.address is not None and self.tcp_port > 0
 
     @property
-    def control(self) -> tuple[str, int, str] | None:
-        """The (address, port, identity) of the pod's TCP listener, for the control probe; None in a workload pod."""
-        return None if self.workload else (str(self.ip), self.tcp_port, self.identity)
+    def control(self) -> tuple[str, int, str]:
+        """The (address, port, identity) of the pod's TCP listener."""
+        return (str(self.ip), self.tcp_port, self.identity)
+
+    @property
+    def self_check(self) -> tuple[str, int, str] | None:
+        """The target of the agent's control probe; None in a workload pod, where no TCP listener is opened."""
+        return None if self.workload else self.control
 
     @property
     def endpoint(self) -> ProbeEndpoint:
@@ -112,6 +119,7 @@ class ProbeSet:
         gaps: nodes that have no probe, and why.
         retries: the number of exec retries during startup.
         ttl: the pods' lifetime.
+        separate_clients: regions in which only the `client_only` pods have the client role.
     """
 
     run: str
@@ -122,10 +130,16 @@ class ProbeSet:
     gaps: tuple[Gap, ...] = ()
     retries: int = 0
     ttl: timedelta = POD_TTL
+    separate_clients: tuple[str, ...] = ()
 
     def on_pods(self) -> tuple[ProbePod, ...]:
         """Return the probes in the pod network."""
-        return tuple(pod for pod in self.pods if not pod.on_host)
+        return tuple(pod for pod in self.pods if not (pod.on_host or pod.client_only))
+
+    def clients(self) -> tuple[ProbePod, ...]:
+        """Return the probes from which to connect to the database."""
+        in_pods = (pod for pod in self.pods if not pod.on_host)
+        return tuple(pod for pod in in_pods if pod.client_only == (pod.region in self.separate_clients))
 
     def on_hosts(self) -> tuple[ProbePod, ...]:
         """Return the hostNetwork probes."""

@@ -34,7 +34,8 @@ class PodSelectors:
             label_text = ",".join(f"{key}={value}" for key, value in labels.items() if not key.startswith("meshproof/"))
             raise ProbeError(
                 f"{self.region}: {', '.join(selecting)} in namespace {self.namespace} would select a test pod with the "
-                f"labels {{{label_text}}}; set probes.namespace and policy.namespace to a namespace of their own"
+                f"labels {{{label_text}}}; set probes.namespace and policy.namespace to a namespace of their own, "
+                "and give the role client a label that only policies select"
             )
 
 

@@ -4,11 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable
 
-from analysis.core.plan import DATABASE, Plan
-from analysis.core.verdict import Verdict, not_applicable
-from analysis.facts import Enforcement, Policies
+from analysis.core.plan import CLIENT, DATABASE, Plan
+from analysis.core.verdict import Verdict, not_applicable, not_tested
+from analysis.facts import Enforcement, PeerKind, Policies
 from analysis.formation.members import database_of
-from analysis.policy.judges.flows import flows_by_intent, format_tcp_ports, judge_allowed, observed_flows
+from analysis.policy.judges.flows import (
+    flows_by_intent,
+    format_tcp_ports,
+    judge_allowed,
+    observed_flows,
+    unused_test_pods,
+)
 from analysis.policy.judges.intent import DNS_PORT, DNS_PROTOCOLS, intent_of, is_local_dns_query
 from analysis.policy.judges.observed import ObservedFlow, format_protocol_port, role_of
 
@@ -30,9 +36,19 @@ def judge_console_port(plan: Plan, policies: Policies, enforcement: Enforcement)
 def judge_intra_region(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that database pods reach their local peers and their declared dependencies (NET-POL-008)."""
     intent = intent_of(plan)
-    declared = {(a, b, port) for a, b, port in _declared_ports(plan, DATABASE, DATABASE) if a == b}
+    # Without test pods, a region's only database pod has no peer.
+    real = [
+        each.region
+        for each in enforcement.participants
+        if (each.kind, each.role, each.family) == (PeerKind.MEMBER, DATABASE, 4)
+    ]
+    alone = {gap.region for gap in unused_test_pods(enforcement) if real.count(gap.region) == 1}
+    declared = {(a, b, port) for a, b, port in _declared_ports(plan, DATABASE, DATABASE) if a == b and a not in alone}
     others = {role.name for role in intent.roles} - {DATABASE}
     cases = {DATABASE: declared} | {role: _dependency_ports(plan, policies, role) for role in sorted(others)}
+    expected = "database pods reach each other within a region, and reach their declared dependencies"
+    if alone and not any(cases.values()):
+        return not_tested(expected, "needs two database pods in a region, or a dependency", opt_in=True)
     return judge_allowed(
         plan,
         policies,
@@ -43,7 +59,7 @@ def judge_intra_region(plan: Plan, policies: Policies, enforcement: Enforcement)
             if role_of(flow.source) == DATABASE
             and (role_of(flow.target) in others or (role_of(flow.target) == DATABASE and not flow.cross_region))
         ],
-        expected="database pods reach each other within a region, and reach their declared dependencies",
+        expected=expected,
         key=lambda flow: (role_of(flow.target), (flow.source.region, flow.target.region, flow.trial.port)),
         required={
             (role, key): name
@@ -77,11 +93,11 @@ def judge_clients(plan: Plan, policies: Policies, enforcement: Enforcement) -> V
     intent = intent_of(plan)
     sources = [role.name for role in intent.roles if role.name != DATABASE]
     required: dict[Hashable, str] = {
-        (source, key): name
+        (source, key): name if _has_test_pods(plan, source) else f"{name} (needs probes.workload_access)"
         for source in sources
-        for key, name in _describe_required(_declared_ports(plan, source, DATABASE), source, DATABASE).items()
+        for key, name in _describe_required(_client_ports(plan, policies, source), source, DATABASE).items()
     }
-    if not required:
+    if not any(_declared_ports(plan, source, DATABASE) for source in sources):
         return not_applicable("declared clients reach the database", "policy.allow declares no clients of the database")
     return judge_allowed(
         plan,
@@ -131,10 +147,25 @@ def _declared_ports(plan: Plan, source: str, target: str) -> set[tuple[str, str,
     return {(a, b, port) for a in names for b in names for port in intent.ports((source, a), (target, b))}
 
 
+def _client_ports(plan: Plan, policies: Policies, role: str) -> set[tuple[str, str, int]]:
+    """Return the `_declared_ports` from a role to the database, for the regions in which it can be probed."""
+    declared = _declared_ports(plan, role, DATABASE)
+    return {each for each in declared if _has_test_pods(plan, role) or each[0] in _regions_with(plan, policies, role)}
+
+
+def _has_test_pods(plan: Plan, role: str) -> bool:
+    """Only the run's own clients are created in a role's namespace. Other such roles are probed from real pods."""
+    return role == CLIENT or not intent_of(plan).role(role).namespaces
+
+
+def _regions_with(plan: Plan, policies: Policies, role: str) -> set[str]:
+    selector = intent_of(plan).role(role)
+    return {pod.region for pod in policies.endpoints if pod.address and pod.has_role(selector)}
+
+
 def _dependency_ports(plan: Plan, policies: Policies, role: str) -> set[tuple[str, str, int]]:
     """Return the `_declared_ports` from the database to a role, for the regions in which the role has pods."""
-    selector = intent_of(plan).role(role)
-    regions = {pod.region for pod in policies.endpoints if pod.address and pod.has_role(selector)}
+    regions = _regions_with(plan, policies, role)
     return {(a, b, port) for a, b, port in _declared_ports(plan, DATABASE, role) if b in regions}
 
 

@@ -10,16 +10,18 @@ from analysis.core.plan import DATABASE, Plan
 from analysis.core.verdict import Finding, Verdict
 from analysis.facts import Enforcement, FlowTrial, Participant, PeerKind, Policies, PortSweep, ProbeMode, ProbeOutcome
 from analysis.facts.findings import gap_findings
+from analysis.facts.policy import TEST_PODS_UNUSED
 from analysis.formation.members import database_of
 from analysis.policy.judges.closed_world import remainder_findings
-from analysis.policy.judges.flows import flows_by_intent, judge_denied, probe_gaps
+from analysis.policy.judges.flows import flows_by_intent, judge_denied, observed_flows, probe_gaps, unused_test_pods
 from analysis.policy.judges.intent import intent_of
-from analysis.policy.judges.observed import PROPAGATION_MODES, ObservedFlow, describe_participant, role_of
+from analysis.policy.judges.observed import PROPAGATION_MODES, FlowResult, ObservedFlow, describe_participant, role_of
 from analysis.policy.judges.predicted import PolicyPredictor
 from analysis.policy.model import Direction
 
 _MAX_LISTED_PORTS = 8
 _MAX_LISTED_GAPS = 3
+_NO_LISTENERS = "UDP and SCTP denials follow from the policy objects; to probe them, set probes.workload_access: listen"
 
 
 def judge_undeclared_ports(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
@@ -27,17 +29,20 @@ def judge_undeclared_ports(plan: Plan, policies: Policies, enforcement: Enforcem
     names = [region.name for region in plan.regions]
     predictor = PolicyPredictor(plan, policies, enforcement.participants)
     excess, unknown = remainder_findings(plan, policies, enforcement, None)
+    senders = {flow.source for flow in observed_flows(enforcement) if flow.source.kind is PeerKind.MEMBER}
+    without_listeners = {pod.region for pod in senders if pod.role == DATABASE and not pod.listening}
     open_ports, scan_gaps = _sweep_findings(plan, enforcement, predictor)
     required: dict[Hashable, str] = {
         (a, b, protocol): f"undeclared {protocol} ports, {DATABASE} pods of {a} -> {DATABASE} pods of {b}"
         for a in names
         for b in names
-        for protocol in ("TCP", "UDP")
+        for protocol in (("TCP",) if b in without_listeners else ("TCP", "UDP"))
         if a != b
     }
     return judge_denied(
         [flow for flow in _undeclared_flows(plan, enforcement) if flow.between(DATABASE, DATABASE)],
         predictor,
+        enforcement,
         expected="only the declared ports are open between database pods",
         key=lambda flow: (flow.source.region, flow.target.region, flow.trial.protocol),
         required=required,
@@ -50,7 +55,7 @@ def judge_undeclared_ports(plan: Plan, policies: Policies, enforcement: Enforcem
         ],
         violations=[*open_ports, *excess],
         what="probes of undeclared ports between database pods",
-        warnings=_sctp_warnings(enforcement),
+        warnings=[*_sctp_warnings(enforcement), *([_NO_LISTENERS] if without_listeners else [])],
     )
 
 
@@ -72,6 +77,7 @@ def judge_undeclared_ingress(plan: Plan, policies: Policies, enforcement: Enforc
             or (role_of(flow.target) == DATABASE and role_of(flow.source) != DATABASE)
         ],
         PolicyPredictor(plan, policies, enforcement.participants),
+        enforcement,
         expected="database pods accept only the declared roles on the declared ports",
         key=lambda flow: (flow.source.region, flow.target.region, flow.trial.port),
         required=required,
@@ -105,6 +111,7 @@ def judge_undeclared_egress(plan: Plan, policies: Policies, enforcement: Enforce
             if role_of(flow.source) == DATABASE and role_of(flow.target) != DATABASE
         ],
         PolicyPredictor(plan, policies, enforcement.participants),
+        enforcement,
         expected="database pods reach only the declared destinations and cluster DNS",
         key=lambda flow: (flow.source.region, flow.target.kind),
         required=required,
@@ -115,10 +122,16 @@ def judge_undeclared_egress(plan: Plan, policies: Policies, enforcement: Enforce
 
 
 def _undeclared_flows(plan: Plan, enforcement: Enforcement) -> list[ObservedFlow]:
+    """A datagram to a real pod without a listener can show only that it was not denied."""
     return [
         flow
         for flow in flows_by_intent(enforcement, intent_of(plan))[False]
         if flow.trial.mode not in PROPAGATION_MODES
+        and (
+            (flow.target.kind, flow.trial.protocol) != (PeerKind.MEMBER, "UDP")
+            or flow.has_listener
+            or flow.result is FlowResult.PASSED
+        )
     ]
 
 
@@ -140,6 +153,9 @@ def _spoofing_warnings(enforcement: Enforcement) -> Iterator[str]:
 
 
 def _node_port_warnings(enforcement: Enforcement) -> Iterator[str]:
+    if unused := unused_test_pods(enforcement):
+        regions = format_list(gap.region for gap in unused)
+        yield f"NodePorts and spoofing need database test pods, and were not tested in {regions}: {unused[0].error}"
     if closed := [gap for gap in enforcement.gaps if gap.parts == ("closed-node-ports",)]:
         detail = format_list((f"{gap.region}: {gap.subject}: {gap.error}" for gap in closed), limit=_MAX_LISTED_GAPS)
         yield f"unreachable NodePorts cannot bypass policy and were not tested: {detail}"
@@ -148,7 +164,7 @@ def _node_port_warnings(enforcement: Enforcement) -> Iterator[str]:
 def _bypass_gaps(enforcement: Enforcement) -> Iterator[Finding]:
     failed = [gap for gap in enforcement.gaps if gap.parts in (("node-ports",), ("spoofing",))]
     yield from gap_findings(failed)
-    reported = any({"node-ports", "closed-node-ports"} & {*gap.parts} for gap in enforcement.gaps)
+    reported = any({"node-ports", "closed-node-ports", TEST_PODS_UNUSED} & {*gap.parts} for gap in enforcement.gaps)
     if not reported and not any(trial.mode is ProbeMode.NODE_PORT for trial in enforcement.trials):
         yield Finding("NodePorts", "a test for policy bypass", "not probed: this needs hostNetwork probe pods")
 

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from dataclasses import replace
 
 from analysis.core.cache import cached_on_facts
 from analysis.core.formatting import format_list, pluralize
 from analysis.core.measurements import format_counts
-from analysis.core.plan import Plan, PolicyPlan
+from analysis.core.plan import DATABASE, Plan, PolicyPlan
 from analysis.core.verdict import Finding, Verdict, conclude
-from analysis.facts import Enforcement, PeerKind, Policies, ProbeMode
+from analysis.facts import Enforcement, Gap, PeerKind, Policies, ProbeMode
 from analysis.facts.findings import OUTCOME_TEXT, gap_findings
+from analysis.facts.policy import TEST_PODS_UNUSED
 from analysis.policy.judges.connectivity import WorkingPaths
 from analysis.policy.judges.intent import is_intended
 from analysis.policy.judges.observed import (
@@ -26,6 +28,7 @@ from analysis.policy.judges.predicted import PolicyPredictor
 CaseKey = Callable[[ObservedFlow], Hashable]
 FlowGroups = dict[tuple[str, str], list[ObservedFlow]]
 
+_USE_REAL_PODS = "set probes.workload_access to probe from the real pods"
 _PATH_BROKEN = "the network path is broken, or the policy engine does not have the peer's labels"
 _TOO_PERMISSIVE = "a rule is wider than the intent, or no policy selects the pod"
 _NOT_ENFORCED = "the node's CNI agent has not programmed the policy, or SNAT changes the source address"
@@ -85,19 +88,24 @@ def judge_allowed(
         else:
             (blocked if paths.is_open(flow) or predictor.denies(flow) else unreachable).append(flow)
     covered = {(key(flow), flow.target.family) for flow in (*blocked, *passed)}
-    undecided = [flow for flow in inconclusive if (key(flow), flow.target.family) not in covered]
+    # One test pod can replace another, but no pod can replace a real one.
+    undecided = [
+        flow
+        for flow in inconclusive
+        if flow.source.kind is PeerKind.MEMBER or (key(flow), flow.target.family) not in covered
+    ]
     return conclude(
         expected=expected,
         examined=len(blocked) + len(passed),
         what=what,
-        measured=format_counts((flow.port_label for flow in passed), "allowed"),
+        measured=_with_pods_used(format_counts((flow.port_label for flow in passed), "allowed"), passed),
         violations=[_blocked_finding(group, flows, predictor) for group in group_by_peers(blocked).values()],
         gaps=[
             *probe_gaps(enforcement),
             *unrepresentative,
             *(_unreachable_finding(group) for group in group_by_peers(unreachable).values()),
             *(inconclusive_finding(group) for group in group_by_peers(undecided).values()),
-            *_coverage_gaps(predictor.plan, flows, key, required),
+            *_coverage_gaps(predictor.plan, enforcement, flows, key, required),
         ],
     )
 
@@ -105,6 +113,7 @@ def judge_allowed(
 def judge_denied(
     flows: Iterable[ObservedFlow],
     predictor: PolicyPredictor,
+    enforcement: Enforcement,
     *,
     expected: str,
     key: CaseKey,
@@ -127,13 +136,15 @@ def judge_denied(
         expected=expected,
         examined=len(passed) + len(denied),
         what=what,
-        measured=format_counts((flow.port_label for flow in denied), "positive controls passed; denied"),
+        measured=_with_pods_used(
+            format_counts((flow.port_label for flow in denied), "positive controls passed; denied"), denied
+        ),
         violations=[*(not_denied_finding(group, predictor) for group in group_by_peers(passed).values()), *violations],
         gaps=[
             *gaps,
             *unrepresentative,
             *(inconclusive_finding(group) for group in group_by_peers(inconclusive).values()),
-            *_coverage_gaps(predictor.plan, flows, key, required),
+            *_coverage_gaps(predictor.plan, enforcement, flows, key, required),
         ],
         warnings=tuple(warnings),
     )
@@ -147,7 +158,7 @@ def split_representative(
     unrepresentative: list[ObservedFlow] = []
     for flow in flows:
         (unrepresentative if predictor.unrepresentative_reason(flow) else representative).append(flow)
-    expected = "the same policy for test pods and database pods"
+    expected = "the same policy for test pods and real pods"
     return representative, [
         Finding(
             flow_subject(group[0]), expected, f"{format_flows(group)}: {predictor.unrepresentative_reason(group[0])}"
@@ -209,7 +220,7 @@ def unprobed_findings(required: Mapping[Hashable, str], probed: set[Hashable]) -
 
 
 def _coverage_gaps(
-    plan: Plan, flows: Sequence[ObservedFlow], key: CaseKey, required: Mapping[Hashable, str]
+    plan: Plan, enforcement: Enforcement, flows: Sequence[ObservedFlow], key: CaseKey, required: Mapping[Hashable, str]
 ) -> list[Finding]:
     """Return gaps for the required cases without a probe. With dual stack, those between pods need one per family."""
     gaps = unprobed_findings(required, {key(flow) for flow in flows if flow.target.family == 4})
@@ -217,7 +228,26 @@ def _coverage_gaps(
         to_pods = {key(flow) for flow in flows if flow.target.kind in (PeerKind.ROLE, PeerKind.NO_ROLE)}
         cases = {case: f"{name} (IPv6)" for case, name in required.items() if case in to_pods}
         gaps += unprobed_findings(cases, {key(flow) for flow in flows if flow.target.family == 6})
+    if gaps and not any(flow.source.kind is PeerKind.MEMBER for flow in flows):
+        unused = (replace(gap, error=f"{gap.error}; {_USE_REAL_PODS}") for gap in unused_test_pods(enforcement))
+        return [*gap_findings(unused), *gaps]
     return gaps
+
+
+def unused_test_pods(enforcement: Enforcement) -> list[Gap]:
+    """Return a gap for each region whose database test pods were not used, because policy treats them differently."""
+    return [gap for gap in enforcement.gaps if gap.parts == (TEST_PODS_UNUSED,)]
+
+
+def _with_pods_used(measured: str, flows: Sequence[ObservedFlow]) -> str:
+    """Prefix a measurement with how many real database pods and test pods were its sources and targets."""
+    nouns = {PeerKind.MEMBER: "real database pod", PeerKind.ROLE: "database test pod"}
+    phrases = []
+    for word, ends in (("from", {flow.source for flow in flows}), ("to", {flow.target for flow in flows})):
+        kinds = [kind for kind, _, _ in {(end.kind, end.region, end.name) for end in ends if end.role == DATABASE}]
+        if counts := [pluralize(kinds.count(kind), noun) for kind, noun in nouns.items() if kind in kinds]:
+            phrases.append(f"{word} {format_list(counts)}")
+    return "; ".join(filter(None, (", ".join(phrases), measured)))
 
 
 def probe_gaps(enforcement: Enforcement, *parts: str) -> list[Finding]:

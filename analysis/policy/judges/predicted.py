@@ -7,16 +7,17 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
 from ipaddress import IPv4Address
+from itertools import product
 
 from analysis.core.formatting import format_list
 from analysis.core.plan import DATABASE, Plan
-from analysis.facts import Participant, PeerKind, Policies, ProbeMode
+from analysis.facts import FlowTrial, Participant, PeerKind, Policies, ProbeMode, ProbeOutcome
 from analysis.formation.members import database_of
 from analysis.policy.calico.evaluation import SPECIAL_PORTS
 from analysis.policy.cluster_dns import dns_pods
 from analysis.policy.decide import Evaluator
 from analysis.policy.identity import API_SERVER
-from analysis.policy.judges.intent import intent_of
+from analysis.policy.judges.intent import intent_of, is_intended
 from analysis.policy.judges.labels import database_pods
 from analysis.policy.judges.network_sets import with_probes_listed
 from analysis.policy.judges.observed import FlowResult, ObservedFlow, role_of
@@ -74,6 +75,7 @@ class PolicyPredictor:
         self._participants = participants
         self._substitutes = substitutes or {}
         self._probes_listed = probes_listed
+        self._admitting: dict[tuple[str, str, str], str] = {}
         self._cache: dict[tuple[int, int, str, int], Decision | None] = {}
 
     @cached_property
@@ -223,16 +225,64 @@ class PolicyPredictor:
                 "a network set or ipBlock lists pods by address and did not list the probe pod, so the result does not "
                 "apply to the listed pods: maintain the list with a controller that follows pod labels"
             )
-        decision, real = self.decide(flow), self._for_real_pods._predict(flow) if test_pods else None
+        if test_pods and (difference := self._compare(flow, test_pods[0])):
+            return difference
+        if namespace := self._admitting_namespace(flow):
+            key = f"policy.roles.{flow.source.role}.namespace"
+            return (
+                f"policy denies it for test pods in namespace {flow.source.namespace}, but allows it for the same "
+                f"label in {namespace}: set {key} to the role's namespaces"
+            )
+        return ""
+
+    def difference(self, participant: Participant) -> str:
+        """Return how policy treats a database test pod differently from the real pods; "" if alike, or if it is none.
+
+        The comparison covers the database's ports, to and from every other pod.
+        """
+        if (participant.kind, participant.role) != (PeerKind.ROLE, DATABASE):
+            return ""
+        own = self._participants.index(participant)
+        peers = (i for i, each in enumerate(self._participants) if i != own and each.namespace)
+        for peer, port in product(peers, database_of(self.plan).ports):
+            for source, target in ((peer, own), (own, peer)):
+                trial = FlowTrial(source, target, "TCP", port, ProbeOutcome.INCONCLUSIVE)
+                flow = ObservedFlow(self._participants[source], self._participants[target], trial)
+                if difference := self._compare(flow, participant, flow.port_label):
+                    return difference
+        return ""
+
+    def _compare(self, flow: ObservedFlow, test_pod: Participant, name: str = "it") -> str:
+        decision, real = self._predict(flow), self._for_real_pods._predict(flow)
         if decision is None or real is None or decision.allowed is real.allowed:
             return ""
-        namespace = database_of(self.plan).namespace(test_pods[0].region)
         verbs = ("denies", "allows")
         return (
-            f"policy {verbs[decision.allowed]} it for test pods in namespace {test_pods[0].namespace} but "
-            f"{verbs[real.allowed]} it for database pods in {namespace}: copy the policies to the test "
-            "namespace, or use cluster-wide policies that select by role label, not by address"
+            f"policy {verbs[decision.allowed]} {name} for test pods in namespace {test_pod.namespace} but "
+            f"{verbs[real.allowed]} it for database pods in {database_of(self.plan).namespace(test_pod.region)}"
         )
+
+    def _admitting_namespace(self, flow: ObservedFlow) -> str:
+        """Return a namespace from which a declared flow would be allowed, if only that of its test pod prevents it."""
+        source, intent = flow.source, intent_of(self.plan)
+        if source.kind is not PeerKind.ROLE or source.role == DATABASE or intent.role(source.role).namespaces:
+            return ""
+        if not (is_intended(intent, flow) and self.denies(flow)):
+            return ""
+        key = source.role, source.region, flow.target.region
+        if key not in self._admitting:
+            pod, target = self._endpoint(source), self._endpoint(flow.target)
+            others = tuple(each for each in self._world.endpoints if each is not pod)
+            moved = (replace(pod, namespace=name) for region, name in self._world.namespaces if region == source.region)
+            admitted = (
+                each.namespace
+                for each in moved
+                if Evaluator(replace(self._world, endpoints=(*others, each)))
+                .decide(Flow(each, target, Protocol.TCP, flow.trial.port))
+                .allowed
+            )
+            self._admitting[key] = next(admitted, "")
+        return self._admitting[key]
 
     @cached_property
     def _for_real_pods(self) -> PolicyPredictor:

@@ -7,7 +7,7 @@ from collections.abc import Hashable, Iterator
 from analysis.core.formatting import format_list
 from analysis.core.measurements import format_counts
 from analysis.core.plan import DATABASE, Plan
-from analysis.core.verdict import Finding, Verdict, conclude
+from analysis.core.verdict import Finding, Verdict, conclude, not_tested
 from analysis.facts import Enforcement, PeerKind, Policies, ProbeMode
 from analysis.policy.judges.flows import (
     flow_subject,
@@ -20,6 +20,7 @@ from analysis.policy.judges.flows import (
     probe_gaps,
     split_representative,
     unprobed_findings,
+    unused_test_pods,
     working_paths,
 )
 from analysis.policy.judges.intent import intent_of, is_intended
@@ -56,6 +57,13 @@ def judge_baseline(plan: Plan, policies: Policies, enforcement: Enforcement) -> 
 def judge_new_connections(plan: Plan, policies: Policies, enforcement: Enforcement) -> Verdict:
     """Verify that policy applies to new connections to a relabelled or recreated pod (NET-POL-015)."""
     intent, predictor = intent_of(plan), PolicyPredictor(plan, policies, enforcement.participants)
+    expected = "policy applies to new connections to a pod that is labelled later or recreated"
+    unused = {gap.region: gap.error for gap in unused_test_pods(enforcement)}
+    if len(unused) == len(plan.regions):
+        reason = (
+            f"needs a policy that also selects test pods, because real pods are not relabelled: {min(unused.values())}"
+        )
+        return not_tested(expected, reason, opt_in=True)
     flows = [
         flow
         for flow in observed_flows(enforcement)
@@ -84,11 +92,12 @@ def judge_new_connections(plan: Plan, policies: Policies, enforcement: Enforceme
             (ProbeMode.LABELLED_LATER, "that is labelled later"),
             (ProbeMode.AFTER_RESTART, "that is recreated"),
         )
+        if region.name not in unused
     }
     return conclude(
-        expected="policy applies to new connections to a pod that is labelled later or recreated",
+        expected=expected,
         examined=len(after) - len(inconclusive),
-        what="new connections to relabelled or recreated pods",
+        what="new connections to relabelled or recreated test pods",
         measured=format_counts(f"{flow.port_label} {flow.trial.outcome.value}" for flow in after),
         violations=[
             *(not_denied_finding(group, predictor) for group in group_by_peers(not_denied).values()),
@@ -101,7 +110,10 @@ def judge_new_connections(plan: Plan, policies: Policies, enforcement: Enforceme
             *(_failed_control_finding(group) for group in group_by_peers(failed_controls).values()),
             *unprobed_findings(required, {(flow.target.region, flow.trial.mode) for flow in flows}),
         ],
-        warnings=tuple(_established_warnings(enforcement)),
+        warnings=(
+            *_established_warnings(enforcement),
+            *(f"not tested in {name}: {why}" for name, why in unused.items()),
+        ),
     )
 
 

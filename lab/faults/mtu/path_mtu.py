@@ -11,6 +11,7 @@ from lab.faults.model import Confirm, Fault, NftFilter, RunCommand, Step
 from lab.faults.steps.cloud import router_location
 from lab.faults.steps.node import chain, drop_in_region, match_pod_traffic, node_location, pings
 from lab.faults.steps.objects import all_of
+from lab.faults.steps.policy import OnDatabasePod
 from lab.topology import UNDERLAY_MTU, LabRegion, LabTopology
 
 LOW_MTU, LOW_TUNNEL_MTU = 1400, 1350
@@ -52,6 +53,14 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         follows=narrow | (ids("MESH-CP", 6, 18) if calico else ids("MESH-CP", 2, 3, 4, 5, 6, 7, 9, 18)),
     )
     large = "meta l4proto tcp meta length > 1000"
+    yield Fault(
+        name="database-pod-mtu-lowered",
+        summary=f"the node's end of the veth pair of a database pod in {third.name} has an MTU of {LOW_MTU}",
+        layer=Layer.MTU,
+        requirement="NET-MTU-002",
+        steps=(OnDatabasePod(third, lambda pod: set_mtu(node_location(pod.node), pod.device, LOW_MTU, pod.mtu)),),
+        follows=frozenset({"NET-POD-022", "NET-MTU-010"}),
+    )
     yield Fault(
         name="transfers-stall",
         summary=f"nodes in {third.name} drop large TCP segments to {first.name} after 500 kB",

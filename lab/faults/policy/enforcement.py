@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni, PolicyPlan
@@ -13,14 +13,23 @@ from lab.faults.expectations import CROSS_REGION_FLOWS, DATABASE_POD_DOWN, DENIA
 from lab.faults.model import Confirm, Fault, Patch, Step
 from lab.faults.steps.database import NO_ROLLOUT, stateful_set_path
 from lab.faults.steps.database_client import pod_path
-from lab.faults.steps.node import command_succeeds, drop_in_region, match_pod_traffic, node_location, source_nat
+from lab.faults.steps.node import (
+    command_succeeds,
+    drop_in_region,
+    drop_on_node,
+    match_pod_traffic,
+    node_location,
+    source_nat,
+)
 from lab.faults.steps.objects import RestartPod, all_of
 from lab.faults.steps.policy import (
-    ACCEPT_NODEPORT_SCRIPT,
     FLUSH_SCRIPT,
     FREEZE_SCRIPT,
-    NODEPORT_COMMENT,
+    PLANTED_RULE,
+    OnDatabasePod,
+    PodInterface,
     TamperWithTable,
+    insert_rule_script,
     is_not_ready,
     table_has,
 )
@@ -93,12 +102,15 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         confirm=table_has(third, table, "chain", present=False),
         follows=DENIALS,
     )
+    yield from _one_pod_faults(lab, table)
+    # kube-proxy marks NodePort traffic with 0x4000 for later SNAT.
+    accept_node_ports = insert_rule_script("forward", "meta mark and 0x4000 != 0 counter accept")
     yield policy_fault(
         "policy-open-through-node-ports",
         f"nodes in {third.name} accept NodePort traffic before evaluating policy, as with `chainInsertMode: Append`",
         "NET-POL-011",
-        *(TamperWithTable(node, table, ACCEPT_NODEPORT_SCRIPT) for node in third.nodes),
-        confirm=table_has(third, table, NODEPORT_COMMENT),
+        *(TamperWithTable(node, table, accept_node_ports) for node in third.nodes),
+        confirm=table_has(third, table, PLANTED_RULE),
     )
     # Use a new chain per attempt: a chain added before the script started is part of its snapshot.
     canary = f"chain {table} canary$$"
@@ -118,6 +130,37 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         "NET-POL-017",
         *drop_in_region(second, f"{match_pod_traffic(second, first)} tcp dport {_POSTGRESQL_PORT}"),
         follows=ids("NET-POL", 1, 15),
+    )
+
+
+def _one_pod_faults(lab: LabTopology, table: str) -> Iterator[Fault]:
+    """Yield the faults that affect one real database pod, and no test pod."""
+    first, second, third = lab.regions
+    port = database_of(lab.plan).console_port
+
+    def skip_policy(direction: str) -> Callable[[PodInterface], Step]:
+        return lambda pod: TamperWithTable(pod.node, table, insert_rule_script(f"{direction}-{pod.device}", "return"))
+
+    for direction, region, requirement in (("ingress", second, "NET-POL-011"), ("egress", third, "NET-POL-013")):
+        yield policy_fault(
+            f"policy-{direction}-not-enforced-for-a-pod",
+            f"the node of a database pod in {region.name} does not apply {direction} policy to that pod",
+            requirement,
+            OnDatabasePod(region, skip_policy(direction)),
+            confirm=table_has(region, table, PLANTED_RULE),
+        )
+
+    def drop_from(source: PodInterface) -> Step:
+        match = f"ip saddr {source.address} tcp dport {port}"
+        return OnDatabasePod(second, lambda pod: drop_on_node(pod.node, f"{match} ip daddr {pod.address}"))
+
+    yield policy_fault(
+        "port-blocked-between-two-pods",
+        f"a host firewall drops TCP {port} from one database pod in {first.name} to one in {second.name}",
+        "NET-POL-006",
+        OnDatabasePod(first, drop_from),
+        # The port is the positive control of the denials between these pods.
+        follows={"NET-POL-007"},
     )
 
 

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import json
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from typing import Any
 
-from lab.faults.model import Confirm, Control
+from analysis.formation.members import database_of
+from lab.faults.model import Confirm, Control, Step
+from lab.faults.steps.database_client import pod_path
 from lab.faults.steps.node import node_location, python, start_process, stop_process
 from lab.topology import LabNode, LabRegion
 
@@ -89,21 +93,54 @@ for event in events.stdout:
 """
 """Restores the initial table whenever it changes."""
 
-NODEPORT_COMMENT = "accept NodePort traffic"
-"""The comment of the rule that `ACCEPT_NODEPORT_SCRIPT` inserts."""
+PLANTED_RULE = "inserted by a script"
+"""The comment of the rule that `insert_rule_script` inserts."""
 
-ACCEPT_NODEPORT_SCRIPT = f"""
-# kube-proxy marks NodePort traffic with 0x4000 for later SNAT.
+
+def insert_rule_script(chain: str, rule: str) -> str:
+    """Return a script that keeps a rule at the top of a chain of the table."""
+    return f"""
 import subprocess, sys
 table = sys.argv[1:]
-rule = [*table, *"forward meta mark and 0x4000 != 0 counter accept comment".split(), '"{NODEPORT_COMMENT}"']
 def insert_rule():
-    listing = subprocess.run(["nft", "list", "chain", *table, "forward"], capture_output=True, text=True)
-    if listing.returncode == 0 and "{NODEPORT_COMMENT}" not in listing.stdout:
-        subprocess.run(["nft", "insert", "rule", *rule])
+    listing = subprocess.run(["nft", "list", "chain", *table, "{chain}"], capture_output=True, text=True)
+    if listing.returncode == 0 and "{PLANTED_RULE}" not in listing.stdout:
+        subprocess.run(["nft", "insert", "rule", *table, "{chain}", '{rule} comment "{PLANTED_RULE}"'])
 events = subprocess.Popen(["nft", "monitor", "new", "tables"], stdout=subprocess.PIPE, text=True)
 insert_rule()
 for event in events.stdout:
     if event.split()[2:4] == table:
         insert_rule()
 """
+
+
+@dataclass(frozen=True)
+class PodInterface:
+    """Where a pod is attached: its node, the node's end of its veth pair with that end's MTU, and its address."""
+
+    node: LabNode
+    device: str
+    mtu: int
+    address: str
+
+
+@dataclass(frozen=True)
+class OnDatabasePod:
+    """Apply a step that depends on where a region's first database pod is attached."""
+
+    region: LabRegion
+    step: Callable[[PodInterface], Step]
+
+    def apply(self, control: Control) -> tuple[Step, Any]:
+        """Apply the step, and return it with its state."""
+        pod = control.get(self.region.name, pod_path(database_of(control.plan), self.region.name)) or {}
+        node = next(each for each in self.region.nodes if each.name == pod["spec"]["nodeName"])
+        location, address = node_location(node), pod["status"]["podIP"]
+        device = json.loads(control.run(location, ["ip", "-j", "route", "get", address]).out)[0]["dev"]
+        mtu = json.loads(control.run(location, ["ip", "-j", "link", "show", device]).out)[0]["mtu"]
+        step = self.step(PodInterface(node, device, mtu, address))
+        return step, step.apply(control)
+
+    def heal(self, control: Control, saved: tuple[Step, Any]) -> None:
+        """Revert the step."""
+        saved[0].heal(control, saved[1])

@@ -16,6 +16,7 @@ from analysis.core.sampling import (
 from analysis.facts import BulkTransfer, Gap, Mtu, OversizeFailure, PathMtu
 from kube.cluster import Cluster
 from kube.errors import ProbeError
+from probes.observers.mtu.database_pods import observe_database_pods
 from probes.observers.reachability.performance import select_region_probes
 from probes.runtime.agent_client import AgentRun, run_agent
 from probes.runtime.mesh import Mesh
@@ -73,7 +74,8 @@ def observe_mtu(mesh: Mesh, probe_set: ProbeSet) -> Mtu:
             specs, lambda spec: spec.source.region, lambda cluster, spec: _transfer(mesh, cluster, spec)
         )
     ]
-    return Mtu(tuple(paths), tuple(transfers), tuple(gaps))
+    database_pods, unmeasured = observe_database_pods(mesh, probe_set)
+    return Mtu(tuple(paths), tuple(transfers), (*gaps, *unmeasured), database_pods)
 
 
 def _search_pmtu(cluster: Cluster, source: ProbePod, targets: Sequence[ProbePod]) -> list[dict[str, Any]]:

@@ -1,4 +1,4 @@
-"""Probe network policy enforcement between test pods, workload pods, nodes, DNS and external hosts.
+"""Probe network policy enforcement between the roles' real pods, test pods, nodes, DNS and external hosts.
 
 Every flow that must be denied has positive controls: an allowed flow between the same pods or, failing that, flows with
 an unrestricted pod near each end.
@@ -7,12 +7,16 @@ an unrestricted pod near each end.
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 from analysis.core.fleet import Capability
-from analysis.facts import Enforcement, Gap
-from probes.observers.policy.flows import await_flows, probe_flows
+from analysis.facts import Enforcement, Gap, PeerKind
+from analysis.facts.policy import TEST_PODS_UNUSED
+from analysis.policy.judges.predicted import PolicyPredictor
+from probes.observers.policy.endpoints import discover_endpoints, listening_in_database_pods, to_flow_endpoint
+from probes.observers.policy.flows import await_flows, probe_flows, unsent
 from probes.observers.policy.ipv6 import merge_families, probe_ipv6
-from probes.observers.policy.matrix import FlowMatrix, to_flow_endpoint
+from probes.observers.policy.matrix import FlowMatrix
 from probes.observers.policy.nodeport_bypass import probe_node_ports
 from probes.observers.policy.objects import read_policies
 from probes.observers.policy.pods import deployed_test_pods
@@ -28,22 +32,46 @@ def observe_enforcement(mesh: Mesh, probe_set: ProbeSet) -> Enforcement:
     """Create the test pods, run all probes and delete the pods. Raises ProbeError if no pod starts."""
     if mesh.fleet.plan.policy is None or Capability.POLICY not in mesh.fleet.capabilities:
         return Enforcement((), (), gaps=(Gap("", "flows under policy", "the environment file has no policy section"),))
-    with deployed_test_pods(mesh, probe_set) as pod_set:
-        matrix = FlowMatrix.build(mesh, probe_set, pod_set)
-        # Policy admits a new pod only after its address has propagated, and a port scan is never repeated.
-        await_flows(mesh, matrix.endpoints, matrix.database_flows(), within=mesh.fleet.plan.budgets.pod_ready)
-        with ThreadPoolExecutor(max_workers=5, thread_name_prefix="policy") as pool:
-            sweep_job = pool.submit(sweep_ports, mesh, matrix, SweepWidth(mesh.port_scan_width))
-            change_job = pool.submit(probe_propagation, mesh, probe_set, matrix, pod_set)
-            bypass_job = pool.submit(probe_node_ports, mesh, matrix)
-            spoof_job = pool.submit(probe_spoofing, mesh, matrix)
-            policy_job = pool.submit(read_policies, mesh)
-            direct = probe_flows(mesh, matrix.endpoints, matrix.flows())
-            scans, changes, bypass = sweep_job.result(), change_job.result(), bypass_job.result()
-            spoofed = spoof_job.result()
-        ipv6 = probe_ipv6(mesh, matrix) if mesh.fleet.plan.dual_stack else Enforcement((), ())
-        witnesses = probe_witnesses(mesh, probe_set, matrix, policy_job.result())
-    gaps = [*pod_set.gaps, *matrix.gaps, *direct.gaps, *scans.gaps, *changes.gaps, *bypass.gaps, *spoofed.gaps]
+    plan = mesh.fleet.plan
+    with ExitStack() as stack:
+        pool = stack.enter_context(ThreadPoolExecutor(max_workers=4, thread_name_prefix="policy"))
+        policy_job = pool.submit(read_policies, mesh)
+        pod_set = stack.enter_context(deployed_test_pods(mesh, probe_set))
+        found, policies = discover_endpoints(mesh, probe_set, pod_set), policy_job.result()
+        predictor = PolicyPredictor(plan, policies, tuple(each.participant for each in found.endpoints))
+        unused = {each: reason for each in found.endpoints if (reason := predictor.difference(each.participant))}
+        used = [each for each in found.endpoints if each not in unused]
+        endpoints, unopened = stack.enter_context(listening_in_database_pods(mesh, used))
+        matrix = FlowMatrix(mesh.fleet.plan.policy, plan.services_routed, endpoints)
+        _await_test_pods(mesh, matrix, PolicyPredictor(plan, policies, matrix.participants()))
+        sweep_job = pool.submit(sweep_ports, mesh, matrix, SweepWidth(mesh.port_scan_width))
+        change_job = pool.submit(probe_propagation, mesh, probe_set, matrix, pod_set)
+        bypass_job = pool.submit(probe_node_ports, mesh, matrix)
+        spoof_job = pool.submit(probe_spoofing, mesh, matrix)
+        stack.callback(pool.shutdown)  # the jobs end before their pods are deleted
+        direct = probe_flows(mesh, matrix.endpoints, matrix.flows())
+        scans, changes, bypass, spoofed = (
+            sweep_job.result(),
+            change_job.result(),
+            bypass_job.result(),
+            spoof_job.result(),
+        )
+        ipv6 = probe_ipv6(mesh, matrix) if plan.dual_stack else Enforcement((), ())
+        witnesses = probe_witnesses(mesh, probe_set, matrix, policies)
+    gaps = [
+        *pod_set.gaps,
+        *found.gaps,
+        *unopened,
+        *direct.gaps,
+        *scans.gaps,
+        *changes.gaps,
+        *bypass.gaps,
+        *spoofed.gaps,
+    ]
+    gaps += dict.fromkeys(
+        Gap(each.participant.region, "database test pods", reason, (TEST_PODS_UNUSED,))
+        for each, reason in unused.items()
+    )
     sctp_regions = {
         test_pod.pod.region
         for test_pod in pod_set.test_pods
@@ -59,14 +87,25 @@ def observe_enforcement(mesh: Mesh, probe_set: ProbeSet) -> Enforcement:
     deleted = [to_flow_endpoint(test_pod) for test_pod in pod_set.to_recreate if test_pod.pod.address not in reused]
     participants = (
         *matrix.participants(direct.unhealthy),
-        *(endpoint.participant for endpoint in (*changes.endpoints, *deleted)),
+        *(endpoint.participant for endpoint in (*changes.endpoints, *deleted, *unused)),
     )
     ipv4 = Enforcement(
         participants,
         (*direct.trials, *changes.trials, *bypass.trials, *spoofed.trials),
         scans.sweeps,
         tuple(gaps),
-        matrix.ipv6,
+        found.ipv6,
         witnesses,
     )
     return merge_families(ipv4, ipv6)
+
+
+def _await_test_pods(mesh: Mesh, matrix: FlowMatrix, predictor: PolicyPredictor) -> None:
+    """Wait for the allowed flows of new pods, which policy admits only after their addresses have propagated."""
+    flows = [
+        flow
+        for flow in matrix.declared_flows()
+        for each in [unsent(matrix.endpoints, flow)]
+        if PeerKind.ROLE in (each.source.kind, each.target.kind) and not predictor.denies(each)
+    ]
+    await_flows(mesh, matrix.endpoints, flows, within=mesh.fleet.plan.budgets.pod_ready)

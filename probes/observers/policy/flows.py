@@ -13,7 +13,7 @@ from datetime import timedelta
 from typing import Any, TypeAlias
 
 from analysis.facts import FlowTrial, Gap, Participant, ProbeMode, ProbeOutcome
-from analysis.policy.judges.observed import FlowResult, resolve_trials
+from analysis.policy.judges.observed import FlowResult, ObservedFlow, resolve_trials
 from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.runtime.agent_client import AgentRun, Operation, column, run_agent
@@ -55,6 +55,7 @@ class FlowEndpoint:
         identity: the expected response of its listeners or, for a DNS server, the name to query.
         node_ports: (TCP port, NodePort) pairs.
         port: the TCP port of the egress host.
+        unrestricted: it is one of the run's regular probe pods, to and from which controls can be sent.
     """
 
     participant: Participant
@@ -63,6 +64,7 @@ class FlowEndpoint:
     identity: str = ""
     node_ports: tuple[tuple[int, int], ...] = ()
     port: int = 0
+    unrestricted: bool = False
 
 
 @dataclass(frozen=True)
@@ -120,8 +122,8 @@ def probe_flows(mesh: Mesh, endpoints: Sequence[FlowEndpoint], flows: Sequence[F
     for index, trial in zip(retries, second.trials, strict=True):
         if trial.outcome is not ProbeOutcome.INCONCLUSIVE:
             trials[index] = replace(trial, detail=f"{trial.detail} (retried)".lstrip())
-    unsent = {_gap_subject(endpoints[trial.source]) for trial in trials if trial.outcome is ProbeOutcome.INCONCLUSIVE}
-    gaps = dict.fromkeys((*(gap for gap in first.gaps if gap.subject in unsent), *second.gaps))
+    failed = {_gap_subject(endpoints[trial.source]) for trial in trials if trial.outcome is ProbeOutcome.INCONCLUSIVE}
+    gaps = dict.fromkeys((*(gap for gap in first.gaps if gap.subject in failed), *second.gaps))
     return TrialBatch(
         tuple(trials), (first.unhealthy - {flows[index].source for index in retries}) | second.unhealthy, tuple(gaps)
     )
@@ -144,6 +146,12 @@ def quick_probe(
 ) -> TrialBatch:
     """Probe each flow once without controls, for polling. `timeout` is in seconds."""
     return _try_once(mesh, endpoints, [replace(flow, controls=()) for flow in flows], timeout=timeout, tries=1)
+
+
+def unsent(endpoints: Sequence[FlowEndpoint], flow: FlowSpec) -> ObservedFlow:
+    """Return a flow without a result, for a prediction."""
+    trial = FlowTrial(flow.source, flow.target, PROTOCOLS[flow.kind], flow.port, ProbeOutcome.INCONCLUSIVE, flow.mode)
+    return ObservedFlow(endpoints[flow.source].participant, endpoints[flow.target].participant, trial)
 
 
 def await_flows(mesh: Mesh, endpoints: Sequence[FlowEndpoint], flows: Sequence[FlowSpec], *, within: timedelta) -> None:
@@ -173,7 +181,9 @@ def _try_once(
         pod = endpoints[index].pod
         assert pod is not None, "a source must have an agent pod"
         operations = plans[index].operations(endpoints, timeout, tries)
-        return run_agent(cluster, pod.namespace, pod.name, operations, within=EXEC_TIMEOUT, control=pod.control)
+        return run_agent(
+            cluster, pod.namespace, pod.name, operations, within=EXEC_TIMEOUT, control=pod.self_check, enter=pod.enters
+        )
 
     runs = dict(mesh.each(plans, lambda index: endpoints[index].participant.region, run))
     before, results, after = (
@@ -308,7 +318,9 @@ def _query_listeners(
         pod = endpoints[index].pod
         assert pod is not None
         operation: Operation = {"op": "take_counters", "name": endpoints[index].listener_name}
-        result = run_agent(cluster, pod.namespace, pod.name, [operation], within=EXEC_TIMEOUT).operations[0]
+        result = run_agent(
+            cluster, pod.namespace, pod.name, [operation], within=EXEC_TIMEOUT, enter=pod.enters
+        ).operations[0]
         if "error" in result:
             raise ProbeError(result["error"])
         arrivals: _Arrivals = result["seen"]

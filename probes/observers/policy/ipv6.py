@@ -9,8 +9,9 @@ from analysis.core.plan import Plan
 from analysis.facts import Enforcement, Gap
 from kube.cluster import Cluster
 from kube.errors import ProbeError
+from probes.observers.policy.endpoints import listening_in_database_pods, to_flow_endpoint
 from probes.observers.policy.flows import FlowEndpoint, probe_flows
-from probes.observers.policy.matrix import FlowMatrix, to_flow_endpoint
+from probes.observers.policy.matrix import FlowMatrix
 from probes.observers.policy.pods import PolicyPod, listen_in_new_pod
 from probes.observers.policy.port_scan import SweepWidth, sweep_ports
 from probes.runtime.mesh import Mesh
@@ -25,11 +26,12 @@ def probe_ipv6(mesh: Mesh, ipv4: FlowMatrix) -> Enforcement:
         for each, result in results
         if isinstance(result, ProbeError)
     ]
-    endpoints = tuple(result for _, result in results if isinstance(result, FlowEndpoint))
-    matrix = FlowMatrix(ipv4.policy, ipv4.services_routed, endpoints)
-    direct = probe_flows(mesh, endpoints, matrix.flows())
-    scans = sweep_ports(mesh, matrix, SweepWidth(mesh.port_scan_width))
-    gaps += (replace(gap, subject=f"IPv6 {gap.subject}") for gap in (*direct.gaps, *scans.gaps))
+    ready = [result for _, result in results if isinstance(result, FlowEndpoint)]
+    with listening_in_database_pods(mesh, ready) as (endpoints, unopened):
+        matrix = FlowMatrix(ipv4.policy, ipv4.services_routed, endpoints)
+        direct = probe_flows(mesh, endpoints, matrix.flows())
+        scans = sweep_ports(mesh, matrix, SweepWidth(mesh.port_scan_width))
+    gaps += (replace(gap, subject=f"IPv6 {gap.subject}") for gap in (*unopened, *direct.gaps, *scans.gaps))
     return Enforcement(matrix.participants(direct.unhealthy), direct.trials, scans.sweeps, tuple(gaps))
 
 
@@ -49,8 +51,13 @@ def merge_families(ipv4: Enforcement, ipv6: Enforcement) -> Enforcement:
 
 def _over_ipv6(plan: Plan, cluster: Cluster, endpoint: FlowEndpoint) -> FlowEndpoint:
     participant = endpoint.participant
+    if endpoint.pod and endpoint.pod.workload:
+        member = replace(participant, family=6, listening=())
+        return FlowEndpoint(member, endpoint.pod.over_ipv6(plan), identity=endpoint.identity)
     if endpoint.pod is None or not endpoint.listener_name:
         return replace(endpoint, participant=replace(participant, family=6))
     ports = sorted({port for _, port in participant.listening})
     pod, listeners = listen_in_new_pod(cluster, endpoint.pod.over_ipv6(plan), ports=ports)
-    return to_flow_endpoint(PolicyPod(pod, participant.kind, participant.role, listeners))
+    return to_flow_endpoint(
+        PolicyPod(pod, participant.kind, participant.role, listeners, unrestricted=endpoint.unrestricted)
+    )

@@ -60,11 +60,13 @@ def _skipped_gap(bypass: _Bypass, control: FlowTrial, unhealthy: frozenset[int])
 
 
 def _bypasses(matrix: FlowMatrix) -> Iterator[_Bypass]:
-    """Yield the undeclared flows to database pods through the nodes of the target's region."""
-    database = matrix.select(PeerKind.ROLE, DATABASE)
-    for target in database:
+    """Yield the undeclared flows to database test pods through the nodes of the target's region.
+
+    A real database pod is never exposed through a NodePort.
+    """
+    for target in matrix.select(PeerKind.ROLE, DATABASE):
         region = matrix.endpoints[target].participant.region
-        for source in [*matrix.select(PeerKind.NO_ROLE), *first_of_each_region(matrix.endpoints, database)]:
+        for source in [*matrix.no_role(), *first_of_each_region(matrix.endpoints, matrix.senders(DATABASE))]:
             for node in matrix.select(PeerKind.NODE, region=region) if source != target else ():
                 control = _reachability_control(matrix, source, node)
                 for port, node_port in matrix.endpoints[target].node_ports:
@@ -85,11 +87,11 @@ def _bypasses(matrix: FlowMatrix) -> Iterator[_Bypass]:
 
 
 def _reachability_control(matrix: FlowMatrix, source: int, node: int) -> FlowSpec | None:
-    """Return a flow through the node to a pod without a role. A nearby client replaces a restricted source."""
+    """Return a flow through the node to a pod without a role. A nearby probe replaces a restricted source."""
     unrestricted = [source] if matrix.endpoints[source].participant.kind is PeerKind.NO_ROLE else []
-    for target in matrix.select(PeerKind.NO_ROLE, region=matrix.endpoints[node].participant.region):
+    for target in matrix.no_role(matrix.region(node)):
         for port, node_port in matrix.endpoints[target].node_ports:
-            for client in (*unrestricted, *matrix.clients_near(source)):
+            for client in (*unrestricted, *matrix.probes_near(source)):
                 if client != target:
                     return FlowSpec(client, target, "tcp", port, via=(_address(matrix, node), node_port))
     return None
@@ -101,7 +103,7 @@ def _local_controls(matrix: FlowMatrix, target: int, node: int) -> Iterator[Flow
     Other nodes apply SNAT, so policy denies even declared clients through them.
     """
     node_name = matrix.endpoints[node].participant.node
-    for client in matrix.clients_near(target)[:1]:
+    for client in matrix.probes_near(target)[:1]:
         if node_name == matrix.endpoints[target].participant.node == matrix.endpoints[client].participant.node:
             for port, node_port in matrix.endpoints[target].node_ports:
                 if port in matrix.allowed_ports(client, target):

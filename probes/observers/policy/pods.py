@@ -1,7 +1,7 @@
 """Create and delete the temporary test pods, with and without role labels, that probe network policy.
 
-They listen on allowed and denied ports, since a timeout proves a denial only if a listener is bound. The run's regular
-probe pods act as database clients.
+They listen on allowed and denied ports, so that an arrival is recorded even if the reply is lost. Test pods with the
+database's labels are used for what must not touch the real pods, and instead of them without `probes.workload_access`.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from probes.runtime.listeners import start_port_listeners
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 from probes.runtime.selectors import pod_selectors
+from probes.runtime.workloads import client_role
 
 NODE_PORTS = "node-ports"
 """The gap part for NodePorts that could not be created."""
@@ -35,7 +36,7 @@ NODE_PORTS = "node-ports"
 TEST_POD_ROLE = "policy"
 """The value of the `meshproof/probe` label on test pods."""
 
-_LISTENER_SUFFIX = "policy"
+LISTENER_SUFFIX = "policy"
 """Appended to the pod name to form the agent's name for the test listeners."""
 
 POD_TTL = timedelta(minutes=15)
@@ -67,6 +68,7 @@ class PolicyPod:
         node_ports: the NodePorts allocated for them.
         net_raw: grant CAP_NET_RAW, to spoof source addresses.
         labels: custom labels for probing a witness flow; only used without a role.
+        unrestricted: it is one of the run's regular probe pods.
     """
 
     pod: ProbePod
@@ -77,11 +79,12 @@ class PolicyPod:
     node_ports: NodePorts = ()
     net_raw: bool = False
     labels: tuple[tuple[str, str], ...] = ()
+    unrestricted: bool = False
 
     @property
     def listener_name(self) -> str:
         """The agent's name for the test listeners, distinct from that of a probe pod's regular listeners."""
-        return f"{self.pod.listener_name}-{_LISTENER_SUFFIX}"
+        return f"{self.pod.listener_name}-{LISTENER_SUFFIX}"
 
 
 @dataclass(frozen=True)
@@ -89,7 +92,7 @@ class PolicyPodSet:
     """The running test pods.
 
     Attributes:
-        test_pods: the pods of the test matrix by region, followed by the regular probe pods.
+        test_pods: the pods of the test matrix by region, followed by the regular probe pods and client pods.
         to_relabel: one pod per region that gets the database labels later.
         to_recreate: one database test pod per region that is deleted and recreated.
         gaps: pods, listeners and NodePorts that could not be set up.
@@ -124,8 +127,9 @@ def ports_to_probe(policy: PolicyPlan) -> tuple[int, ...]:
 def deployed_test_pods(mesh: Mesh, probe_set: ProbeSet) -> Iterator[PolicyPodSet]:
     """Run the test pods for the duration of the context. A pod that does not start becomes a gap.
 
-    Each region uses two nodes, each with a database pod and a probe pod. The first also has a pod without a role, the
-    second a pod of every other role.
+    Each region uses two nodes, each with a probe pod. The first also has a pod without a role and a database test pod.
+    The second has a pod of every other role that names no namespace and, without real pods to send from, another
+    database test pod.
 
     Raises:
         ProbeError: no test pod started.
@@ -227,12 +231,13 @@ def matrix_manifests(fleet: Fleet, policy: PolicyPlan, probe_set: ProbeSet) -> l
 
 def _matrix_pods(fleet: Fleet, policy: PolicyPlan, probe_set: ProbeSet) -> list[PolicyPod]:
     planned = []
-    others = [role.name for role in policy.roles if role.name not in (DATABASE, CLIENT)]
+    others = [role.name for role in policy.roles if role.name not in (DATABASE, CLIENT) and not role.namespaces]
     for region in (handle.region for handle in fleet.clusters):
         nodes = pick_nodes(probe_set, region)
         if not nodes:
             continue
-        first, *rest = (define_test_pod(fleet, region, node, DATABASE) for node in nodes)
+        count = 1 if any(pod.may_enter and pod.region == region for pod in probe_set.pods) else 2
+        first, *rest = (define_test_pod(fleet, region, node, DATABASE) for node in nodes[:count])
         no_role = define_test_pod(fleet, region, nodes[0], "", kind=PeerKind.NO_ROLE)
         no_role = replace(no_role, exposed_ports=(undeclared_port(policy),), net_raw=may_spoof(fleet))
         planned += [replace(first, exposed_ports=_exposed_ports(policy)), *rest, no_role]
@@ -269,20 +274,23 @@ def _start_all(
     changing = [test_pod for test_pod in started if test_pod.pod.identity in extra_ids]
     if not running:
         raise ProbeError(gaps[0].error if gaps else "no probe pod is running, so no test pod was created")
-    has_client_role = any(role.name == CLIENT for role in policy.roles)
-    probes = []
-    for region in mesh.regions:
-        for node in dict.fromkeys(pick_nodes(probe_set, region)):
-            pod = next(pod for pod in probe_set.on_pods() if (pod.region, pod.node) == (region, node))
-            probes.append(
-                PolicyPod(
-                    pod, PeerKind.ROLE if has_client_role else PeerKind.NO_ROLE, CLIENT if has_client_role else ""
-                )
-            )
+    is_client = set(probe_set.clients() if client_role(mesh.fleet) else ())
+    probes = {
+        (pod.region, pod.node, pod.client_only): PolicyPod(
+            pod,
+            PeerKind.ROLE if pod in is_client else PeerKind.NO_ROLE,
+            CLIENT if pod in is_client else "",
+            unrestricted=not pod.client_only,
+        )
+        for region in mesh.regions
+        for node in pick_nodes(probe_set, region)
+        for pod in probe_set.pods
+        if (pod.region, pod.node, pod.on_host) == (region, node, False)
+    }
     missing = list(gaps)
     clients = []
     for test_pod, listeners in mesh.each(
-        probes,
+        probes.values(),
         lambda test_pod: test_pod.pod.region,
         lambda cluster, test_pod: _listen(
             cluster, test_pod.pod, [port for port in ports if port >= FIRST_UNPRIVILEGED]
@@ -316,6 +324,7 @@ def _manifest(fleet: Fleet, policy: PolicyPlan, test_pod: PolicyPod, run: str, e
     labels = policy.labels(test_pod.role, test_pod.pod.region) if test_pod.role else dict(test_pod.labels)
     run_labels = {deploy.OWNED: "true", deploy.RUN: run, deploy.ROLE: TEST_POD_ROLE, POD_NAME_LABEL: test_pod.pod.name}
     manifest["metadata"]["labels"] = labels | run_labels
+    manifest["spec"].pop("serviceAccountName", None)  # that of the client role
     manifest["spec"]["securityContext"]["sysctls"].append(_PORT_START)
     manifest["spec"] |= {"readinessGates": [_NEVER_READY], "activeDeadlineSeconds": int(POD_TTL.total_seconds())}
     if test_pod.net_raw:
@@ -333,4 +342,4 @@ def listen_in_new_pod(
 
 def _listen(cluster: Cluster, pod: ProbePod, ports: Sequence[int]) -> tuple[tuple[str, int], ...]:
     by_protocol = dict.fromkeys(("tcp", "udp", "sctp"), ports)
-    return start_port_listeners(cluster, pod, _LISTENER_SUFFIX, by_protocol, ttl=POD_TTL, within=LISTEN_TIMEOUT)
+    return start_port_listeners(cluster, pod, LISTENER_SUFFIX, by_protocol, ttl=POD_TTL, within=LISTEN_TIMEOUT)

@@ -1,6 +1,7 @@
-"""Scan TCP and UDP ports between one pair of database test pods for each ordered pair of regions.
+"""Scan TCP and UDP ports between one pair of database pods for each ordered pair of regions.
 
-TCP needs no listener, since a closed port responds with a reset. UDP does, so only a sample of its ports is scanned.
+TCP needs no listener, since a closed port responds with a reset. UDP does, so only a sample of its ports is scanned,
+and only where listeners may be opened.
 """
 
 from __future__ import annotations
@@ -13,9 +14,10 @@ from random import Random
 from typing import Any
 
 from analysis.core.plan import DATABASE
-from analysis.facts import Gap, PeerKind, PortSweep, ProbeOutcome
+from analysis.facts import Gap, PortSweep, ProbeOutcome
 from kube.cluster import Cluster
 from kube.errors import ProbeError
+from probes.observers.policy.endpoints import SCAN_SUFFIX
 from probes.observers.policy.flows import PASSED, FlowEndpoint
 from probes.observers.policy.matrix import FlowMatrix
 from probes.runtime.agent_client import Operation, column, run_agent
@@ -60,24 +62,22 @@ def sweep_ports(mesh: Mesh, matrix: FlowMatrix, width: SweepWidth) -> SweepResul
     tcp = sorted(rng.sample(all_ports, TCP_SAMPLE)) if width is SweepWidth.SAMPLE else []
     udp = sorted(rng.sample(all_ports, UDP_SAMPLE))
     pairs = list(_pairs(matrix))
-    targets = {target for _, target in pairs}
-    listeners = dict(
-        mesh.each(targets, lambda index: _region(matrix, index), lambda c, t: _listen_udp(c, matrix.endpoints[t], udp))
-    )
+    targets = {target for _, target in pairs if matrix.endpoints[target].listener_name}
+    listeners = dict(mesh.each(targets, matrix.region, lambda c, t: _listen_udp(c, matrix.endpoints[t], udp)))
     gaps = [
-        Gap(_region(matrix, target), "UDP sweep listeners", str(ports or "none could be opened"), ("sweeps",))
+        Gap(matrix.region(target), "UDP sweep listeners", str(ports or "none could be opened"), ("sweeps",))
         for target, ports in listeners.items()
         if not _bound_ports(ports)
     ]
     sweeps: list[PortSweep] = []
 
     def run(cluster: Cluster, pair: tuple[int, int]) -> list[PortSweep]:
-        return list(_sweep_pair(cluster, matrix, *pair, tcp, _bound_ports(listeners[pair[1]])))
+        return list(_sweep_pair(cluster, matrix, *pair, tcp, _bound_ports(listeners.get(pair[1], ()))))
 
-    for (source, _target), result in mesh.each(pairs, lambda pair: _region(matrix, pair[0]), run):
+    for (source, _target), result in mesh.each(pairs, lambda pair: matrix.region(pair[0]), run):
         if isinstance(result, ProbeError):
             name = matrix.endpoints[source].participant.name
-            gaps.append(Gap(_region(matrix, source), f"sweeps from {name}", str(result), ("sweeps",)))
+            gaps.append(Gap(matrix.region(source), f"sweeps from {name}", str(result), ("sweeps",)))
         else:
             sweeps += result
     return SweepResults(tuple(sweeps), tuple(gaps))
@@ -86,16 +86,12 @@ def sweep_ports(mesh: Mesh, matrix: FlowMatrix, width: SweepWidth) -> SweepResul
 def _pairs(matrix: FlowMatrix) -> Iterator[tuple[int, int]]:
     """Pair the first database pod of each region with the last one of every other."""
     pods: dict[str, list[int]] = {}
-    for index in matrix.select(PeerKind.ROLE, DATABASE):
-        pods.setdefault(_region(matrix, index), []).append(index)
+    for index in matrix.senders(DATABASE):
+        pods.setdefault(matrix.region(index), []).append(index)
     for source_region, sources in pods.items():
         for target_region, targets in pods.items():
             if source_region != target_region:
                 yield sources[0], targets[-1]
-
-
-def _region(matrix: FlowMatrix, index: int) -> str:
-    return matrix.endpoints[index].participant.region
 
 
 def _listen_udp(cluster: Cluster, endpoint: FlowEndpoint, ports: Sequence[int]) -> tuple[int, ...]:
@@ -104,7 +100,7 @@ def _listen_udp(cluster: Cluster, endpoint: FlowEndpoint, ports: Sequence[int]) 
     return tuple(
         port
         for _, port in start_port_listeners(
-            cluster, endpoint.pod, "sweep", {"udp": ports}, ttl=LISTENER_TTL, within=EXEC_TIMEOUT
+            cluster, endpoint.pod, SCAN_SUFFIX, {"udp": ports}, ttl=LISTENER_TTL, within=EXEC_TIMEOUT
         )
     )
 
@@ -139,7 +135,9 @@ def _sweep_pair(
         },
     ]
     tcp_result, udp_result = _raise_on_error(
-        run_agent(cluster, pod.namespace, pod.name, operations, within=EXEC_TIMEOUT, control=pod.control).operations
+        run_agent(
+            cluster, pod.namespace, pod.name, operations, within=EXEC_TIMEOUT, control=pod.self_check, enter=pod.enters
+        ).operations
     )
     if not allowed & set(tcp_result["reached"]):
         raise ProbeError(f"no declared port of {peer.participant.name} responded")

@@ -17,8 +17,9 @@ from analysis.core.plan import DATABASE
 from analysis.facts import FlowTrial, Gap, PeerKind, ProbeMode, ProbeOutcome
 from kube.cluster import Cluster
 from kube.errors import ProbeError
+from probes.observers.policy.endpoints import to_flow_endpoint
 from probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows, quick_probe
-from probes.observers.policy.matrix import FlowMatrix, to_flow_endpoint
+from probes.observers.policy.matrix import FlowMatrix
 from probes.observers.policy.pods import (
     PolicyPod,
     PolicyPodSet,
@@ -54,12 +55,14 @@ class PropagationResults:
 
 
 def probe_propagation(mesh: Mesh, probe_set: ProbeSet, matrix: FlowMatrix, pod_set: PolicyPodSet) -> PropagationResults:
-    """Relabel one pod and recreate another in every region, concurrently. A failed test becomes a gap."""
+    """Relabel one pod and recreate another in every region that uses database test pods. A failure becomes a gap."""
     results = [PropagationResults()]
     planned = [
         *(("relabelled test pod", test_pod, _probe_relabelled) for test_pod in pod_set.to_relabel),
         *(("recreated test pod", test_pod, _probe_recreated) for test_pod in pod_set.to_recreate),
     ]
+    usable = {matrix.region(index) for index in matrix.select(PeerKind.ROLE, DATABASE)}
+    planned = [each for each in planned if each[1].pod.region in usable]
     with ThreadPoolExecutor(max_workers=len(planned) or 1, thread_name_prefix="changes") as pool:
         attempts = [
             (subject, test_pod, pool.submit(attempt, mesh, probe_set, matrix, test_pod))
@@ -141,12 +144,10 @@ def _flows(matrix: FlowMatrix, target: int, mode: ProbeMode) -> tuple[list[FlowS
     region = matrix.endpoints[target].participant.region
 
     def remote_first(indexes: Sequence[int]) -> list[int]:
-        return sorted(
-            (index for index in indexes if index != target), key=lambda index: _region(matrix, index) == region
-        )
+        return sorted((index for index in indexes if index != target), key=lambda index: matrix.region(index) == region)
 
-    no_role = remote_first(matrix.select(PeerKind.NO_ROLE))[:1]
-    database = remote_first(matrix.select(PeerKind.ROLE, DATABASE))[:1]
+    no_role = remote_first(matrix.no_role())[:1]
+    database = remote_first(matrix.senders(DATABASE))[:1]
     ports = {
         undeclared_port(matrix.policy),
         *(port for index in database for port in matrix.allowed_ports(index, target)),
@@ -154,18 +155,14 @@ def _flows(matrix: FlowMatrix, target: int, mode: ProbeMode) -> tuple[list[FlowS
     flows = [
         replace(flow, mode=mode)
         for source in (*no_role, *database)
-        for flow in matrix.listener_flows(source, target)
+        for flow in matrix.port_flows(source, target)
         if flow.kind == "tcp" and flow.port in ports
     ]
     denied = [flow for flow in flows if flow.source in no_role and not flow.must_pass]
     allowed = [flow for flow in flows if flow.source in database and flow.must_pass]
     if not denied or not allowed:
-        raise ProbeError("no source to probe from: a pod without a role and a database test pod are needed")
+        raise ProbeError("no source to probe from: a pod without a role and a database pod are needed")
     return denied, allowed
-
-
-def _region(matrix: FlowMatrix, index: int) -> str:
-    return matrix.endpoints[index].participant.region
 
 
 def _await(mesh: Mesh, matrix: FlowMatrix, flows: Sequence[FlowSpec], *, passes: bool, timeout: timedelta) -> None:

@@ -15,8 +15,8 @@ from analysis.facts import PeerKind, PolicyRemoval, ProbeOutcome
 from analysis.formation.members import database_of
 from kube.cluster import KubeObject
 from kube.labels import OWNED
+from probes.observers.policy.endpoints import to_flow_endpoint
 from probes.observers.policy.flows import FlowEndpoint, FlowSpec, TrialBatch, probe_flows, quick_probe
-from probes.observers.policy.matrix import to_flow_endpoint
 from probes.observers.policy.node_ports import POD_NAME_LABEL
 from probes.observers.policy.pods import UNDECLARED_PORT, define_test_pod, delete_test_pods, pick_nodes, start_test_pods
 from probes.runtime import deploy

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
-from analysis.core.plan import CLIENT, DATABASE
+from analysis.core.plan import DATABASE
 from analysis.facts import FlowTrial, Gap, PeerKind, ProbeMode, ProbeOutcome
 from kube.cluster import Cluster
 from kube.errors import ProbeError
@@ -68,13 +68,14 @@ def probe_spoofing(mesh: Mesh, matrix: FlowMatrix) -> TrialBatch:
 
 
 def _spoof_cases(matrix: FlowMatrix) -> Iterator[_SpoofCase]:
-    """Prefer a victim in another region. Target the region's last probe pod, which is on another node."""
-    database = matrix.select(PeerKind.ROLE, DATABASE)
-    for sender in first_of_each_region(matrix.endpoints, matrix.select(PeerKind.NO_ROLE)):
-        region = matrix.endpoints[sender].participant.region
-        victims = sorted(database, key=lambda index: matrix.endpoints[index].participant.region == region)
-        candidates = [*matrix.select(PeerKind.ROLE, CLIENT, region), *matrix.select(PeerKind.NO_ROLE, region=region)]
-        probes = [index for index in candidates if (pod := matrix.endpoints[index].pod) and pod.udp_port]
+    """Prefer a victim in another region. Target the region's last probe pod, which is on another node.
+
+    The victim is a test pod, so that no packet has the address of a real one.
+    """
+    victims = matrix.select(PeerKind.ROLE, DATABASE)
+    for sender in first_of_each_region(matrix.endpoints, matrix.no_role()):
+        victims.sort(key=lambda index: matrix.region(index) == matrix.region(sender))
+        probes = matrix.probes_near(sender)
         if victims and probes:
             yield _SpoofCase(sender, probes[-1], victims[0])
 

@@ -1,4 +1,4 @@
-"""Confirm with probes that policy rules allow undeclared flows, where a test pod can act as the peer.
+"""Confirm with probes that policy rules allow undeclared flows, where a probe can be sent between the two ends.
 
 Pods are created only in the test namespace, and `egress` is the only external address contacted.
 """
@@ -17,8 +17,9 @@ from analysis.policy.model import Endpoint, World
 from analysis.policy.remainder.probing import choose_probe_flow, labels_to_probe
 from analysis.policy.remainder.search import ExcessFlows
 from kube.errors import ProbeError
+from probes.observers.policy.endpoints import to_flow_endpoint
 from probes.observers.policy.flows import FlowEndpoint, FlowSpec, probe_flows
-from probes.observers.policy.matrix import FlowMatrix, to_flow_endpoint
+from probes.observers.policy.matrix import FlowMatrix
 from probes.observers.policy.pods import (
     LISTEN_TIMEOUT,
     POD_TTL,
@@ -36,7 +37,6 @@ from probes.runtime.probe_pods import ProbeSet
 MAX_PODS = 6
 """Pods that one run creates for witnesses."""
 
-_VANTAGE_POINTS = (PeerKind.NO_ROLE, PeerKind.ROLE, PeerKind.NODE, PeerKind.OUTSIDE)
 _NO_VANTAGE_POINT = "no pair of probe endpoints matches the flow"
 
 
@@ -49,7 +49,7 @@ def probe_witnesses(
     excesses = [each for each in remainder.excess if each.pod.cluster not in unread]
     points = _VantagePoints(mesh, world)
     for endpoint in matrix.endpoints:
-        if endpoint.participant.kind in _VANTAGE_POINTS:
+        if endpoint.pod or endpoint.participant.kind is PeerKind.OUTSIDE:
             points.add(endpoint)
     flows = [points.flow(each) for each in excesses]
     planned = _new_pods(mesh, probe_set, world, [each for each, flow in zip(excesses, flows, strict=True) if not flow])
@@ -79,16 +79,25 @@ class _VantagePoints:
         self._models: list[Endpoint] = []
 
     def add(self, endpoint: FlowEndpoint, labels: Mapping[str, str] | None = None) -> None:
-        model = endpoint_of(self._plan, endpoint.participant)
+        participant = endpoint.participant
+        real = (each for each in self._world.endpoints if each.address == participant.address)
+        model = (next(real, None) if participant.kind is PeerKind.MEMBER else None) or endpoint_of(
+            self._plan, participant
+        )
         self.endpoints.append(endpoint)
         self._models.append(replace(model, labels=labels or model.labels))
 
     def flow(self, excess: ExcessFlows) -> FlowSpec | None:
-        roles = [(endpoint.participant.region, endpoint.participant.role) for endpoint in self.endpoints]
-        if (excess.pod.cluster, DATABASE) not in roles:
+        database = [
+            model
+            for model, endpoint in zip(self._models, self.endpoints, strict=True)
+            if (model.cluster, endpoint.participant.role) == (excess.pod.cluster, DATABASE)
+        ]
+        if not database:
             return None
-        test_pod = self._models[roles.index((excess.pod.cluster, DATABASE))]
-        world = replace(self._world, endpoints=(*self._world.endpoints, *self._models))
+        test_pod = min(database, key=lambda model: model.address != excess.pod.address)
+        added = (model for model in self._models if model not in self._world.endpoints)
+        world = replace(self._world, endpoints=(*self._world.endpoints, *added))
         nearest = sorted(self._models, key=lambda each: each.cluster != excess.pod.cluster)
         flow = choose_probe_flow(self._plan, world, excess, test_pod, nearest)
         if flow is None:
@@ -121,7 +130,7 @@ def _send(
     listening = {(index, *each) for index, endpoint in enumerate(endpoints) for each in endpoint.participant.listening}
     for flow in flows:
         pod, listener = endpoints[flow.target].pod, (flow.target, flow.kind.upper(), flow.port)
-        if pod and flow.kind in ("udp", "sctp") and listener not in listening:
+        if pod and not pod.workload and flow.kind in ("udp", "sctp") and listener not in listening:
             try:
                 name, ports = f"{flow.kind}-{flow.port}", {flow.kind: [flow.port]}
                 start_port_listeners(mesh.cluster(pod.region), pod, name, ports, ttl=POD_TTL, within=LISTEN_TIMEOUT)

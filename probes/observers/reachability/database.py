@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import struct
 from collections import defaultdict
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
@@ -45,7 +46,8 @@ Node = tuple[str, str]
 
 def observe_database_ports(mesh: Mesh, probe_set: ProbeSet) -> DatabasePorts:
     """Exchange full-size segments from every node with the ports that the policy intent opens to clients."""
-    plan, prober = mesh.fleet.plan, PairProber(mesh, probe_set)
+    clients = tuple(replace(pod, client_only=False) for pod in probe_set.clients())
+    plan, prober = mesh.fleet.plan, PairProber(mesh, replace(probe_set, pods=clients))
     members = _members(mesh, prober)
     targets: dict[Node, list[tuple[MemberPod, int]]] = {}
     for count in range(MAX_PODS, 0, -1):

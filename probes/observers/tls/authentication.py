@@ -106,7 +106,7 @@ def observe_authentication(
         credentials = load_credentials(access or DatabaseAccess(user=NODE, ca_file=""), trusted)
     except OSError as error:
         return (), (), (*gaps, Gap("", "credentials of the database", str(error), PARTS))
-    sources = {pod.region: pod for pod in reversed(probe_set.on_pods())}
+    sources = {pod.region: pod for pod in reversed(probe_set.clients())}
     gaps += [
         Gap(region, "database login probes", "no probe pod is running", PARTS)
         for region in mesh.regions

@@ -1,0 +1,77 @@
+"""Read the MTUs of the real database pods, and exchange full-size segments between them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from analysis.core.fleet import Capability
+from analysis.facts import Gap, NodePair, PayloadAttempt, PayloadExchange
+from analysis.facts.mtu import DatabasePodMtu
+from analysis.formation.members import database_of
+from kube.cluster import Cluster
+from kube.errors import ProbeError
+from probes.observers.database_pods import MemberPod, list_members
+from probes.observers.reachability.database import AGENT_TIMEOUT, TIMEOUT_S, payload_request
+from probes.runtime.agent_client import run_operation
+from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbeSet
+
+PARTS = ("database_pods",)
+
+
+def observe_database_pods(mesh: Mesh, probe_set: ProbeSet) -> tuple[tuple[DatabasePodMtu, ...], list[Gap]]:
+    """Measure from the network namespace of every database pod, if the file allows that. Failures become gaps."""
+    database = mesh.fleet.plan.database
+    if database is None or Capability.WORKLOAD_PROBES not in mesh.fleet.capabilities:
+        return (), []
+    listed = mesh.each_region(lambda cluster: list_members(cluster, database))
+    gaps = [Gap(region, "database pods", str(pods), PARTS) for region, pods in listed if isinstance(pods, ProbeError)]
+    regions = [[pod for pod in pods if pod.address] for _, pods in listed if not isinstance(pods, ProbeError)]
+    peers = {
+        pod: [others[index % len(others)] for others in regions if others and others is not pods]
+        for pods in regions
+        for index, pod in enumerate(pods)
+        if not pod.host_network
+    }
+    results = mesh.each(
+        [item for item in peers.items() if item[1]], lambda item: item[0].region, partial(_measure, mesh, probe_set)
+    )
+    gaps += (
+        Gap(pod.region, f"MTU of {pod.name}", str(result), PARTS)
+        for (pod, _), result in results
+        if isinstance(result, ProbeError)
+    )
+    return tuple(result for _, result in results if isinstance(result, DatabasePodMtu)), gaps
+
+
+def _measure(
+    mesh: Mesh, probe_set: ProbeSet, cluster: Cluster, item: tuple[MemberPod, Sequence[MemberPod]]
+) -> DatabasePodMtu:
+    pod, peers = item
+    host = probe_set.entering(pod.region, pod.node)
+    if host is None or pod.address is None:
+        raise ProbeError(f"no probe pod on node {pod.node} may enter it")
+    inside, database = host.inside(pod.name, pod.address), database_of(mesh.fleet.plan)
+    read = {"op": "link_mtus", "address": str(peers[0].address)}
+    in_pod, on_node = (run_operation(cluster, each, read, within=AGENT_TIMEOUT) for each in (inside, host))
+    if in_pod["interface_mtu"] is None:
+        raise ProbeError(in_pod["detail"])
+    node_ends = (tuple(on_node["links"][str(index)]) for index in in_pod["peers"] if str(index) in on_node["links"])
+    port = database.sql_port
+    targets = [{"address": str(peer.address), "port": port, **payload_request(database, port)} for peer in peers]
+    sent = run_operation(
+        cluster, inside, {"op": "payloads", "targets": targets, "timeout": TIMEOUT_S}, within=AGENT_TIMEOUT
+    )
+    exchanges = tuple(
+        PayloadExchange(
+            NodePair((pod.region, pod.node), (peer.region, peer.node)),
+            peer.name,
+            port,
+            tuple(PayloadAttempt(**a) for a in attempts),
+        )
+        for peer, attempts in zip(peers, sent["targets"], strict=True)
+    )
+    return DatabasePodMtu(
+        pod.region, pod.node, pod.name, in_pod["interface_mtu"], in_pod["route_mtu"], next(node_ends, None), exchanges
+    )

@@ -1,0 +1,188 @@
+"""Find the sources and targets of the policy probes: test pods, real pods, nodes, DNS and external hosts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from functools import partial
+
+from analysis.core.cidr import cluster_ipv4
+from analysis.core.fleet import Capability
+from analysis.core.plan import DATABASE, PolicyPlan
+from analysis.facts import Gap, Participant, PeerKind
+from kube.cluster import Cluster
+from kube.errors import ProbeError
+from probes.observers.policy.flows import FlowEndpoint
+from probes.observers.policy.pods import (
+    FIRST_UNPRIVILEGED,
+    LISTEN_TIMEOUT,
+    LISTENER_SUFFIX,
+    PolicyPod,
+    PolicyPodSet,
+    ports_to_probe,
+)
+from probes.runtime.agent_client import run_probe
+from probes.runtime.deploy import ipv4_of, ipv6_of
+from probes.runtime.listeners import start_port_listeners
+from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbeSet
+from probes.runtime.workloads import role_pods
+
+SCAN_SUFFIX = "sweep"
+"""Appended to the pod name to form the agent's name for the listeners of the port scan."""
+
+WORKLOAD_LISTENER_TTL = timedelta(minutes=5)
+"""Listeners in a real pod's namespace exit after this time, even if the run is killed."""
+
+
+@dataclass(frozen=True)
+class Endpoints:
+    """The discovered endpoints.
+
+    Attributes:
+        gaps: endpoints that could not be discovered, or cannot send although the file allows it.
+        ipv6: regions whose pods have IPv6 addresses; None if a cluster could not be read.
+    """
+
+    endpoints: tuple[FlowEndpoint, ...]
+    gaps: tuple[Gap, ...]
+    ipv6: tuple[str, ...] | None
+
+
+def discover_endpoints(mesh: Mesh, probe_set: ProbeSet, pod_set: PolicyPodSet) -> Endpoints:
+    """Return the test pods, their nodes, the roles' real pods, the API and DNS servers, and the egress host."""
+    plan = mesh.fleet.plan
+    assert plan.policy is not None
+    endpoints = [to_flow_endpoint(test_pod) for test_pod in pod_set.test_pods]
+    nodes = {(test_pod.pod.region, test_pod.pod.node) for test_pod in pod_set.test_pods}
+    endpoints += [
+        FlowEndpoint(
+            Participant(pod.region, PeerKind.NODE, pod.node, pod.address, node=pod.node, ipv6_address=pod.ipv6_address),
+            pod,
+            identity=pod.identity,
+        )
+        for pod in probe_set.on_hosts()
+        if (pod.region, pod.node) in nodes and pod.address is not None
+    ]
+    gaps: list[Gap] = []
+    ipv6: list[str] = []
+    for region, result in mesh.each_region(partial(_in_cluster, plan.policy, probe_set)):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap(region, "workload pods and API server", str(result), ("trials",)))
+        else:
+            members, has_ipv6 = result
+            endpoints += members
+            ipv6 += [region] if has_ipv6 else []
+    endpoints += [
+        FlowEndpoint(
+            Participant(region.name, PeerKind.DNS, "cluster DNS", region.dns_address),
+            identity=region.api_service_name,
+        )
+        for region in plan.regions
+    ]
+    if plan.egress is not None:
+        host = Participant("", PeerKind.OUTSIDE, f"port {plan.egress.port}", plan.egress.address)
+        endpoints.append(FlowEndpoint(host, port=plan.egress.port))
+    families = None if gaps else tuple(ipv6)
+    if Capability.WORKLOAD_PROBES in mesh.fleet.capabilities:
+        gaps += (
+            Gap(pod.region, f"flows from {pod.name}", f"no probe pod on node {pod.node} may enter it", ("trials",))
+            for pod in (each.participant for each in endpoints if each.pod is None)
+            if pod.role == DATABASE
+        )
+    return Endpoints(tuple(endpoints), tuple(gaps), families)
+
+
+def _in_cluster(policy: PolicyPlan, probe_set: ProbeSet, cluster: Cluster) -> tuple[list[FlowEndpoint], bool]:
+    """Return the real pods and the API server, and whether any pod has an IPv6 address. Raises ApiError."""
+    pods, endpoints = cluster.items("/api/v1/pods"), []
+    sources = {DATABASE, *(flow.source for flow in policy.allow)}
+    for role in policy.roles:
+        for pod in role_pods(pods, role):
+            name, node, namespace = pod["metadata"]["name"], pod["spec"]["nodeName"], pod["metadata"]["namespace"]
+            if address := ipv4_of(pod):
+                member = Participant(cluster.region, PeerKind.MEMBER, name, address, role.name, node, namespace)
+                host = probe_set.entering(cluster.region, node) if role.name in sources else None
+                inside = host.inside(name, address, ipv6_of(pod)) if host else None
+                identity = inside.identity if inside else ""
+                endpoints.append(FlowEndpoint(replace(member, ipv6_address=ipv6_of(pod)), inside, identity=identity))
+    for service in cluster.items("/api/v1/services"):
+        key = service["metadata"]["namespace"], service["metadata"]["name"]
+        if key == ("default", "kubernetes") and (address := cluster_ipv4(service["spec"])):
+            endpoints.append(FlowEndpoint(Participant(cluster.region, PeerKind.API_SERVER, "kubernetes", address)))
+    on_pod_network = (pod for pod in pods if not pod["spec"].get("hostNetwork"))  # others have their node's addresses
+    return endpoints, any(map(ipv6_of, on_pod_network))
+
+
+@contextmanager
+def listening_in_database_pods(
+    mesh: Mesh, endpoints: Sequence[FlowEndpoint]
+) -> Iterator[tuple[tuple[FlowEndpoint, ...], list[Gap]]]:
+    """Yield the endpoints and gaps, with UDP and SCTP listeners in the real database pods if the file allows that.
+
+    TCP needs no listener, and one could take a port from a database that restarts.
+    """
+    policy = mesh.fleet.plan.policy
+    assert policy is not None
+    ports = [port for port in ports_to_probe(policy) if port >= FIRST_UNPRIVILEGED]
+    allowed = Capability.WORKLOAD_LISTENERS in mesh.fleet.capabilities
+    chosen = [
+        each for each in endpoints if allowed and each.pod and each.pod.workload and each.participant.role == DATABASE
+    ]
+
+    def listen(cluster: Cluster, endpoint: FlowEndpoint) -> FlowEndpoint:
+        assert endpoint.pod is not None
+        bound = start_port_listeners(
+            cluster,
+            endpoint.pod,
+            LISTENER_SUFFIX,
+            {"udp": ports, "sctp": ports},
+            ttl=WORKLOAD_LISTENER_TTL,
+            within=LISTEN_TIMEOUT,
+        )
+        name = f"{endpoint.pod.listener_name}-{LISTENER_SUFFIX}"
+        return replace(endpoint, participant=replace(endpoint.participant, listening=bound), listener_name=name)
+
+    def stop(cluster: Cluster, endpoint: FlowEndpoint) -> None:
+        assert endpoint.pod is not None
+        names = (f"{endpoint.pod.listener_name}-{suffix}" for suffix in (LISTENER_SUFFIX, SCAN_SUFFIX))
+        run_probe(cluster, endpoint.pod, [{"op": "stop", "name": name} for name in names], within=LISTEN_TIMEOUT)
+
+    try:
+        results = mesh.each(chosen, lambda each: each.participant.region, listen)
+        started = {each: result for each, result in results if isinstance(result, FlowEndpoint)}
+        gaps = [
+            Gap(each.participant.region, f"listeners in {each.participant.name}", str(result), ("trials",))
+            for each, result in results
+            if each not in started
+        ]
+        yield tuple(started.get(each, each) for each in endpoints), gaps
+    finally:
+        mesh.each(chosen, lambda each: each.participant.region, stop)
+
+
+def to_flow_endpoint(test_pod: PolicyPod) -> FlowEndpoint:
+    """Convert a running test pod to an endpoint."""
+    pod = test_pod.pod
+    assert pod.address is not None, "the pod must be running"
+    return FlowEndpoint(
+        Participant(
+            pod.region,
+            test_pod.kind,
+            pod.name,
+            pod.address,
+            test_pod.role,
+            pod.node,
+            pod.namespace,
+            listening=test_pod.listeners,
+            ipv6_address=pod.ipv6_address,
+            family=pod.family,
+        ),
+        pod,
+        test_pod.listener_name,
+        pod.identity,
+        test_pod.node_ports,
+        unrestricted=test_pod.unrestricted,
+    )

@@ -1,0 +1,61 @@
+"""Find the real pods of the policy roles, and the namespace in which probe pods act as database clients."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from analysis.core.fleet import Capability, Fleet
+from analysis.core.plan import CLIENT, DATABASE, PolicyRole
+from kube.cluster import Cluster, KubeObject
+from kube.database import list_database_pods
+from kube.labels import OWNED
+
+PODS_PER_ROLE = 2
+"""How many pods per region represent a role other than the database."""
+
+
+def role_pods(pods: Iterable[KubeObject], role: PolicyRole) -> list[KubeObject]:
+    """Return the running pods in the pod network that represent a role: every database pod, and a few of the others."""
+    running = [
+        pod
+        for pod in pods
+        if pod.get("status", {}).get("phase") == "Running"
+        and not (pod["metadata"].get("deletionTimestamp") or pod["spec"].get("hostNetwork"))
+        and OWNED not in (labels := pod["metadata"].get("labels") or {})
+        and role.matches(labels, pod["metadata"]["namespace"], pod["spec"].get("serviceAccountName", ""))
+    ]
+    return running if role.name == DATABASE else running[:PODS_PER_ROLE]
+
+
+def nodes_to_enter(fleet: Fleet, cluster: Cluster) -> set[str]:
+    """Return the nodes of the database's pods and of its clients, if the file allows probes from them.
+
+    Only there does a probe pod get the privileges for that. Raises ApiError.
+    """
+    policy, database = fleet.plan.policy, fleet.plan.database
+    if Capability.WORKLOAD_PROBES not in fleet.capabilities:
+        return set()
+    pods = list_database_pods(cluster, database) if database else []
+    if policy:
+        everywhere = cluster.items("/api/v1/pods")
+        sources = {DATABASE, *(flow.source for flow in policy.allow)}
+        pods += (pod for role in policy.roles if role.name in sources for pod in role_pods(everywhere, role))
+    return {pod["spec"].get("nodeName", "") for pod in pods}
+
+
+def client_role(fleet: Fleet) -> PolicyRole | None:
+    """Return the role as which probe pods connect to the database, if the file declares it."""
+    return next((role for role in fleet.plan.policy.roles if role.name == CLIENT), None) if fleet.plan.policy else None
+
+
+def client_namespace(fleet: Fleet, region: str) -> str:
+    """Return the namespace of the region's client pods.
+
+    It is the probe namespace unless the client role names only others. Of those, the region's database namespace is
+    preferred, because a role lists the namespaces of all regions.
+    """
+    role, database = client_role(fleet), fleet.plan.database
+    if role is None or not role.namespaces:
+        return fleet.probe_namespace
+    preferred = (fleet.probe_namespace, database.namespace(region) if database else "")
+    return next((name for name in preferred if name in role.namespaces), role.namespaces[0])
