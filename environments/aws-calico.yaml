@@ -127,3 +127,4 @@ probes:
   namespace: meshproof
   host_network: true
   capture: false             # true lets host-network probe pods capture and craft packets (NET_RAW)
+  workload_access: none      # send or listen: probe from the real database pods (hostPID, SYS_ADMIN)

@@ -114,3 +114,4 @@ probes:
   namespace: meshproof
   host_network: true
   capture: false
+  workload_access: none

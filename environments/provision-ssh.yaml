@@ -58,4 +58,4 @@ policy:
     - {from: database, to: database, ports: [26257, 8080]}
     - {from: client, to: database, ports: [26257, 8080]}
 
-probes: {capture: true}
+probes: {capture: true, workload_access: listen}

@@ -64,7 +64,7 @@ _OPT_INS = """\
 # ssh: {user: ubuntu, identity_file: ~/.ssh/mesh}
 # egress: {address: 198.51.100.10, port: 80}
 # outside: {command: [ssh, probe@vantage.example.net]}
-# probes: {capture: true}"""
+# probes: {capture: true, workload_access: send}  # a namespaced policy needs workload_access"""
 
 
 @dataclass(frozen=True)

@@ -18,8 +18,8 @@ requirements:
         A cluster domain that only one region has may be forwarded as a whole.
       violated: A remote zone has no `forward`, another plugin serves it first, or an unplanned zone is forwarded.
       inconclusive: >-
-        A configuration, an import or a `rewrite` rule could not be evaluated, two regions have the same zone, a resolver
-        outside the cluster resolves the zone, or a plugin such as `grpc` takes the place of `forward`.
+        A configuration, an import or a `rewrite` rule could not be evaluated, two regions have the same zone, a
+        resolver outside the cluster resolves the zone, or a plugin such as `grpc` takes the place of `forward`.
     remedy: >-
       Check `database.namespaces` and `regions[].cluster_domain` in the environment file. If the file is correct, add a
       server block with `forward` for each remote zone to the Corefile (with kube-dns, an entry to `stubDomains`), and

@@ -44,7 +44,9 @@ requirements:
         Searches for the PMTU with DF set, from a probe pod on every node to 24 pods of each other region, or all of a
         smaller one. With cloud facts, the security groups are also evaluated for ICMP type 3 code 4 (RFC 1191) from
         remote node CIDRs. That evaluation is skipped without encapsulation and encryption, where the probes observe the
-        message themselves. Above `probes.full_mesh_limit` node pairs, the probes are sampled.
+        message themselves. Above `probes.full_mesh_limit` node pairs, the probes are sampled. With
+        `probes.workload_access`, also reads the MTUs of each database pod's route and of both ends of its interface,
+        and exchanges full-size TCP segments from it with a database pod of each other region.
       met: >-
         Packets of the pod MTU pass, larger ones fail with EMSGSIZE or ICMP Fragmentation Needed, and no evaluated
         security group denies that message. Fragmentation of outer packets produces a remark. Without encapsulation, a
@@ -52,7 +54,8 @@ requirements:
         Needed or clamps the TCP MSS.
       violated: >-
         The PMTU is below the pod MTU, a larger packet is delivered or fails without such an error, or a security group
-        denies the ICMP message.
+        denies the ICMP message. Or a database pod has another MTU than new pods on its node, or loses full-size
+        segments.
       inconclusive: >-
         A probe failed, a pair of regions was not probed, or no packet size got a reply. With cloud facts, also if an
         instance or security group is missing.

@@ -90,7 +90,7 @@ requirements:
     needs: [policy]
     method:
       observation: >-
-        Opens TCP connections from database test pods to test pods and database pods of other regions, on each port that
+        Opens TCP connections from every database pod to those of other regions, on each port that
         `policy.allow` declares between database pods except the HTTP port.
       met: Every ordered region pair connects on every such port, and no probe is blocked.
       violated: >-
@@ -112,7 +112,7 @@ requirements:
     needs: [policy]
     method:
       observation: >-
-        Opens TCP connections from database test pods to test pods and database pods of other regions on the HTTP port,
+        Opens TCP connections from every database pod to those of other regions on the HTTP port,
         if `policy.allow` declares it.
       met: Every ordered region pair connects, and no probe is blocked.
       violated: >-
@@ -136,7 +136,7 @@ requirements:
     method:
       observation: >-
         Subtracts `policy.allow` from the flows that the rules allow between database pods, for ingress and egress
-        separately. Probes adjacent and well-known ports between database test pods over TCP, UDP and, if available,
+        separately. Probes adjacent and well-known ports between database pods over TCP, UDP and, if available,
         SCTP, sends ICMP echoes, and scans ports as set by `--policy-sweep`.
       met: No rule allows an undeclared flow, and every undeclared probe is denied while its positive controls pass.
       violated: The policies allow an undeclared flow, or a probe or scan reaches an undeclared port.
@@ -158,7 +158,7 @@ requirements:
     needs: [policy]
     method:
       observation: >-
-        Opens TCP connections from database test pods to database pods of the same region, and to existing pods of the
+        Opens TCP connections from every database pod to those of the same region, and to existing pods of the
         other roles that `policy.allow` lets the database reach.
       met: Database pods connect on every declared port in every region, and no probe is blocked.
       violated: >-
@@ -179,7 +179,7 @@ requirements:
     confirm: policies
     needs: [policy]
     method:
-      observation: Sends DNS queries from database test pods to their cluster's DNS Service over UDP and TCP.
+      observation: Sends DNS queries from every database pod to its cluster's DNS Service over UDP and TCP.
       met: Both protocols reach the server in every region, and no query is blocked.
       violated: >-
         A probe is blocked, and either the policy objects deny it or other traffic passes between the same nodes.
@@ -218,9 +218,9 @@ requirements:
     needs: [policy]
     method:
       observation: >-
-        Subtracts `policy.allow` from the ingress that the rules allow from non-database peers. Probes database pods
-        from pods without a role, other roles and other nodes, and also through NodePorts and with IP fragments. With
-        `probes.capture`, tests source address spoofing.
+        Subtracts `policy.allow` from the ingress that the rules allow from non-database peers. Probes every database
+        pod from pods without a role, other roles and other nodes, and also through NodePorts and with IP fragments.
+        With `probes.capture`, tests source address spoofing.
       met: >-
         No rule allows undeclared ingress, and every undeclared probe is denied while its positive controls pass.
         Unreachable NodePorts and a disabled spoofing test produce a remark.
@@ -244,8 +244,8 @@ requirements:
     needs: [policy]
     method:
       observation: >-
-        Opens TCP connections to database pods from a test pod of each role that `policy.allow` declares as a client of
-        the database.
+        Opens TCP connections to database pods from real pods or a test pod of each role that `policy.allow` declares as
+        a client of the database.
       met: Every declared combination of role, region pair and port connects, and no probe is blocked.
       violated: >-
         A probe is blocked, and either the policy objects deny it or other traffic passes between the same nodes.
@@ -253,8 +253,9 @@ requirements:
         A required probe is missing or has no result, no traffic at all passes between two nodes, the policies could not
         be read, or policy treats the test pods differently from the database pods.
     remedy: >-
-      Check `policy.roles` and `policy.allow` in the environment file. If the file is correct, allow ingress from the
-      client's label in every cluster that has database pods.
+      Check `policy.roles` and `policy.allow` in the environment file. Test pods have a role's label; those of `client`
+      also have its namespace and ServiceAccount, if the file names them. If the file is correct, allow ingress from
+      the role in every cluster that has database pods.
     layer: policy
     symptom_of: [cross-region-flows-denied]
     causes: [sql-errors, DB-FORM-018, DB-SURV-014]
@@ -267,7 +268,7 @@ requirements:
     method:
       observation: >-
         Subtracts `policy.allow` and DNS queries from the egress that the rules allow to non-database peers. Probes from
-        database test pods to pods without a role, other roles, the API server and the `egress` host, if one is set.
+        every database pod to pods without a role, other roles, the API server and the `egress` host, if one is set.
       met: No rule allows undeclared egress, and every undeclared probe is denied while its positive controls pass.
       violated: The policies allow undeclared egress, or an undeclared probe arrives.
       inconclusive: >-
@@ -308,7 +309,7 @@ requirements:
       observation: >-
         In each region, adds the database labels to a running test pod and recreates another. Waits up to
         `budgets.convergence` for the denial after relabelling and `budgets.pod_ready` for allowed traffic, then
-        connects from a database test pod and from a pod without a role.
+        connects from a database pod and from a pod without a role.
       met: >-
         Declared connections succeed and undeclared ones are denied. The result of a connection that was established
         before relabelling is only a remark.

@@ -291,10 +291,10 @@ requirements:
     needs: [probe-traffic]
     method:
       observation: >-
-        Every node's probe pod opens 36 TCP connections to each of its peers, usually four nodes of each other region and
-        two of its own, sends at least 3 packets on each, and sends 36 UDP echoes once. Retransmissions count as loss,
-        unless the receiver reports a duplicate. A pair that lost anything gets a second, larger sample, which is added
-        to the first.
+        Every node's probe pod opens 36 TCP connections to each of its peers, usually four nodes of each other region
+        and two of its own, sends at least 3 packets on each, and sends 36 UDP echoes once. Retransmissions count as
+        loss, unless the receiver reports a duplicate. A pair that lost anything gets a second, larger sample, which is
+        added to the first.
       met: >-
         No place is significantly above `budgets.loss`, and no region pair is above it at all. The verdict gives the
         sample size and the 99% upper confidence bound for each ordered region pair.

@@ -61,8 +61,8 @@ requirements:
       violated: A write is acknowledged, or a pod's last response during the partition is ready.
       inconclusive: >-
         An outage could not be run or its record is incomplete, TCP probes crossed the partition, or fewer than 3 writes
-        reached its nodes. Also if fewer than 5 writes were acknowledged beforehand, or a pod was not ready beforehand or
-        never responded while isolated.
+        reached its nodes. Also if fewer than 5 writes were acknowledged beforehand, or a pod was not ready beforehand
+        or never responded while isolated.
     remedy: >-
       Distribute the voting replicas and, with Patroni, the DCS members so that no region has a quorum alone. With
       Patroni, also enable `synchronous_mode_strict` and verify that the cluster is not paused.
@@ -135,8 +135,8 @@ requirements:
         budget expired, a history check is undecided, or the replica placement across four regions is unknown.
     remedy: >-
       If writes were acknowledged, distribute the voting replicas so that no region has a quorum alone. If they resumed
-      late, check `budgets.rejoin` in the environment file and read the pod logs in `histories/`. With Calico, a rebooted
-      region exports no routes for up to 240 s while one of its BGP peers is still down.
+      late, check `budgets.rejoin` in the environment file and read the pod logs in `histories/`. With Calico, a
+      rebooted region exports no routes for up to 240 s while one of its BGP peers is still down.
     layer: service
     symptom_of: [failover-failure]
 

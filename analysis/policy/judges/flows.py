@@ -23,12 +23,11 @@ from analysis.policy.judges.observed import (
     format_protocol_port,
     resolve_trials,
 )
-from analysis.policy.judges.predicted import PolicyPredictor
+from analysis.policy.judges.predicted import USE_REAL_PODS, PolicyPredictor
 
 CaseKey = Callable[[ObservedFlow], Hashable]
 FlowGroups = dict[tuple[str, str], list[ObservedFlow]]
 
-_USE_REAL_PODS = "set probes.workload_access to probe from the real pods"
 _PATH_BROKEN = "the network path is broken, or the policy engine does not have the peer's labels"
 _TOO_PERMISSIVE = "a rule is wider than the intent, or no policy selects the pod"
 _NOT_ENFORCED = "the node's CNI agent has not programmed the policy, or SNAT changes the source address"
@@ -229,7 +228,7 @@ def _coverage_gaps(
         cases = {case: f"{name} (IPv6)" for case, name in required.items() if case in to_pods}
         gaps += unprobed_findings(cases, {key(flow) for flow in flows if flow.target.family == 6})
     if gaps and not any(flow.source.kind is PeerKind.MEMBER for flow in flows):
-        unused = (replace(gap, error=f"{gap.error}; {_USE_REAL_PODS}") for gap in unused_test_pods(enforcement))
+        unused = (replace(gap, error=f"{gap.error}; {USE_REAL_PODS}") for gap in unused_test_pods(enforcement))
         return [*gap_findings(unused), *gaps]
     return gaps
 

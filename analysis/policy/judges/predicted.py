@@ -32,6 +32,8 @@ _KINDS = {
 }
 """All other participants are pods."""
 
+USE_REAL_PODS = "set probes.workload_access to probe from the real pods"
+
 _ICMPV6_ECHO = 128
 _API_SERVER_PORTS = (443, 6443)
 """Usual target ports of the `kubernetes` Service. Policy is evaluated after DNAT."""
@@ -226,7 +228,7 @@ class PolicyPredictor:
                 "apply to the listed pods: maintain the list with a controller that follows pod labels"
             )
         if test_pods and (difference := self._compare(flow, test_pods[0])):
-            return difference
+            return f"{difference}; {USE_REAL_PODS}"
         if namespace := self._admitting_namespace(flow):
             key = f"policy.roles.{flow.source.role}.namespace"
             return (

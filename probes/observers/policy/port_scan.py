@@ -14,7 +14,7 @@ from random import Random
 from typing import Any
 
 from analysis.core.plan import DATABASE
-from analysis.facts import Gap, PortSweep, ProbeOutcome
+from analysis.facts import Gap, PeerKind, PortSweep, ProbeOutcome
 from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.observers.policy.endpoints import SCAN_SUFFIX
@@ -62,7 +62,7 @@ def sweep_ports(mesh: Mesh, matrix: FlowMatrix, width: SweepWidth) -> SweepResul
     tcp = sorted(rng.sample(all_ports, TCP_SAMPLE)) if width is SweepWidth.SAMPLE else []
     udp = sorted(rng.sample(all_ports, UDP_SAMPLE))
     pairs = list(_pairs(matrix))
-    targets = {target for _, target in pairs if matrix.endpoints[target].listener_name}
+    targets = {target for _, target in pairs if _may_listen(matrix.endpoints[target])}
     listeners = dict(mesh.each(targets, matrix.region, lambda c, t: _listen_udp(c, matrix.endpoints[t], udp)))
     gaps = [
         Gap(matrix.region(target), "UDP sweep listeners", str(ports or "none could be opened"), ("sweeps",))
@@ -92,6 +92,10 @@ def _pairs(matrix: FlowMatrix) -> Iterator[tuple[int, int]]:
         for target_region, targets in pods.items():
             if source_region != target_region:
                 yield sources[0], targets[-1]
+
+
+def _may_listen(endpoint: FlowEndpoint) -> bool:
+    return endpoint.participant.kind is not PeerKind.MEMBER or bool(endpoint.listener_name)
 
 
 def _listen_udp(cluster: Cluster, endpoint: FlowEndpoint, ports: Sequence[int]) -> tuple[int, ...]:

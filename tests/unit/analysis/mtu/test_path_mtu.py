@@ -9,7 +9,19 @@ import pytest
 
 from analysis.core.plan import Encapsulation, UnderlayPlan
 from analysis.core.verdict import Outcome
-from analysis.facts import AddressPool, BulkTransfer, Gap, Mtu, OversizeFailure, PathMtu, ProbeEndpoint
+from analysis.facts import (
+    AddressPool,
+    BulkTransfer,
+    Gap,
+    Mtu,
+    NodePair,
+    OversizeFailure,
+    PathMtu,
+    PayloadAttempt,
+    PayloadExchange,
+    ProbeEndpoint,
+)
+from analysis.facts.mtu import DatabasePodMtu
 from analysis.mtu.path_mtu import (
     judge_bulk_transfers,
     judge_equal_mtu,
@@ -382,3 +394,38 @@ def test_detects_k3s_network_policy_controller():
 def test_unobserved_devices_are_inconclusive():
     unobserved = WORLD.edit("forwarding", "links", remove_item, lambda link: link.node == "us-east-1-node-2")
     assert flannel(unobserved).outcome is Outcome.INCONCLUSIVE
+
+
+def with_database_pod(**fields):
+    end = next(each for each in ENDPOINTS if not each.on_host)
+    pod = DatabasePodMtu(end.region, end.node, "cockroachdb-1", 1450, None, ("cali1", 1450))
+    return judge_pod_pmtu(TWO_REGIONS, replace(mtu_facts(), database_pods=(replace(pod, **fields),)))
+
+
+@pytest.mark.parametrize("fields", [{}, {"interface_mtu": 1500, "route_mtu": 1450, "node_interface": ("lxc1", 1500)}])
+def test_database_pod_with_the_mtu_of_new_pods(fields):
+    verdict = with_database_pod(**fields)
+    assert verdict.outcome is Outcome.MET
+    assert "1 real database pod" in verdict.observed
+
+
+STALLS = tuple(map(PayloadAttempt, ("stalled", "answered", "stalled", "answered")))
+
+
+@pytest.mark.parametrize(
+    ("fields", "observed"),
+    [
+        ({"interface_mtu": 1200}, "its interface has the MTU 1200"),
+        ({"interface_mtu": 9000}, "its interface has the MTU 9000"),
+        ({"interface_mtu": 1200, "route_mtu": 1450}, "its interface has the MTU 1200"),
+        ({"route_mtu": 1200}, "its route has the MTU 1200"),
+        ({"node_interface": ("cali1", 1200)}, "the node's end of its interface, cali1, has the MTU 1200"),
+        (
+            {"exchanges": (PayloadExchange(NodePair(("a", "n"), ("b", "n")), "cockroachdb-2", 26257, STALLS),)},
+            "full-size segments to or from b/cockroachdb-2 are lost; small ones arrive",
+        ),
+    ],
+)
+def test_database_pod_with_another_mtu_is_named(fields, observed):
+    verdict = with_database_pod(**fields)
+    assert (verdict.outcome, verdict.observed) == (Outcome.VIOLATED, f"us-east-1/cockroachdb-1: {observed}")

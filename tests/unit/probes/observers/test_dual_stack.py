@@ -14,8 +14,9 @@ from analysis.policy.judges.allowed import judge_clients, judge_database_ports
 from analysis.policy.judges.denied import judge_undeclared_egress, judge_undeclared_ingress, judge_undeclared_ports
 from analysis.reachability.dual_stack import judge_each_family
 from analysis.reachability.matrix import judge_between_clusters, judge_source_preserved
+from probes.observers.policy.endpoints import to_flow_endpoint
 from probes.observers.policy.ipv6 import merge_families, probe_ipv6
-from probes.observers.policy.matrix import FlowMatrix, to_flow_endpoint
+from probes.observers.policy.matrix import FlowMatrix
 from probes.observers.policy.pods import PolicyPod
 from probes.observers.reachability.matrix import observe_reachability
 from probes.runtime import deploy

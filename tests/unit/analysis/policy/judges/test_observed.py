@@ -382,7 +382,7 @@ def test_unrepresentative_pods_are_inconclusive(judge, kind):
     verdict = judge(NAMESPACED[kind], namespaced(kind, ""), unrestricted_test_pods())
     assert verdict.outcome is Outcome.INCONCLUSIVE
     assert f"allows it for test pods in namespace {PROBES} but denies it for database pods" in verdict.observed
-    assert "copy the policies to the test namespace" in verdict.observed
+    assert "set probes.workload_access" in verdict.observed
 
 
 @pytest.mark.parametrize("kind", NAMESPACED)

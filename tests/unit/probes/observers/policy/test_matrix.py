@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 from ipaddress import IPv4Address
+from itertools import permutations, product
 
 import pytest
 
@@ -33,7 +34,10 @@ def make_endpoint(region, kind, role="", node="n1", listeners=LISTENERS, name=""
     pod = ProbePod(region, node, "meshproof", name, kind is PeerKind.NODE, address, 1, 1)
     agent_pod = pod if listeners or kind is PeerKind.NODE else None
     return FlowEndpoint(
-        Participant(region, kind, name, address, role, node, listening=listeners), agent_pod, identity=pod.identity
+        Participant(region, kind, name, address, role, node, listening=listeners),
+        agent_pod,
+        identity=pod.identity,
+        unrestricted=role == "client",
     )
 
 
@@ -115,10 +119,50 @@ def test_dependencies_are_probed_on_workload_pods(matrix):
     assert not any(flow.must_pass or 2379 in {control.port for control in flow.controls} for flow in probed)
 
 
-def test_workload_pods_get_only_connects_on_declared_ports(matrix):
-    probed = [flow for flow in matrix.flows() if matrix.endpoints[flow.target].participant.kind is PeerKind.MEMBER]
-    assert {flow.kind for flow in probed} == {"connect"}
-    assert {flow.port for flow in probed} == {26257, 8080, 2379}
+def test_dependencies_get_only_connects_on_their_ports(matrix):
+    probed = [flow for flow in matrix.flows() if ends(matrix, flow)[1][:2] == (PeerKind.MEMBER, "store")]
+    assert {(flow.kind, flow.port) for flow in probed} == {("connect", 2379)}
+
+
+@pytest.fixture
+def real(matrix):
+    """Each region has three real database pods that can send, and no database test pod."""
+    others = [each for each in matrix.endpoints if each.participant.role != "database"]
+    pods = [
+        make_endpoint(region, PeerKind.MEMBER, "database", node, (("UDP", 26257),))
+        for region, node in product(("east", "west"), ("n1", "n2", "n3"))
+    ]
+    return FlowMatrix(POLICY, services_routed=True, endpoints=(*others, *pods))
+
+
+def test_every_pair_of_real_pods_is_probed_on_every_declared_port(real):
+    pods = real.select(PeerKind.MEMBER, "database")
+    probed = {(flow.source, flow.target, flow.port) for flow in real.flows() if flow.must_pass}
+    assert probed >= {(*pair, port) for pair in permutations(pods, 2) for port in (26257, 8080)}
+
+
+def test_every_real_pod_is_probed_with_every_kind_of_peer(real):
+    flows = real.flows()
+    assert all(flow.must_pass != bool(flow.controls) for flow in flows)
+    for pod in real.select(PeerKind.MEMBER, "database"):
+        sources = {ends(real, flow)[0][:2] for flow in flows if flow.target == pod and flow.controls}
+        targets = {ends(real, flow)[1][:2] for flow in flows if flow.source == pod and flow.controls}
+        pods = {
+            (PeerKind.MEMBER, "database"),
+            (PeerKind.NO_ROLE, ""),
+            (PeerKind.ROLE, "client"),
+            (PeerKind.ROLE, "store"),
+        }
+        assert sources == {*pods, (PeerKind.NODE, "")}
+        assert targets >= {*pods, (PeerKind.API_SERVER, ""), (PeerKind.OUTSIDE, "")}
+        assert {flow.kind for flow in flows if flow.source == pod and flow.must_pass} >= {"dns-udp", "dns-tcp"}
+
+
+def test_real_pods_replace_the_test_pods_of_their_region(matrix):
+    pod = make_endpoint("east", PeerKind.MEMBER, "database", listeners=(("UDP", 26257),))
+    mixed = FlowMatrix(POLICY, services_routed=True, endpoints=(*matrix.endpoints, pod))
+    senders = {(mixed.region(index), mixed.endpoints[index].participant.kind) for index in mixed.senders("database")}
+    assert senders == {("east", PeerKind.MEMBER), ("west", PeerKind.ROLE)}
 
 
 def test_skips_local_node(matrix):

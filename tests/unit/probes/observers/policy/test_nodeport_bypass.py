@@ -27,7 +27,7 @@ def make_endpoint(region, kind, node, address, role="", node_ports=()):
     listeners = tuple(("TCP", port) for port, _ in node_ports) or (("TCP", SQL),)
     listening = () if kind is PeerKind.NODE else listeners
     participant = Participant(region, kind, pod.name, IPv4Address(address), role, node, listening=listening)
-    return FlowEndpoint(participant, pod, node_ports=node_ports)
+    return FlowEndpoint(participant, pod, node_ports=node_ports, unrestricted=role == "client")
 
 
 def region_endpoints(name, octet):

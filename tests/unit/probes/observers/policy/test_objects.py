@@ -18,9 +18,9 @@ from analysis.policy.judges.denied import judge_undeclared_ingress
 from kube.errors import ApiError
 from probes.observers.policy import enforcement, flows
 from probes.observers.policy.admission import LAST_APPLIED, dry_run_policies, policy_path, pruned_fields
+from probes.observers.policy.endpoints import _in_cluster
 from probes.observers.policy.enforcement import observe_enforcement
 from probes.observers.policy.flows import TrialBatch
-from probes.observers.policy.matrix import _discover_endpoints
 from probes.observers.policy.objects import observe_policies, read_policies
 from probes.observers.policy.pods import TEST_POD_ROLE
 from probes.observers.policy.port_scan import SweepResults
@@ -361,7 +361,7 @@ def test_ignores_ipv6_of_host_network_pods(make_cluster, on_host, has_ipv6):
     dual["spec"]["hostNetwork"] = on_host
     dual["status"]["podIPs"] = [{"ip": "192.168.0.70"}, {"ip": "fd00::70"}]
     cluster = make_cluster("us-east-1", {"/api/v1/pods": [dual], "/api/v1/services": []})
-    assert _discover_endpoints(cluster, None)[1] is has_ipv6
+    assert _in_cluster(PolicyPlan((), ()), ProbeSet("run", "meshproof", "", ()), cluster)[1] is has_ipv6
 
 
 def test_no_intent_creates_no_pods(loopback_mesh):
