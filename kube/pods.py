@@ -36,7 +36,7 @@ _REMEDIES = {
 }
 _UNPRIVILEGED = {
     "NET_ADMIN": "remove outages.partition_image",
-    "SYS_ADMIN": "set probes.workload_access: none",
+    "SYS_ADMIN": "set probes.workload_access: none and, if the pod is still refused, probes.host_network: false",
     "NET_RAW": "set probes.host_network: false and probes.capture: false",
 }
 

@@ -219,7 +219,7 @@ def test_supports_every_capability(attach: Attach, tmp_path: Path) -> None:
     full = attach(
         outside={"command": ["ssh", "vantage"]},
         ssh={"user": "ubuntu"},
-        probes={"capture": True},
+        probes={"capture": True, "workload_access": "listen"},
         database={"access": access},
         underlay={"cloud_facts": str(CLOUD)},
     )
