@@ -14,15 +14,24 @@ from functools import partial
 from http import HTTPStatus
 from typing import Any, TypeAlias
 
-from tenacity import Retrying, retry_if_exception, stop_after_attempt, wait_random_exponential
 from urllib3 import BaseHTTPResponse, Timeout
-from urllib3.exceptions import HTTPError, ReadTimeoutError, SSLError
+from urllib3.exceptions import HTTPError, ProtocolError, ReadTimeoutError, SSLError
 
 from analysis.core.fleet import ClusterHandle
-from kube.errors import ApiError, ApiTlsError, DeadlineExceeded, ExecFailed, KubeconfigError, PodGone, suppress_status
+from kube.errors import (
+    ApiError,
+    ApiTlsError,
+    ApiUnreachable,
+    DeadlineExceeded,
+    ExecFailed,
+    KubeconfigError,
+    PodGone,
+    suppress_status,
+)
 from kube.exec import ExecResult, ExecStream, StdoutHandler, deadline_in, run_to_completion
 from kube.multiplex import MultiplexedStream
-from kube.transport import Transport, status_message
+from kube.retries import RequestPolicy
+from kube.transport import Transport, retry_after, status_message
 
 KubeObject: TypeAlias = dict[str, Any]
 
@@ -35,25 +44,26 @@ A persistent command counts only while it is being started.
 LOG_TIMESTAMP = re.compile(r"^\d{4}-\d\d-\d\dT[\d:.]+(?:Z|[+-]\d\d:\d\d) ", re.MULTILINE)
 """The kubelet's line prefix with `timestamps=true`. It has a fixed width, so it sorts as text."""
 
-REQUEST_TIMEOUT = Timeout(total=15)
-TRANSIENT = frozenset({0, HTTPStatus.TOO_MANY_REQUESTS, *range(500, 600)})
+REVIEW_GROUPS = ("/apis/authentication.k8s.io/", "/apis/authorization.k8s.io/")
+"""A POST to these asks a question and stores nothing."""
+
 SEVERAL_CONTAINERS = re.compile(r"a container name must be specified .*choose one of: \[([^\s\]]+)")
 
 
 class Cluster:
-    """One region's API server. Thread-safe. Requests raise ApiError, after `attempts` tries if it is transient.
+    """One region's API server. Thread-safe. Requests raise ApiError, after the retries that `policy` allows.
 
     Attributes:
         server: the API server's URL.
         authorities: the trusted CA certificates as PEM; "" for the system's.
         description: region, server, proxy and context, for messages.
-        retries: how many requests and agent execs were retried.
+        policy: the timeout and retries of its requests.
 
     Raises:
         KubeconfigError: the context cannot be used.
     """
 
-    def __init__(self, handle: ClusterHandle, *, attempts: int = 3) -> None:
+    def __init__(self, handle: ClusterHandle) -> None:
         try:
             self._transport = transport = Transport(handle.kubeconfig, handle.context)
         except KubeconfigError as error:
@@ -62,8 +72,7 @@ class Cluster:
         self.region, self.server, self.ca_bundle = handle.region, transport.server, transport.ca_bundle
         proxy = f" through proxy {transport.proxy}" if transport.proxy else ""
         self.description = f"{self.region} ({self.server}{proxy}, context {handle.context})"
-        self.retries = 0
-        self._attempts = attempts
+        self.policy = RequestPolicy(handle.request_timeout)
         self._execs = threading.BoundedSemaphore(MAX_CONCURRENT_EXECS)
         self._streams: dict[tuple[str, str], MultiplexedStream] = {}
         self._streams_lock = threading.Lock()
@@ -78,6 +87,7 @@ class Cluster:
     def cancel(self) -> None:
         """Make `create` and `exec_persistent`, pending or later, raise CancelledError. Cleanup remains possible."""
         self._cancelled = True
+        self.policy.cancel()
         for stream in list(self._streams.values()):
             stream.abort()
 
@@ -130,7 +140,9 @@ class Cluster:
         Raises:
             ApiError: it could not be read, or not to its end.
         """
-        query |= {"timestamps": "true"}
+        return self.policy.call(partial(self._whole_log, path, query | {"timestamps": "true"}))
+
+    def _whole_log(self, path: str, query: dict[str, str]) -> str:
         last = self._text(path, query | {"tailLines": "1"})
         log = self._text(path, query)
         newer = max(LOG_TIMESTAMP.findall(log), default="") > max(LOG_TIMESTAMP.findall(last), default="")
@@ -153,8 +165,8 @@ class Cluster:
             since = listed["metadata"]["resourceVersion"]
         while (remaining := deadline - time.monotonic()) > 0:
             query |= {"watch": "true", "resourceVersion": since, "timeoutSeconds": str(int(remaining) + 1)}
-            response = self._send("GET", path, query, None, stream=Timeout(connect=10, read=remaining + 10))
-            with self._api_errors(f"watch {path}"), suppress(ReadTimeoutError), response:
+            response = self.policy.call(partial(self._send, "GET", path, query, None, stream_for=remaining))
+            with self._api_errors(f"watch {path}"), suppress(ReadTimeoutError, ProtocolError), response:
                 for event in map(json.loads, filter(bytes.strip, response)):
                     resource = event["object"]
                     if event["type"] == "ERROR":
@@ -172,26 +184,20 @@ class Cluster:
                     return document
             raise ApiError(self.region, f"{method} {path}", 0, "the response is not a JSON object")
 
-        def count(_state: object) -> None:
-            self.retries += 1
-
-        return Retrying(
-            stop=stop_after_attempt(self._attempts),
-            wait=wait_random_exponential(multiplier=0.05, max=1.0),
-            retry=retry_if_exception(lambda error: isinstance(error, ApiError) and error.status in TRANSIENT),
-            before_sleep=count,
-            reraise=True,
-        )(attempt)
+        read_only = method == "GET" or "dryRun" in query or path.startswith(REVIEW_GROUPS)
+        return self.policy.call(attempt, read_only=read_only)
 
     def _send(
-        self, method: str, path: str, query: Mapping[str, str], body: KubeObject | None, stream: Timeout | None = None
+        self, method: str, path: str, query: Mapping[str, str], body: KubeObject | None, stream_for: float = 0
     ) -> BaseHTTPResponse:
-        """Send one request. With a `stream` timeout, the body of a successful response is left unread."""
-        timeout = stream or REQUEST_TIMEOUT
+        """Send one request. The body of a successful response that streams for some seconds is left unread."""
+        seconds = self.policy.timeout.total_seconds()
+        timeout = Timeout(connect=seconds / 3, total=seconds + stream_for)
         with self._api_errors(f"{method} {path}"):
-            response = self._transport.request(method, path, query, body, timeout=timeout, stream=bool(stream))
+            response = self._transport.request(method, path, query, body, timeout=timeout, stream=bool(stream_for))
             if response.status >= HTTPStatus.MULTIPLE_CHOICES:
-                raise ApiError(self.region, f"{method} {path}", response.status, status_message(response.data))
+                reason, delay = status_message(response.data), retry_after(response.headers)
+                raise ApiError(self.region, f"{method} {path}", response.status, reason, delay)
         return response
 
     @contextmanager
@@ -202,7 +208,9 @@ class Cluster:
             raise ApiError(self.region, request, 0, f"no credentials: {error}") from None
         except SSLError as error:
             raise ApiTlsError(self.region, request, 0, str(error)) from None
-        except (HTTPError, json.JSONDecodeError, UnicodeDecodeError) as error:
+        except HTTPError as error:
+            raise ApiUnreachable(self.region, request, 0, str(error)) from None
+        except (json.JSONDecodeError, UnicodeDecodeError) as error:
             raise ApiError(self.region, request, 0, str(error)) from None
 
     def exec(
@@ -211,20 +219,24 @@ class Cluster:
         pod: str,
         command: list[str],
         *,
-        within: timedelta,
+        within: timedelta = timedelta(0),
         stdin: bytes = b"",
         container: str | None = None,
         on_stdout: StdoutHandler | None = None,
+        read_only: bool = True,
     ) -> ExecResult:
         """Run a command in a pod, by default in its first container, and wait for it to exit. Stdin stays open.
 
+        `within` is the time that the command may spend waiting; the policy's timeout is added to it. A command that
+        must not run twice is not `read_only`.
+
         Raises:
             PodGone: the pod was deleted or has terminated.
-            DeadlineExceeded: it took longer than `within`, connecting included.
+            DeadlineExceeded: it did not finish in time.
             ExecFailed: the stream could not be opened, or broke; or see `run_to_completion`.
         """
         run = partial(self._exec, namespace, pod, within=within, stdin=stdin, container=container, on_stdout=on_stdout)
-        return run_to_completion(f"{self.region}/{pod}", command, run)
+        return self.policy.call(partial(run_to_completion, f"{self.region}/{pod}", command, run), read_only=read_only)
 
     def _exec(
         self,
@@ -238,8 +250,8 @@ class Cluster:
         on_stdout: StdoutHandler | None,
     ) -> ExecResult:
         with (
+            self._execs,  # first, because waiting for other commands must not count against this one
             self._exec_errors(namespace, pod, within) as (path, deadline),
-            self._exec_slot(deadline),
             closing(self._open(path, command, deadline, container, stdin=bool(stdin))) as stream,
         ):
             stream.write(stdin, deadline)
@@ -256,9 +268,10 @@ class Cluster:
         within: timedelta,
         on_stdout: StdoutHandler | None = None,
     ) -> ExecResult:
-        """Send a request to the pod's multiplexing command and return its response. Raises as `exec`.
+        """Send a request to the pod's multiplexing command and return its response. Raises as `exec`, at once.
 
         All requests to a pod share one stream. If there is none, the command is started and sent `preamble` first.
+        The caller applies the policy, because only it can tell whether the response is complete.
         """
         self._raise_if_cancelled()
         with self._exec_errors(namespace, pod, within) as (path, deadline):
@@ -273,12 +286,14 @@ class Cluster:
 
             return self._stream_to(namespace, pod).request(connect, stdin, deadline, on_stdout)
 
-    def start(
-        self, namespace: str, pod: str, command: list[str], *, within: timedelta, container: str | None = None
-    ) -> ExecStream:
-        """Start a command and return its stream, which the caller closes. Raises as `exec`."""
-        with self._exec_errors(namespace, pod, within) as (path, deadline), self._exec_slot(deadline):
-            return self._open(path, command, deadline, container)
+    def start(self, namespace: str, pod: str, command: list[str], *, container: str | None = None) -> ExecStream:
+        """Start a command that waits for input, and return its stream, which the caller closes. Raises as `exec`."""
+
+        def attempt() -> ExecStream:
+            with self._execs, self._exec_errors(namespace, pod, timedelta(0)) as (path, deadline):
+                return self._open(path, command, deadline, container)
+
+        return self.policy.call(attempt)
 
     def _stream_to(self, namespace: str, pod: str) -> MultiplexedStream:
         with self._streams_lock:
@@ -302,6 +317,7 @@ class Cluster:
     def _exec_errors(self, namespace: str, pod: str, within: timedelta) -> Iterator[tuple[str, float]]:
         """Yield the exec path and the deadline, and name the pod in errors."""
         path, pod_id = f"/api/v1/namespaces/{namespace}/pods/{pod}", f"{self.region}/{pod}"
+        within += self.policy.timeout
         try:
             yield f"{path}/exec", deadline_in(within)
         except DeadlineExceeded:
@@ -310,8 +326,9 @@ class Cluster:
             ) from None
         except ExecFailed as error:
             self._raise_if_cancelled()
-            self._raise_if_gone(path, pod_id)
-            raise ExecFailed(f"{pod_id}: {error}") from None
+            if error.status != HTTPStatus.TOO_MANY_REQUESTS:
+                self._raise_if_gone(path, pod_id)
+            raise ExecFailed(f"{pod_id}: {error}", error.status, error.retry_after) from None
 
     def _open(
         self, path: str, command: list[str], deadline: float, container: str | None = None, *, stdin: bool = True

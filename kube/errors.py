@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from contextlib import AbstractContextManager
+from http import HTTPStatus
+
+from analysis.core.verdict import UNOBSERVED
 
 FORBIDDEN = " returned 403: "
 """Part of the message of every `ApiError` for a denied request. Facts keep errors as text only."""
@@ -16,22 +19,47 @@ class KubeconfigError(ProbeError):
     """A kubeconfig, or a credential that it refers to, cannot be used."""
 
 
-class ApiError(ProbeError):
+class RequestError(ProbeError):
+    """An API or exec request failed.
+
+    Attributes:
+        status: the HTTP status; 0 when there was no usable response.
+        retry_after: the seconds in the response's `Retry-After` header; 0 without one.
+        unobserved: the failure is transient, but `kube.retries` has given up. The message then says so.
+    """
+
+    def __init__(self, message: str, status: int = 0, retry_after: int = 0) -> None:
+        super().__init__(message)
+        self.status, self.retry_after, self.unobserved = status, retry_after, False
+
+    @property
+    def transient(self) -> bool:
+        """Whether the same request might succeed later."""
+        return self.status in (0, HTTPStatus.TOO_MANY_REQUESTS) or self.status >= HTTPStatus.INTERNAL_SERVER_ERROR
+
+    def __str__(self) -> str:
+        return (UNOBSERVED if self.unobserved else "") + super().__str__()
+
+
+class ApiError(RequestError):
     """The Kubernetes API rejected a request, or did not respond.
 
     Attributes:
         request: method and path.
-        status: the HTTP status; 0 when there was no usable response.
         reason: the server's message, or why there was none.
     """
 
-    def __init__(self, region: str, request: str, status: int, reason: str) -> None:
+    def __init__(self, region: str, request: str, status: int, reason: str, retry_after: int = 0) -> None:
         outcome = f"returned {status}" if status else "did not respond"
-        super().__init__(f"the Kubernetes API of {region} {outcome}: {reason} ({request})")
-        self.region, self.request, self.status, self.reason = region, request, status, reason
+        super().__init__(f"the Kubernetes API of {region} {outcome}: {reason} ({request})", status, retry_after)
+        self.region, self.request, self.reason = region, request, reason
 
     def __reduce__(self) -> tuple[object, ...]:
-        return type(self), (self.region, self.request, self.status, self.reason)
+        return type(self), (self.region, self.request, self.status, self.reason), self.__dict__
+
+
+class ApiUnreachable(ApiError):  # noqa: N818
+    """The connection to the API server could not be opened, broke, or timed out."""
 
 
 class ApiTlsError(ApiError):
@@ -46,11 +74,11 @@ class PodGone(ProbeError):  # noqa: N818
     """The pod of an exec was deleted or has terminated."""
 
 
-class ExecFailed(ProbeError):  # noqa: N818
+class ExecFailed(RequestError):  # noqa: N818
     """The exec stream could not be opened, or broke before all output and the exit status arrived."""
 
 
-class DeadlineExceeded(ProbeError):  # noqa: N818
+class DeadlineExceeded(RequestError):  # noqa: N818
     """There was no result before the deadline."""
 
 

@@ -15,7 +15,7 @@ from typing import Any, TypeAlias
 import websocket
 
 from kube.errors import DeadlineExceeded, ExecFailed, KubeconfigError
-from kube.transport import Transport, status_message
+from kube.transport import Transport, retry_after, status_message
 
 StdoutHandler: TypeAlias = Callable[[bytes], bytes]
 """Called with each chunk of a running command's stdout; what it returns is written to stdin."""
@@ -132,7 +132,8 @@ def _timeout(deadline: float) -> Iterator[float]:
     except (websocket.WebSocketTimeoutException, TimeoutError):
         raise DeadlineExceeded("the exec stream timed out") from None
     except websocket.WebSocketBadStatusException as error:
-        raise ExecFailed(f"exec refused with {error.status_code}: {status_message(error.resp_body or b'')}") from None
+        message = f"exec refused with {error.status_code}: {status_message(error.resp_body or b'')}"
+        raise ExecFailed(message, error.status_code, retry_after(error.resp_headers)) from None
     except (websocket.WebSocketException, OSError, KubeconfigError) as error:
         raise ExecFailed(str(error)) from None
 

@@ -7,6 +7,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from copy import copy
 from dataclasses import dataclass, field
 from datetime import timedelta
 
@@ -80,7 +81,9 @@ class MultiplexedStream:
             except BaseException as error:
                 self._usable_until = 0
                 if self._stream is None or isinstance(error, ExecFailed):
-                    self._failure = self._failure or ExecFailed(str(error))
+                    self._failure = self._failure or (
+                        error if isinstance(error, ExecFailed) else ExecFailed(str(error))
+                    )
                 raise
             finally:
                 del self._responses[request]
@@ -106,7 +109,7 @@ class MultiplexedStream:
 
     def _open_stream(self) -> ExecStream:
         if self._failure or self._stream is None:
-            raise ExecFailed(str(self._failure))
+            raise copy(self._failure or ExecFailed("the stream is not open"))
         return self._stream
 
     def _wait(self, request: int, response: _Response, deadline: float, on_stdout: StdoutHandler | None) -> ExecResult:

@@ -206,6 +206,12 @@ def status_message(body: bytes) -> str:
         return text[:300].strip()
 
 
+def retry_after(headers: Mapping[str, str] | None) -> int:
+    """Return the seconds of a `Retry-After` header; 0 if there is none, or a date, which Kubernetes does not send."""
+    value = (headers or {}).get("retry-after", "").strip()
+    return int(value) if value.isdecimal() else 0
+
+
 def _tls_context(ca_bundle: str, credential: Credential) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     # As in Go: an intermediate CA can be the trust anchor, and only SANs name the server.

@@ -15,12 +15,9 @@ from provision.errors import ProvisionError, UnreachableError
 
 @contextmanager
 def connected(handle: ClusterHandle, error_type: type[ProvisionError] = UnreachableError) -> Iterator[Cluster]:
-    """Yield a client; its errors leave the block as `error_type`.
-
-    Requests are not retried: a repeated DELETE could remove a StatefulSet's replacement pod.
-    """
+    """Yield a client; its errors leave the block as `error_type`."""
     try:
-        with closing(Cluster(handle, attempts=1)) as cluster:
+        with closing(Cluster(handle)) as cluster:
             yield cluster
     except KubeconfigError as error:
         remedy = "correct that setting; docs/guides/attach.md lists what is supported in a kubeconfig"

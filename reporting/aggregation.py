@@ -7,12 +7,14 @@ from dataclasses import dataclass, replace
 
 from analysis.core.catalogue import Catalogue, Requirement
 from analysis.core.fleet import Capability, Fleet
-from analysis.core.verdict import Outcome, worst_outcome
+from analysis.core.verdict import UNOBSERVED, Outcome, worst_outcome
 from analysis.diagnosis.root_cause import RootCause, Violation, find_causes, find_root_cause, locate_violation
 from reporting.model import count_verdicts
 from reporting.results import CheckResult
 from storage.evidence import EvidenceRecord
 from storage.selection import SelectedCheck
+
+NOT_RUN = "the run ended before this check"
 
 
 @dataclass(frozen=True)
@@ -43,6 +45,11 @@ class RequirementResult:
         stated = [check.expected for check in self.checks if check.verdict is self.verdict]
         relevant = stated if self.verdict is Outcome.MET else stated[:1]
         return "; ".join(filter(None, dict.fromkeys(relevant))) or self.requirement.title
+
+    @property
+    def unobserved(self) -> bool:
+        """Whether it is inconclusive because an API or exec request failed, which says nothing about the network."""
+        return self.verdict is Outcome.INCONCLUSIVE and UNOBSERVED in self.reason
 
     @property
     def rank(self) -> int:
@@ -148,7 +155,7 @@ def _merge_phases(
     if lost is not None:
         return CheckResult(nodeid, requirement, "call", Outcome.INCONCLUSIVE, lost, 0.0)
     if not phases:
-        reason = problem or "the run ended before this check"
+        reason = problem or NOT_RUN
         return CheckResult(nodeid, requirement, "setup", Outcome.INCONCLUSIVE, reason, 0.0)
     deciding_check = max(phases, key=lambda phase: phase.verdict.rank)
     return replace(deciding_check, seconds=round(sum(phase.seconds for phase in phases), 3))
@@ -192,7 +199,7 @@ def _as_violation(row: RequirementResult, regions: Sequence[str], nodes: Collect
 def _with_causes(
     row: RequirementResult, violated: Sequence[Violation], regions: Sequence[str], nodes: Collection[str]
 ) -> RequirementResult:
-    if row.verdict not in (Outcome.VIOLATED, Outcome.INCONCLUSIVE):
+    if row.verdict not in (Outcome.VIOLATED, Outcome.INCONCLUSIVE) or row.unobserved or row.reason == NOT_RUN:
         return row
     causes = find_causes(_as_violation(row, regions, nodes), violated)
     return replace(row, follows_from=causes)

@@ -6,10 +6,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from analysis.core.formatting import escape_controls, format_list, format_megabytes
-from analysis.core.verdict import Finding, Outcome, Verdict
+from analysis.core.formatting import escape_controls, format_list, format_megabytes, pluralize
+from analysis.core.verdict import UNOBSERVED, Finding, Outcome, Verdict
 from analysis.diagnosis.contradictions import Contradiction
 from analysis.drift.model import Drift
+from reporting.aggregation import RequirementResult
 from reporting.compliance import Report
 from reporting.diagnosis import root_cause_data
 from reporting.drift import format_drift
@@ -50,7 +51,8 @@ def print_summary(terminal: Terminal, report: Report, drift: Drift | None = None
         terminal.write_line(problem, red=True)
     _print_diagnosis(terminal, root_cause_data(results), report.contradictions)
     for verdict, colour in ((Outcome.VIOLATED, "red"), (Outcome.INCONCLUSIVE, "yellow")):
-        rows = sorted((row for row in results.with_outcome(verdict) if row.reason != problem), key=lambda row: row.rank)
+        rows = [row for row in results.with_outcome(verdict) if row.reason != problem and not row.unobserved]
+        rows.sort(key=lambda row: row.rank)
         for row in rows[:SHOWN_ROWS]:
             terminal.write_line(f"{row.requirement.id} {verdict.value}: {row.requirement.title}", **{colour: True})
             if row.deciding_check and row.deciding_check.expected:
@@ -60,6 +62,7 @@ def print_summary(terminal: Terminal, report: Report, drift: Drift | None = None
                 terminal.write_line(f"  follows from {', '.join(row.follows_from[:4])}")
         if len(rows) > SHOWN_ROWS:
             terminal.write_line(f"and {len(rows) - SHOWN_ROWS} more {verdict.value}")
+    _print_unobserved(terminal, [row for row in results.rows if row.unobserved and row.reason != problem])
     _print_gate(terminal, report.gate)
     for line in format_drift(drift, SHOWN_CHANGES) if drift else ():
         terminal.write_line(line)
@@ -73,6 +76,14 @@ def print_summary(terminal: Terminal, report: Report, drift: Drift | None = None
         terminal.write_line(f"probe traffic: {format_megabytes(report.probe_bytes)}")
     if retries := count_retries(report.run):
         terminal.write_line(f"retried API requests and execs: {retries}")
+
+
+def _print_unobserved(terminal: Terminal, rows: Sequence[RequirementResult]) -> None:
+    if rows:
+        ids = _join_truncated([row.requirement.id for row in rows], SHOWN_EFFECTS, ", ")
+        terminal.write_line(f"{UNOBSERVED}{pluralize(len(rows), 'requirement')} ({ids})", yellow=True)
+        _line(terminal, "first", rows[0].reason.replace(UNOBSERVED, ""))
+        _line(terminal, "remedy", "check the API servers, kubelets and runner; if slow, raise probes.request_timeout")
 
 
 def _print_gate(terminal: Terminal, gate: Gate) -> None:

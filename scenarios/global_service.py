@@ -49,14 +49,14 @@ class GlobalServiceScenario:
 
     def loses_connections(self, pod: ProbePod) -> Condition:
         """Return a condition: a connection fails in a batch large enough to hit `pod` if it is still a backend."""
-        from probes.observers.control_plane.global_service import EXEC_TIMEOUT, connection_errors
+        from probes.observers.control_plane.global_service import connection_errors
         from probes.runtime.agent_client import run_operation
 
         backends = (*self._churn.probe_pods(on_host=False, outside=pod.region), pod)
 
         def condition(cluster: Cluster, observer: ProbePod) -> tuple[bool, str]:
             operation = {"op": "probe", "batches": [self._service.connections(observer, backends)]}
-            (batch,) = run_operation(cluster, observer, operation, within=EXEC_TIMEOUT)["batches"]
+            (batch,) = run_operation(cluster, observer, operation)["batches"]
             lost = connection_errors(batch)
             return bool(lost), f"{len(lost)} of {batch['count']}: {lost[0]}" if lost else ""
 

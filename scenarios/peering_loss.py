@@ -20,7 +20,6 @@ if TYPE_CHECKING:
 
 PING_TIMEOUT_S = 1.0
 TRIES = 2
-PROBE_TIMEOUT = timedelta(seconds=20)
 COMMAND_TIMEOUT = timedelta(seconds=20)
 RECOVERY_TIMEOUT = timedelta(seconds=60)
 
@@ -114,9 +113,7 @@ class PeeringOutage:
         def ping(cluster: Cluster, source: ProbePod) -> list[tuple[ProbeOutcome, str]]:
             targets = [[str(target.address), 0, target.identity] for target in others(source)]
             batch = {"kind": "icmp", "targets": targets, "timeout": PING_TIMEOUT_S, "tries": TRIES}
-            (result,) = run_operation(cluster, source, {"op": "probe", "batches": [batch]}, within=PROBE_TIMEOUT)[
-                "batches"
-            ]
+            (result,) = run_operation(cluster, source, {"op": "probe", "batches": [batch]})["batches"]
             outcomes = zip(column(result, "outcome"), column(result, "detail"), strict=True)
             return [(ProbeOutcome(outcome), detail or "") for outcome, detail in outcomes]
 

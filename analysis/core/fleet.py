@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from datetime import timedelta
 from enum import Enum
 from ipaddress import IPv4Address
 
 from analysis.core.plan import BgpTopology, Plan
+
+DEFAULT_REQUEST_TIMEOUT = timedelta(seconds=30)
 
 DEFAULT_FULL_MESH_LIMIT = 100_000
 """Ordered pod pairs, equivalent to 316 pods: about one minute of probing with two CPUs."""
@@ -172,11 +175,12 @@ class VantagePoint:
 
 @dataclass(frozen=True)
 class ClusterHandle:
-    """The kubeconfig file and context of one region's cluster."""
+    """The kubeconfig file and context of one region's cluster, and `probes.request_timeout`."""
 
     region: str
     kubeconfig: str
     context: str
+    request_timeout: timedelta = DEFAULT_REQUEST_TIMEOUT
 
 
 @dataclass(frozen=True)

@@ -11,6 +11,9 @@ from analysis.core.layer import Layer
 NEEDS_ALL_OUTAGES = "needs --outages all"
 """The one reason for which a requirement can stay untested in a run whose headline is PASSED."""
 
+UNOBSERVED = "could not observe: "
+"""Precedes the error of a request that failed despite retries. Facts keep errors as text only."""
+
 
 class Outcome(str, Enum):
     """The result of a requirement in one run, as written to compliance.json. Members are ordered best to worst."""

@@ -81,7 +81,7 @@ class Tunnels:
     def _tunnel(self, region: str) -> _Tunnel:
         if region not in self._tunnels:
             pods = [pod for pod in self._probe_set.clients() if pod.region == region]
-            self._tunnels[region] = _Tunnel(self._mesh, region, pods)
+            self._tunnels[region] = _Tunnel(self._mesh, region, pods, self._probe_set.absence(region))
         return self._tunnels[region]
 
     def last_error(self, region: str, host: str, port: int) -> str:
@@ -107,12 +107,13 @@ class Tunnels:
 class _Tunnel(threading.Thread):
     """The listeners and relay of one region, served by one thread. `errors` has the last error per target."""
 
-    def __init__(self, mesh: Mesh, region: str, pods: list[ProbePod]) -> None:
+    def __init__(self, mesh: Mesh, region: str, pods: list[ProbePod], absence: str) -> None:
         super().__init__(name=f"tunnel-{region}", daemon=True)
         self.errors: defaultdict[TunnelTarget, str] = defaultdict(str)
         self._failure = ""
         self._mesh = mesh
         self._region = region
+        self._absence = absence
         self._pods = cycle(pods) if pods else None
         self._listeners: dict[TunnelTarget, socket.socket] = {}
         self._selector = selectors.DefaultSelector()
@@ -134,8 +135,12 @@ class _Tunnel(threading.Thread):
     def check(self) -> str:
         """Return this tunnel's failure, or "". The control is a connection to port 0, which a live relay refuses."""
         if not self._failure:
+            # A relay that is not running yet takes an exec, and possibly its retries.
+            start = timedelta(0) if self._stream else 2 * self._mesh.fleet.cluster(self._region).request_timeout
             try:
-                with socket.create_connection(self.forward((LOOPBACK, 0)), TIMEOUT.total_seconds()) as control:
+                with socket.create_connection(
+                    self.forward((LOOPBACK, 0)), (start + TIMEOUT).total_seconds()
+                ) as control:
                     control.recv(1)
             except OSError as error:
                 self._failure = f"the relay does not respond: {error}"
@@ -234,11 +239,11 @@ class _Tunnel(threading.Thread):
 
     def _start_relay(self) -> None:
         if self._pods is None:
-            raise ProbeError(f"no probe pod runs in {self._region}")
+            raise ProbeError(self._absence)
         pod, program = next(self._pods), _relay_source()
         options = [f"{TIMEOUT.total_seconds():g}", f"{IDLE_TIMEOUT.total_seconds():.0f}"]
         command = ["python3", "-ISc", BOOT.format(size=len(program)), *options]
-        stream = self._mesh.cluster(self._region).start(pod.namespace, pod.name, command, within=TIMEOUT)
+        stream = self._mesh.cluster(self._region).start(pod.namespace, pod.name, command)
         stream.write(program, deadline_in(TIMEOUT))
         self._stream = stream
         self._selector.register(stream, selectors.EVENT_READ, stream)

@@ -13,10 +13,9 @@ from importlib.util import MAGIC_NUMBER
 from threading import Lock
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, runtime_checkable
 
-from tenacity import RetryCallState, Retrying, retry_if_exception_type, stop_after_attempt, wait_random_exponential
-
 from kube.errors import ExecFailed, ProbeError
 from kube.exec import ExecResult, StdoutHandler
+from kube.retries import RequestPolicy
 from probes.runtime.agent_bundle import agent_source
 from probes.runtime.errors import AgentCrashed
 
@@ -25,9 +24,8 @@ if TYPE_CHECKING:
 
 Operation: TypeAlias = dict[str, Any]
 
-ATTEMPTS = 3
-OVERHEAD = timedelta(seconds=15)
-"""Allowance for connecting, starting Python and both control probes, in addition to the operations' deadline."""
+SIGNALLED = 128
+"""Exit codes above this one mean that a signal ended the process."""
 
 RESULT_MARK = b"\x1eRESULT "
 CLOCK_MARK = b"\x1eCLOCK\n"
@@ -57,9 +55,9 @@ _COMPILE_LOCK = Lock()
 
 
 class CommandExecutor(Protocol):
-    """A cluster or vantage point that runs commands. `retries` counts retried requests and execs."""
+    """A cluster or vantage point that runs commands."""
 
-    retries: int
+    policy: RequestPolicy
 
     def exec(
         self,
@@ -128,55 +126,50 @@ def run_agent(
     pod: str,
     operations: list[Operation],
     *,
-    within: timedelta,
+    within: timedelta | None = None,
     control: tuple[str, int, str] | None = None,
     enter: str | None = None,
     on_stdout: StdoutHandler | None = None,
 ) -> AgentRun:
-    """Run operations in a pod. A broken exec stream is retried; a completed measurement never is.
+    """Run operations in a pod. A request without a result is retried; a completed measurement never is.
 
-    Probes that are unfinished after `within` are inconclusive. `control` is the (address, port, identity) of a listener
-    that must respond before and after the operations. `enter` is the address of a pod on the node, in whose network
-    namespace they run.
+    Probes that are unfinished after `within`, by default the request timeout, are inconclusive. `control` is the
+    (address, port, identity) of a listener that must respond before and after the operations. `enter` is the address
+    of a pod on the node, in whose network namespace they run.
 
     Raises:
         PodGone: the pod was deleted or has terminated.
-        ExecFailed: the stream broke on every attempt.
-        AgentCrashed: the agent exited without a valid result.
+        ExecFailed: the stream broke, or the agent was killed, on every attempt.
+        AgentCrashed: the agent could not start, or raised an exception.
         DeadlineExceeded: no result arrived in time.
     """
+    within = within or cluster.policy.timeout
     request = {"deadline": within.total_seconds(), "control": control, "enter": enter, "operations": operations}
     payload = framed(json.dumps(request).encode("ascii"))
-    retries = 0
-
-    def count_retry(_state: RetryCallState) -> None:
-        nonlocal retries
-        retries += 1
-        cluster.retries += 1
-
     handler = reply_with_time if any(operation["op"] == "clock" for operation in operations) else on_stdout
-    options = {"on_stdout": handler} if handler else {}
+    options: dict[str, Any] = {"on_stdout": handler} if handler else {}
     # "take_counters" resets what it reads: after a lost response, a retry would report that no packet arrived.
     idempotent = all(operation["op"] != "take_counters" for operation in operations)
-    attempts = Retrying(
-        stop=stop_after_attempt(ATTEMPTS if idempotent else 1),
-        wait=wait_random_exponential(multiplier=0.1, max=1.0),
-        retry=retry_if_exception_type(ExecFailed),
-        before_sleep=count_retry,
-        reraise=True,
-    )
     if isinstance(cluster, PersistentExecutor):
         execute = partial(
             cluster.exec_persistent, namespace, pod, MULTIPLEX_COMMAND, preamble=agent_program(), stdin=payload
         )
     else:
         execute = partial(cluster.exec, namespace, pod, COMMAND, stdin=agent_program() + payload)
-    completed = attempts(execute, within=within + OVERHEAD, **options)
-    result = read_result(pod, completed)
-    return AgentRun(tuple(result["operations"]), result["control_failure"], retries)
+    attempts = 0
+
+    def attempt() -> dict[str, Any]:
+        nonlocal attempts
+        attempts += 1
+        return read_result(pod, execute(within=within, **options))
+
+    result = cluster.policy.call(attempt, read_only=idempotent)
+    return AgentRun(tuple(result["operations"]), result["control_failure"], attempts - 1)
 
 
-def run_probe(cluster: CommandExecutor, pod: ProbePod, operations: list[Operation], *, within: timedelta) -> AgentRun:
+def run_probe(
+    cluster: CommandExecutor, pod: ProbePod, operations: list[Operation], *, within: timedelta | None = None
+) -> AgentRun:
     """Run operations in a probe pod, with its own listener as the positive control.
 
     Raises:
@@ -191,7 +184,7 @@ def run_probe(cluster: CommandExecutor, pod: ProbePod, operations: list[Operatio
 
 
 def run_operation(
-    cluster: CommandExecutor, pod: ProbePod, operation: Operation, *, within: timedelta
+    cluster: CommandExecutor, pod: ProbePod, operation: Operation, *, within: timedelta | None = None
 ) -> dict[str, Any]:
     """Return the result of one operation. Raises ProbeError as `run_probe`, or if the operation fails."""
     result = run_probe(cluster, pod, [operation], within=within).operations[0]
@@ -211,16 +204,17 @@ def framed(data: bytes) -> bytes:
 
 
 def read_result(pod: str, completed: ExecResult) -> dict[str, Any]:
-    """Parse the last result on stdout. Raises AgentCrashed if it is missing or truncated, or the agent failed."""
+    """Parse the last result on stdout. Raises ExecFailed if it is missing or truncated, AgentCrashed after an error."""
     stderr = completed.stderr[-800:].decode("utf-8", "replace").strip()
     if completed.exit_code:
-        raise AgentCrashed(f"{pod}: the agent exited with code {completed.exit_code}: {stderr or 'no error output'}")
+        kind = ExecFailed if completed.exit_code > SIGNALLED else AgentCrashed
+        raise kind(f"{pod}: the agent exited with code {completed.exit_code}: {stderr or 'no error output'}")
     _before, mark, rest = completed.stdout.rpartition(RESULT_MARK)
     size, _space, body = rest.partition(b" ")
     if not mark or not size.isdigit():
-        raise AgentCrashed(f"{pod}: the agent exited without a result: {stderr or 'no error output'}")
+        raise ExecFailed(f"{pod}: the agent exited without a result: {stderr or 'no error output'}")
     if len(body) < int(size):
-        raise AgentCrashed(f"{pod}: the result is truncated ({len(body)} of {int(size)} bytes)")
+        raise ExecFailed(f"{pod}: the result is truncated ({len(body)} of {int(size)} bytes)")
     result: dict[str, Any] = json.loads(body[: int(size)])
     return result
 

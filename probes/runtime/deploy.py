@@ -14,7 +14,6 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from http import HTTPStatus
 from ipaddress import IPv4Address, IPv6Address
 from typing import TypeVar
 
@@ -42,7 +41,6 @@ T = TypeVar("T")
 EXPIRES = "meshproof/expires"
 CONTAINER = "probe"
 POD_READY_TIMEOUT = timedelta(seconds=90)
-LISTEN_TIMEOUT = timedelta(seconds=5)
 SERVICE_ACCOUNT_TIMEOUT = timedelta(seconds=10)
 GRACE_SECONDS = 1
 UNPRIVILEGED_USER = 65532
@@ -360,7 +358,7 @@ def pods_for(fleet: Fleet, region: str, node: str, run: str, per_node: int, *, m
 
 
 def create(cluster: Cluster, pod: ProbePod, manifest: KubeObject) -> KubeObject:
-    """Create a pod idempotently and return the API object. Raises AdmissionError or ApiError."""
+    """Create a pod and return the API object. Raises AdmissionError or ApiError."""
 
     def transient(error: BaseException) -> bool:
         return isinstance(error, ApiError) and bool(_TRANSIENT_REFUSAL.search(error.reason))
@@ -371,14 +369,8 @@ def create(cluster: Cluster, pod: ProbePod, manifest: KubeObject) -> KubeObject:
         retry=retry_if_exception(transient),
         reraise=True,
     )
-    try:
-        with explained_refusal(manifest):
-            return attempts(cluster.create, _pods_path(pod.namespace), manifest)
-    except ApiError as error:
-        # The name is unique to this run, so a conflict means that a retried request had already succeeded.
-        if error.status != HTTPStatus.CONFLICT:
-            raise
-        return cluster.get(pod_path(pod))
+    with explained_refusal(manifest):
+        return attempts(cluster.create, _pods_path(pod.namespace), manifest)
 
 
 def owned_service(pod: KubeObject, name: str, spec: KubeObject, **annotations: str) -> KubeObject:
@@ -468,7 +460,7 @@ def _start_listeners(cluster: Cluster, pod: ProbePod, *, ttl: timedelta) -> _Rea
         "sink": [SINK_PORT],
         "lifetime": ttl.total_seconds(),
     }
-    run = run_agent(cluster, pod.namespace, pod.name, [operation], within=LISTEN_TIMEOUT)
+    run = run_agent(cluster, pod.namespace, pod.name, [operation])
     result = run.operations[0]
     if "error" in result:
         raise ProbeError(f"{pod.identity}: {result['error']}")

@@ -8,4 +8,4 @@ class MissingPermissions(ProbeError):  # noqa: N818
 
 
 class AgentCrashed(ProbeError):  # noqa: N818
-    """The agent exited without a result. The message includes the end of its stderr."""
+    """The agent could not start, or raised an exception. The message includes the end of its stderr."""

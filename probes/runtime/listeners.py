@@ -18,7 +18,6 @@ def start_port_listeners(
     ports: Mapping[str, Sequence[int]],
     *,
     ttl: timedelta,
-    within: timedelta,
 ) -> tuple[tuple[str, int], ...]:
     """Listen on `ports`, keyed by "tcp", "udp" or "sctp"; return those that were bound, as in ("TCP", 26257).
 
@@ -35,7 +34,7 @@ def start_port_listeners(
         **{protocol: list(numbers) for protocol, numbers in ports.items()},
         "lifetime": ttl.total_seconds(),
     }
-    result = run_agent(cluster, pod.namespace, pod.name, [operation], within=within, enter=pod.enters).operations[0]
+    result = run_agent(cluster, pod.namespace, pod.name, [operation], enter=pod.enters).operations[0]
     if "error" in result:
         raise ProbeError(f"{pod.identity}: {result['error']}")
     if ports.get("tcp") and not result["ports"]["tcp"]:

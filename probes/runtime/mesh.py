@@ -75,7 +75,7 @@ class Mesh:
     @property
     def retries(self) -> int:
         """The number of retried requests and execs in all clusters."""
-        return sum(cluster.retries for cluster in self._clusters.values())
+        return sum(cluster.policy.retries for cluster in self._clusters.values())
 
     def cluster(self, region: str) -> Cluster:
         """Return the client for a region.

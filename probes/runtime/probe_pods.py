@@ -149,6 +149,11 @@ class ProbeSet:
         """Return the probe that may enter the network namespaces of a node's pods, if there is one."""
         return next((pod for pod in self.pods if pod.may_enter and (pod.region, pod.node) == (region, node)), None)
 
+    def absence(self, region: str) -> str:
+        """Explain why a region has no probe pod, with the first error of the deployment."""
+        reason = next((f": {gap.error}" for gap in self.gaps if gap.region == region), "")
+        return f"no probe pod is ready in {region}{reason}"
+
 
 def first_on_each_node(probe_set: ProbeSet) -> list[ProbePod]:
     """Return one pod-network probe per node."""

@@ -14,7 +14,7 @@ import subprocess
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import timedelta
 from pathlib import PurePath
 
@@ -22,6 +22,7 @@ from analysis.core.fleet import Fleet, VantageKind, VantagePoint
 from analysis.facts import ProbeOutcome
 from kube.errors import DeadlineExceeded, ExecFailed
 from kube.exec import ExecResult, StdoutHandler, run_to_completion
+from kube.retries import RequestPolicy
 from probes.runtime.agent_client import AgentRun, Operation, run_agent
 
 SSH = "ssh"
@@ -92,7 +93,9 @@ def _run(vantage_point: VantagePoint, argv: list[str], *, stdin: bytes, within: 
     return ExecResult(process.returncode, stdout, stderr)
 
 
-def run_agent_at(vantage_point: VantagePoint, operations: list[Operation], *, within: timedelta) -> AgentRun:
+def run_agent_at(
+    vantage_point: VantagePoint, operations: list[Operation], *, within: timedelta | None = None
+) -> AgentRun:
     """Run agent operations at a vantage point, which needs python3. Raises as `run_agent`.
 
     The host's routes select the source address unless a batch sets "source".
@@ -143,7 +146,7 @@ class _VantagePointExecutor:
     """Adapts a vantage point to the executor interface of `run_agent`."""
 
     vantage_point: VantagePoint
-    retries: int = 0
+    policy: RequestPolicy = field(default_factory=RequestPolicy)
 
     def exec(
         self,
@@ -157,4 +160,4 @@ class _VantagePointExecutor:
         on_stdout: StdoutHandler | None = None,
     ) -> ExecResult:
         """Run the command. Output is not streamed, so `on_stdout` is ignored and the "clock" operation cannot work."""
-        return run(self.vantage_point, command, stdin=stdin, within=within)
+        return run(self.vantage_point, command, stdin=stdin, within=within + self.policy.timeout)

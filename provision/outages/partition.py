@@ -11,12 +11,11 @@ import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from datetime import timedelta
 from ipaddress import collapse_addresses
 from math import ceil
 from typing import ClassVar
 
-from analysis.core.fleet import ClusterHandle, Fleet, OutageMode
+from analysis.core.fleet import DEFAULT_REQUEST_TIMEOUT, ClusterHandle, Fleet, OutageMode
 from analysis.core.plan import Plan
 from analysis.facts.outage import PodTermination
 from kube.cluster import KubeObject
@@ -26,7 +25,6 @@ from provision.outages import OutageError, OutageRequest, jobs
 from provision.outages.journaled import OutageSteps
 
 CONTAINER = "partition"
-EXEC_TIMEOUT = timedelta(seconds=30)
 
 _IDLE = "trap 'nft delete table ip \"$0\"; exit 0' TERM; while :; do sleep 3600 & wait; done"
 _RUN_NFT = 'printf "%s\\n" "$0" | nft -f -'
@@ -68,7 +66,7 @@ def plan_partition(fleet: Fleet, request: OutageRequest) -> OutageSteps:
 
     def inject() -> tuple[PodTermination, ...]:
         started = time.monotonic()
-        startup = (len(partitions) * jobs.START_TIMEOUT + 2 * EXEC_TIMEOUT).total_seconds()
+        startup = (len(partitions) * jobs.START_TIMEOUT + 2 * DEFAULT_REQUEST_TIMEOUT).total_seconds()
         pods = [(each, pod) for each in partitions for pod in _deploy(fleet, each, ceil(startup))]
         _run_nft(pods, ruleset(fleet.plan, request, name))
         lifetime = ceil(time.monotonic() - started + request.ttl.total_seconds()) + 1
@@ -153,7 +151,7 @@ def _run_nft(pods: Sequence[tuple[NftPartition, KubeObject]], script: str) -> No
     def run(partition: NftPartition, pod: KubeObject) -> None:
         name, command = pod["metadata"]["name"], ["sh", "-c", _RUN_NFT, script]
         with connected(partition.handle, OutageError) as api:
-            process = api.exec(partition.namespace, name, command, within=EXEC_TIMEOUT, container=CONTAINER)
+            process = api.exec(partition.namespace, name, command, container=CONTAINER, read_only=False)
         if process.exit_code:
             output = " ".join(process.stderr.decode(errors="replace").split())
             where = f"{partition.region}: node {pod['spec']['nodeName']}"

@@ -109,7 +109,7 @@ def _shell(handle: ClusterHandle, pod: KubeObject, container: str) -> Iterator[E
         )
     with (
         connected(handle, OutageError) as api,
-        closing(api.start(namespace, name, ["sh", "-c", SCRIPT], within=EXEC_TIMEOUT, container=container)) as shell,
+        closing(api.start(namespace, name, ["sh", "-c", SCRIPT], container=container)) as shell,
     ):
         output = shell.first_line(deadline_in(EXEC_TIMEOUT))
         if output != READY:

@@ -144,7 +144,12 @@ class AttachProvider:
 
 def _handles(environment: Environment) -> tuple[ClusterHandle, ...]:
     return tuple(
-        ClusterHandle(region.name, str(environment.kubeconfig_of(region)), environment.context_of(region))
+        ClusterHandle(
+            region.name,
+            str(environment.kubeconfig_of(region)),
+            environment.context_of(region),
+            environment.probes.request_timeout,
+        )
         for region in environment.regions
     )
 

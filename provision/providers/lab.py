@@ -75,6 +75,7 @@ class LabProvider:
                     region.name,
                     str(environment.kubeconfig_of(region) if settings.name else lab.folder.verifier_kubeconfig),
                     environment.context_of(region),
+                    environment.probes.request_timeout,
                 )
                 for region in environment.regions
             ),

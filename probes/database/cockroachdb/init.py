@@ -8,19 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from datetime import timedelta
 
 from analysis.core.plan import DatabasePlan
 from analysis.facts import InitAttempt
 from analysis.formation.members import PlannedMember
-from kube.cluster import KubeObject
+from kube.cluster import Cluster, KubeObject
 from kube.database import (
     volume_secrets,
 )
 from kube.errors import ProbeError
-from probes.runtime.agent_client import CommandExecutor
 
-TIMEOUT = timedelta(seconds=30)
 PROGRAM = "/cockroach/cockroach"
 ALREADY_INITIALIZED = "already been initialized"
 NO_CERTIFICATE = "client cert"
@@ -53,7 +50,7 @@ def find_client_containers(pods: Iterable[KubeObject], plan: DatabasePlan) -> It
 
 
 def try_init(
-    cluster: CommandExecutor,
+    cluster: Cluster,
     member: PlannedMember,
     plan: DatabasePlan,
     container: ClientContainer,
@@ -68,7 +65,7 @@ def try_init(
     command += [f"--cluster-name={cluster_name}"] if cluster_name else []
     try:
         result = cluster.exec(
-            plan.namespace(region), container.pod, command, within=TIMEOUT, container=container.container
+            plan.namespace(region), container.pod, command, container=container.container, read_only=False
         )
     except ProbeError as error:
         return InitAttempt(region, pod, None, str(error))

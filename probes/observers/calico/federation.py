@@ -13,7 +13,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
-from datetime import timedelta
 from http import HTTPStatus
 from ipaddress import IPv4Address
 from typing import Any
@@ -63,7 +62,6 @@ NO_API_ADDRESS = "the cluster has no control plane node: the endpoint of a manag
 TYPHA_SELECTOR = "k8s-app=calico-typha"
 FEDERATION_USER = "system:serviceaccount:kube-system:tigera-federation-remote-cluster"
 FEDERATION_GROUPS = ("system:serviceaccounts", "system:serviceaccounts:kube-system", "system:authenticated")
-EXEC_TIMEOUT = timedelta(seconds=20)
 
 READ_PERMISSIONS = tuple(("", plural, verb) for plural in ("nodes", "pods") for verb in ("list", "watch"))
 WRITE_PERMISSIONS = tuple(
@@ -399,9 +397,7 @@ def _probe_tls(
             for _, address in targets(pod.region)
             for options in ({}, {"credential": untrusted}, {"plain": True})
         ]
-        return run_agent(
-            cluster, pod.namespace, pod.name, [tls_operation(tls_targets)], within=EXEC_TIMEOUT, control=pod.control
-        )
+        return run_agent(cluster, pod.namespace, pod.name, [tls_operation(tls_targets)], control=pod.control)
 
     certificates: list[DatastoreCertificate] = []
     trials: list[AccessTrial] = []

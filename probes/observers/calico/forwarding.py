@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network, summarize_address_range
 from typing import Any
 
@@ -23,7 +22,6 @@ from probes.runtime.calico_api import CONTAINER, calico_node_pods
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
 
-TIMEOUT = timedelta(seconds=20)
 SET_PREFIX = "cali40"
 _BPF_ROUTES = f'set -- /sys/fs/bpf/tc/globals/{CALICO_BPF_HOSTS}*; [ -e "$1" ] && calico-node -bpf routes dump'
 SETS_COMMAND = ["/bin/sh", "-c", f"exec 2>/dev/null; ipset save; nft -j list sets; {_BPF_ROUTES}; true"]
@@ -59,9 +57,7 @@ def _filter_sets(mesh: Mesh) -> tuple[list[FilterSet], list[Gap]]:
 
     def dump_sets(cluster: Cluster, item: tuple[str, KubeObject]) -> str:
         metadata = item[1]["metadata"]
-        completed = cluster.exec(
-            metadata["namespace"], metadata["name"], SETS_COMMAND, within=TIMEOUT, container=CONTAINER
-        )
+        completed = cluster.exec(metadata["namespace"], metadata["name"], SETS_COMMAND, container=CONTAINER)
         return completed.stdout.decode("utf-8", "replace")
 
     for (region, pod), output in mesh.each(pods, lambda item: item[0], dump_sets):

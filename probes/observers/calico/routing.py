@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
-
 from analysis.core.plan import BgpTopology
 from analysis.facts import BgpSession, Gap, RibRoute, Routing
 from analysis.facts.shared_rows import (
@@ -20,8 +18,6 @@ SEPARATOR = "--- routes ---"
 _CLIENT = "birdcl -r -s /var/run/calico/bird.ctl show"
 COMMAND = ["/bin/sh", "-c", f"{_CLIENT} protocols all && echo '{SEPARATOR}' && {_CLIENT} route all"]
 """A single exec keeps the two listings close in time. The shell command contains no external input."""
-
-TIMEOUT = timedelta(seconds=20)
 
 
 def observe_routing(mesh: Mesh, _probe_set: ProbeSet) -> Routing:
@@ -88,7 +84,7 @@ def read_routing(region: str, node: str, output: str) -> Routing:
 
 def _run_birdcl(cluster: Cluster, pod: KubeObject) -> str:
     metadata = pod["metadata"]
-    completed = cluster.exec(metadata["namespace"], metadata["name"], COMMAND, within=TIMEOUT, container=CONTAINER)
+    completed = cluster.exec(metadata["namespace"], metadata["name"], COMMAND, container=CONTAINER)
     if completed.exit_code:
         message = (completed.stderr or completed.stdout)[-300:].decode("utf-8", "replace").strip()
         raise ExecFailed(

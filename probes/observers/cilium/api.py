@@ -20,7 +20,6 @@ from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CILIUM_GROUP
 
 CONTAINER = "cilium-agent"
-EXEC_TIMEOUT = timedelta(seconds=30)
 
 T = TypeVar("T")
 
@@ -143,11 +142,12 @@ def ipcache_lookup_command(addresses: Iterable[IPv4Address]) -> str:
 
 
 def query_agent(
-    cluster: Cluster, agent: AgentPod, commands: Mapping[str, str], timeout: timedelta = EXEC_TIMEOUT
+    cluster: Cluster, agent: AgentPod, commands: Mapping[str, str], timeout: timedelta = timedelta(0)
 ) -> dict[str, CliOutput]:
     """Run named shell commands in an agent pod with a single exec, and return their results by name.
 
-    The caller must quote external values in the commands. The timeout applies to the entire batch.
+    The caller must quote external values in the commands. `timeout` is how long they may wait in total, in addition to
+    the request timeout.
 
     Raises:
         ProbeError: the exec failed, its output is incomplete, or the pod has no Cilium CLI.

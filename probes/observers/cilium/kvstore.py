@@ -49,9 +49,7 @@ from probes.runtime.agent_client import run_operation
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 
-EXEC_TIMEOUT = timedelta(seconds=30)
 COMMAND_TIMEOUT_S = 8
-EXEC_OVERHEAD = timedelta(seconds=10)
 UNAUTHORIZED = (CredentialKind.NONE, CredentialKind.UNTRUSTED, CredentialKind.PLAINTEXT)
 DENIALS = ("permission denied", "permissiondenied", "unauthenticated", "authentication failed")
 """Lowercase substrings of etcd's authentication and authorization errors."""
@@ -179,8 +177,8 @@ def query_kvstores(
 
 
 def batch_timeout(command_count: int) -> timedelta:
-    """Return an exec timeout that allows every command to time out."""
-    return EXEC_OVERHEAD + command_count * timedelta(seconds=COMMAND_TIMEOUT_S)
+    """Return the time that the commands take if each of them times out."""
+    return command_count * timedelta(seconds=COMMAND_TIMEOUT_S)
 
 
 def _kvstore_command(command: str, setting: KvstoreConfig) -> str:
@@ -286,7 +284,7 @@ def _probe_tls(
             for kind in UNAUTHORIZED
         ]
         operation = tls_operation([tls_target for _, _, tls_target in attempts])
-        handshakes = run_operation(cluster, pod, operation, within=EXEC_TIMEOUT)["targets"]
+        handshakes = run_operation(cluster, pod, operation)["targets"]
         return [(target, kind, handshake) for (target, kind, _), handshake in zip(attempts, handshakes, strict=True)]
 
     for pod, result in mesh.each(sources.values(), lambda pod: pod.region, attempt):

@@ -29,7 +29,6 @@ from probes.runtime.mesh import Mesh
 SELECTOR = "k8s-app=clustermesh-apiserver"
 CONTAINER = "kvstoremesh"
 COMMAND = ("/usr/bin/clustermesh-apiserver", "kvstoremesh-dbg")
-EXEC_OVERHEAD = timedelta(seconds=10)
 TROUBLESHOOT_TIMEOUT = timedelta(seconds=6)
 """Per remote cluster; `troubleshoot` waits 5 s for an unresponsive kvstore."""
 
@@ -116,9 +115,8 @@ def _query(cluster: Cluster, pod: KubeObject) -> tuple[tuple[RemoteStatus, ...],
             completed.stderr.decode("utf-8", "replace"),
         )
 
-    connections = run(EXEC_OVERHEAD, "status", "-o", "json").read(parse_remotes)
-    report_timeout = EXEC_OVERHEAD + len(connections) * TROUBLESHOOT_TIMEOUT
-    reports = run(report_timeout, "troubleshoot").read(parse_troubleshoot)
+    connections = run(timedelta(0), "status", "-o", "json").read(parse_remotes)
+    reports = run(len(connections) * TROUBLESHOOT_TIMEOUT, "troubleshoot").read(parse_troubleshoot)
     # The image has no shell that could mark the end of the output.
     if missing := sorted({entry.name for entry in connections} - {entry.remote for entry in reports}):
         raise ProbeError(f"{cluster.region}/{metadata['name']}: troubleshoot does not report on {', '.join(missing)}")

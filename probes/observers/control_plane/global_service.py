@@ -28,7 +28,6 @@ PART = "balance"
 """The field of `Federation` that gaps refer to."""
 
 TIMEOUT_S = 3.0
-EXEC_TIMEOUT = timedelta(seconds=20)
 FIRST_BACKEND_TIMEOUT = timedelta(seconds=5)
 """If a cluster has no backend after this time, not even a local one, no controller handles the Service."""
 
@@ -194,7 +193,7 @@ def _connect(
     peers = list({pod.region: pod for pod in backends}.values())
     control = {"kind": "tcp", "targets": [list(peer.control) for peer in peers], "timeout": TIMEOUT_S}
     operation = {"op": "probe", "batches": [service.connections(source, backends), control]}
-    balanced, direct = run_operation(cluster, source, operation, within=EXEC_TIMEOUT)["batches"]
+    balanced, direct = run_operation(cluster, source, operation)["batches"]
     regions = [(response or "").partition("/")[0] for response in column(balanced, "answer")]
     errors = connection_errors(balanced)
     outcomes = zip(peers, column(direct, "outcome"), strict=True)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import timedelta
 from ipaddress import IPv4Address
 from typing import Any
 
@@ -23,7 +22,6 @@ from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 CONNECT_TIMEOUT_S = 3.0
-EXEC_TIMEOUT = timedelta(seconds=20)
 PARTS = ("connects",)
 """The fields of `Federation` that gaps refer to."""
 
@@ -66,7 +64,7 @@ def probe_datastores(
     def connect(cluster: Cluster, pod: ProbePod) -> dict[str, Any]:
         targets = [[str(target.address), target.port, ""] for target in chosen[pod.region, pod.node]]
         batch = {"kind": "connect", "targets": targets, "timeout": CONNECT_TIMEOUT_S}
-        return run_operation(cluster, pod, {"op": "probe", "batches": [batch]}, within=EXEC_TIMEOUT)
+        return run_operation(cluster, pod, {"op": "probe", "batches": [batch]})
 
     for pod, run in mesh.each(hosts, lambda pod: pod.region, connect):
         if isinstance(run, ProbeError):

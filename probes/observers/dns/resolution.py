@@ -9,7 +9,6 @@ import secrets
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
-from datetime import timedelta
 from functools import partial
 from ipaddress import IPv4Address
 from typing import Any
@@ -68,8 +67,6 @@ TRIES = 2
 SERVER_FAILURE = "SERVFAIL"
 
 OUTSIDE_TIMEOUT_S = 1.5
-AGENT_TIMEOUT = timedelta(seconds=15)
-EXEC_TIMEOUT = timedelta(seconds=12)
 LOG_LINES = 2000
 """With query logging, configuration errors soon scroll out of a shorter tail."""
 
@@ -377,7 +374,7 @@ def _query_from_pods(
     plan = mesh.fleet.plan
     clients = {pod.region: pod for pod in reversed(first_on_each_node(probe_set))}
     gaps = [
-        Gap(region, "DNS", "no probe pod is running", ("responses",))
+        Gap(region, "DNS", probe_set.absence(region), ("responses",))
         for region in mesh.regions
         if region not in clients
     ]
@@ -409,7 +406,7 @@ def send_queries(
         ProbeError: the agent or its positive control failed.
     """
     operation = {"op": "dns", "queries": [each.spec for each in queries], "timeout": timeout, "tries": TRIES}
-    responses = run_operation(cluster, pod, operation, within=AGENT_TIMEOUT)["answers"]
+    responses = run_operation(cluster, pod, operation)["answers"]
     return [read_dns_response(pod, each, result) for each, result in zip(queries, responses, strict=True)]
 
 
@@ -554,7 +551,7 @@ def _resolve_in_database_pods(
 
     def run(cluster: Cluster, member: DatabasePodDns) -> str:
         command = ["/bin/sh", "-c", MEMBER_SCRIPT, "sh", *names]
-        process = cluster.exec(member.namespace, member.pod, command, within=EXEC_TIMEOUT)
+        process = cluster.exec(member.namespace, member.pod, command)
         if process.exit_code:
             output = (process.stderr or process.stdout).decode("utf-8", "replace").strip()
             raise ProbeError(f"/bin/sh failed with exit code {process.exit_code}: {output}")
@@ -642,7 +639,7 @@ def _query_from_internet(mesh: Mesh, by_region: Mapping[str, DnsObjects]) -> tup
     if vantages[0].address is not None:
         operation["source"] = str(vantages[0].address)
     try:
-        (result,) = run_agent_at(vantages[0], [operation], within=AGENT_TIMEOUT).operations
+        (result,) = run_agent_at(vantages[0], [operation]).operations
         if "error" in result:
             raise ProbeError(f"{vantages[0].name}: {result['error']}")
     except ProbeError as error:

@@ -7,6 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from analysis.core.verdict import UNOBSERVED
 from analysis.facts import COCKROACHDB, Database, Gap
 from analysis.formation.members import database_of, member_of
 from analysis.parsers.cockroach import CLUSTER_NAME, expanded_start, try_parse_start
@@ -15,7 +16,7 @@ from kube.database import (
     database_container,
     select_database_pods,
 )
-from kube.errors import ProbeError
+from kube.errors import ExecFailed, ProbeError
 from probes.database.factory import member_cache, open_database
 from probes.database.tunnel import Tunnels
 from probes.observers.formation.workloads import read_pod
@@ -30,22 +31,23 @@ def observe_database(mesh: Mesh, probe_set: ProbeSet) -> Database:
     Results from a failing tunnel are discarded, because its errors would be attributed to the database.
 
     Raises:
-        ProbeError: a tunnel failed in both attempts.
+        ProbeError: a tunnel failed in every attempt.
     """
-    for retry in (False, True):
-        mesh.cluster(mesh.regions[0]).retries += retry
-        tunnels = Tunnels(mesh, probe_set)
-        with closing(tunnels):
+
+    def attempt() -> Database:
+        with closing(Tunnels(mesh, probe_set)) as tunnels:
             tunnels.start()
             facts = (
                 open_database(mesh, probe_set, tunnels).observe()
                 if mesh.fleet.database
                 else observe_without_login(mesh, tunnels)
             )
-            failure = tunnels.failure()
-        if not failure:
-            return probe_second_init(mesh, facts) if mesh.fleet.database and facts.engine == COCKROACHDB else facts
-    raise ProbeError(failure)
+            if failure := tunnels.failure():
+                raise ExecFailed(failure.removeprefix(UNOBSERVED))
+        return facts
+
+    facts = mesh.cluster(mesh.regions[0]).policy.call(attempt)
+    return probe_second_init(mesh, facts) if mesh.fleet.database and facts.engine == COCKROACHDB else facts
 
 
 def observe_without_login(mesh: Mesh, tunnels: Tunnels) -> Database:

@@ -17,7 +17,6 @@ from base64 import b64decode, b64encode
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
-from datetime import timedelta
 from functools import cache
 from ipaddress import IPv4Address
 from itertools import combinations
@@ -70,7 +69,6 @@ COPIES, INTERVAL_S = 3, 0.03
 DELIVERY_TIMEOUT_S = 2.0
 """Time that a pod waits for the last crafted packets."""
 
-AGENT_TIMEOUT = timedelta(seconds=15)
 TUNNEL_KINDS = {Encapsulation.VXLAN: "vxlan", Encapsulation.GENEVE: "geneve", Encapsulation.IPIP: "ipip"}
 WIREGUARD_DEVICES = {"wireguard.cali", "cilium_wg0"}
 DEFAULT_PORTS = {Encapsulation.VXLAN: 4789, Encapsulation.GENEVE: 6081, Encapsulation.IPIP: None}
@@ -198,12 +196,12 @@ class _EncapsulationObserver:
 
         def at_vantage(vantage: VantagePoint) -> tuple[dict[str, Any], ...] | ProbeError:
             try:
-                return run_agent_at(vantage, operations[vantage], within=AGENT_TIMEOUT).operations
+                return run_agent_at(vantage, operations[vantage]).operations
             except ProbeError as error:
                 return error
 
         def in_pod(cluster: Cluster, pod: ProbePod) -> tuple[dict[str, Any], ...] | ProbeError:
-            return run_probe(cluster, pod, operations[pod], within=AGENT_TIMEOUT).operations
+            return run_probe(cluster, pod, operations[pod]).operations
 
         responses: AgentResponses = {}
         with ThreadPoolExecutor(max_workers=max(1, len(vantages)), thread_name_prefix="encapsulation") as pool:

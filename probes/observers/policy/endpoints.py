@@ -17,7 +17,6 @@ from kube.errors import ProbeError
 from probes.observers.policy.flows import FlowEndpoint
 from probes.observers.policy.pods import (
     FIRST_UNPRIVILEGED,
-    LISTEN_TIMEOUT,
     LISTENER_SUFFIX,
     PolicyPod,
     PolicyPodSet,
@@ -140,7 +139,6 @@ def listening_in_database_pods(
             LISTENER_SUFFIX,
             {"udp": ports, "sctp": ports},
             ttl=WORKLOAD_LISTENER_TTL,
-            within=LISTEN_TIMEOUT,
         )
         name = f"{endpoint.pod.listener_name}-{LISTENER_SUFFIX}"
         return replace(endpoint, participant=replace(endpoint.participant, listening=bound), listener_name=name)
@@ -148,7 +146,7 @@ def listening_in_database_pods(
     def stop(cluster: Cluster, endpoint: FlowEndpoint) -> None:
         assert endpoint.pod is not None
         names = (f"{endpoint.pod.listener_name}-{suffix}" for suffix in (LISTENER_SUFFIX, SCAN_SUFFIX))
-        run_probe(cluster, endpoint.pod, [{"op": "stop", "name": name} for name in names], within=LISTEN_TIMEOUT)
+        run_probe(cluster, endpoint.pod, [{"op": "stop", "name": name} for name in names])
 
     try:
         results = mesh.each(chosen, lambda each: each.participant.region, listen)

@@ -27,7 +27,6 @@ TIMEOUT_S = 1.3
 POLL_TIMEOUT_S = 0.5
 TRIES = 2
 WINDOW = 512
-EXEC_TIMEOUT = timedelta(seconds=15)
 PROTOCOLS = {
     "tcp": "TCP",
     "connect": "TCP",
@@ -181,9 +180,7 @@ def _try_once(
         pod = endpoints[index].pod
         assert pod is not None, "a source must have an agent pod"
         operations = plans[index].operations(endpoints, timeout, tries)
-        return run_agent(
-            cluster, pod.namespace, pod.name, operations, within=EXEC_TIMEOUT, control=pod.self_check, enter=pod.enters
-        )
+        return run_agent(cluster, pod.namespace, pod.name, operations, control=pod.self_check, enter=pod.enters)
 
     runs = dict(mesh.each(plans, lambda index: endpoints[index].participant.region, run))
     before, results, after = (
@@ -318,9 +315,7 @@ def _query_listeners(
         pod = endpoints[index].pod
         assert pod is not None
         operation: Operation = {"op": "take_counters", "name": endpoints[index].listener_name}
-        result = run_agent(
-            cluster, pod.namespace, pod.name, [operation], within=EXEC_TIMEOUT, enter=pod.enters
-        ).operations[0]
+        result = run_agent(cluster, pod.namespace, pod.name, [operation], enter=pod.enters).operations[0]
         if "error" in result:
             raise ProbeError(result["error"])
         arrivals: _Arrivals = result["seen"]

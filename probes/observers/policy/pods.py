@@ -41,7 +41,6 @@ LISTENER_SUFFIX = "policy"
 
 POD_TTL = timedelta(minutes=15)
 START_TIMEOUT = timedelta(seconds=60)
-LISTEN_TIMEOUT = timedelta(seconds=10)
 
 UNDECLARED_PORT = 5432
 """The port that represents undeclared ports in tests that probe only a few; see `undeclared_port`."""
@@ -342,4 +341,4 @@ def listen_in_new_pod(
 
 def _listen(cluster: Cluster, pod: ProbePod, ports: Sequence[int]) -> tuple[tuple[str, int], ...]:
     by_protocol = dict.fromkeys(("tcp", "udp", "sctp"), ports)
-    return start_port_listeners(cluster, pod, LISTENER_SUFFIX, by_protocol, ttl=POD_TTL, within=LISTEN_TIMEOUT)
+    return start_port_listeners(cluster, pod, LISTENER_SUFFIX, by_protocol, ttl=POD_TTL)

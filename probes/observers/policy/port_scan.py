@@ -102,10 +102,7 @@ def _listen_udp(cluster: Cluster, endpoint: FlowEndpoint, ports: Sequence[int]) 
     """Start UDP listeners and return the bound ports. Raises ProbeError."""
     assert endpoint.pod is not None
     return tuple(
-        port
-        for _, port in start_port_listeners(
-            cluster, endpoint.pod, SCAN_SUFFIX, {"udp": ports}, ttl=LISTENER_TTL, within=EXEC_TIMEOUT
-        )
+        port for _, port in start_port_listeners(cluster, endpoint.pod, SCAN_SUFFIX, {"udp": ports}, ttl=LISTENER_TTL)
     )
 
 

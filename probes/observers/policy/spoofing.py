@@ -10,7 +10,6 @@ import secrets
 from base64 import b64encode
 from collections.abc import Iterator
 from dataclasses import dataclass
-from datetime import timedelta
 from typing import Any
 
 from analysis.core.plan import DATABASE
@@ -35,7 +34,6 @@ IPPROTO_RAW = 255
 
 COPIES, INTERVAL_S = 3, 0.03
 RECEIVE_TIMEOUT_S = 2.0
-EXEC_TIMEOUT = timedelta(seconds=15)
 BEFORE, SPOOFED, AFTER = "before", "spoofed", "after"
 
 
@@ -128,9 +126,7 @@ def _probe(cluster: Cluster, matrix: FlowMatrix, attempt: _SpoofCase) -> FlowTri
 
 def _run(cluster: Cluster, endpoint: FlowEndpoint, operation: Operation) -> dict[str, Any]:
     assert endpoint.pod is not None
-    (response,) = run_agent(
-        cluster, endpoint.pod.namespace, endpoint.pod.name, [operation], within=EXEC_TIMEOUT
-    ).operations
+    (response,) = run_agent(cluster, endpoint.pod.namespace, endpoint.pod.name, [operation]).operations
     if "error" in response:
         raise ProbeError(response["error"])
     return response

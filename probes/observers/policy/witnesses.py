@@ -21,7 +21,6 @@ from probes.observers.policy.endpoints import to_flow_endpoint
 from probes.observers.policy.flows import FlowEndpoint, FlowSpec, probe_flows
 from probes.observers.policy.matrix import FlowMatrix
 from probes.observers.policy.pods import (
-    LISTEN_TIMEOUT,
     POD_TTL,
     UNDECLARED_PORT,
     PolicyPod,
@@ -133,7 +132,7 @@ def _send(
         if pod and not pod.workload and flow.kind in ("udp", "sctp") and listener not in listening:
             try:
                 name, ports = f"{flow.kind}-{flow.port}", {flow.kind: [flow.port]}
-                start_port_listeners(mesh.cluster(pod.region), pod, name, ports, ttl=POD_TTL, within=LISTEN_TIMEOUT)
+                start_port_listeners(mesh.cluster(pod.region), pod, name, ports, ttl=POD_TTL)
                 listening.add(listener)
             except ProbeError as error:
                 results[flow] = None, str(error)

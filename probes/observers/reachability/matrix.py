@@ -18,7 +18,7 @@ from analysis.reachability.sampling import choose_pairs
 from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.runtime.agent_client import AgentRun, Operation, column, run_agent
-from probes.runtime.deploy import LISTEN_TIMEOUT, POD_TTL
+from probes.runtime.deploy import POD_TTL
 from probes.runtime.listeners import start_port_listeners
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -48,7 +48,7 @@ def _listen_on_ipv6(mesh: Mesh, probe_set: ProbeSet) -> ProbeSet:
 
     def listen(cluster: Cluster, pod: ProbePod) -> ProbePod:
         pod, ports = pod.over_ipv6(mesh.fleet.plan), {"tcp": [pod.tcp_port], "udp": [pod.udp_port]}
-        if len(start_port_listeners(cluster, pod, "matrix", ports, ttl=POD_TTL, within=LISTEN_TIMEOUT)) < len(ports):
+        if len(start_port_listeners(cluster, pod, "matrix", ports, ttl=POD_TTL)) < len(ports):
             raise ProbeError(f"UDP port {pod.udp_port} could not be bound")
         return pod
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
-from datetime import timedelta
 from ipaddress import AddressValueError, IPv4Address
 from typing import Any
 
@@ -21,7 +20,6 @@ from probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
 
 TIMEOUT_S = 3.0
 TRIES = 3
-AGENT_TIMEOUT = timedelta(seconds=15)
 KINDS = {"dns-udp": ProbeProtocol.UDP, "dns-tcp": ProbeProtocol.TCP}
 
 
@@ -33,7 +31,7 @@ def observe_paths(mesh: Mesh, probe_set: ProbeSet) -> Paths:
     services: list[ServiceProbe] = []
     egress: list[EgressProbe] = []
     gaps = [
-        Gap(region, "ClusterIPs and egress", "no probe pod is running")
+        Gap(region, "ClusterIPs and egress", probe_set.absence(region))
         for region in mesh.regions
         if region not in dns_clients
     ]
@@ -86,7 +84,7 @@ def build_operations(plan: Plan, names: Mapping[str, str] | None) -> list[Operat
 
 
 def _run(cluster: Cluster, pod: ProbePod, plan: list[Operation]) -> AgentRun:
-    run = run_agent(cluster, pod.namespace, pod.name, plan, within=AGENT_TIMEOUT, control=pod.control)
+    run = run_agent(cluster, pod.namespace, pod.name, plan, control=pod.control)
     if "error" in run.operations[0]:
         raise ProbeError(f"{pod.identity}: {run.operations[0]['error']}")
     return run

@@ -91,7 +91,7 @@ def observe_performance(mesh: Mesh, probe_set: ProbeSet) -> PathPerformance:
     prober, budgets = PairProber(mesh, probe_set), mesh.fleet.plan.budgets
     ends = select_region_probes(probe_set)
     gaps = [
-        Gap(region, "latency and throughput", "no probe pod is running")
+        Gap(region, "latency and throughput", probe_set.absence(region))
         for region in mesh.regions
         if region not in ends
     ]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from datetime import timedelta
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
@@ -18,7 +17,6 @@ from probes.runtime.agent_client import run_agent
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet
 
-TIMEOUT = timedelta(seconds=20)
 MAIN_TABLE, LOCAL_TABLE = 254, 255
 FORWARDING_KINDS = ("unicast", "blackhole", "unreachable", "prohibit", "throw")
 PROTOCOLS = {2: "kernel", 3: "boot", 4: "static", 11: "zebra", 12: "bird", 16: "dhcp", 186: "bgp"}
@@ -49,7 +47,7 @@ def routed_prefixes(cluster: Cluster, observer: ProbePod, _plan: Plan) -> set[IP
 
 
 def _kernel_tables(cluster: Cluster, pod: ProbePod) -> dict[str, Any]:
-    run = run_agent(cluster, pod.namespace, pod.name, [{"op": "kernel"}], within=TIMEOUT)
+    run = run_agent(cluster, pod.namespace, pod.name, [{"op": "kernel"}])
     tables = run.operations[0]
     if "error" in tables:
         raise ProbeError(f"{pod.identity}: {tables['error']}")

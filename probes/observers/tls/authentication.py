@@ -108,7 +108,7 @@ def observe_authentication(
         return (), (), (*gaps, Gap("", "credentials of the database", str(error), PARTS))
     sources = {pod.region: pod for pod in reversed(probe_set.clients())}
     gaps += [
-        Gap(region, "database login probes", "no probe pod is running", PARTS)
+        Gap(region, "database login probes", probe_set.absence(region), PARTS)
         for region in mesh.regions
         if region not in sources
     ]

@@ -8,7 +8,6 @@ from __future__ import annotations
 import base64
 import binascii
 from collections.abc import Iterable, Sequence
-from datetime import timedelta
 
 from cryptography import x509
 
@@ -25,8 +24,6 @@ from probes.observers.database_pods import MemberPod, list_members
 from probes.observers.tls.certificates import PRIVATE_KEY, describe_certificates, key_fingerprint
 from probes.observers.tls.handshakes import load_certificates
 from probes.runtime.mesh import Mesh
-
-FILES_TIMEOUT = timedelta(seconds=15)
 
 FILES_SCRIPT = r"""
 command -v stat > /dev/null || { echo "stat not found in the image" >&2; exit 3; }
@@ -62,7 +59,7 @@ def read_ca_bundle(mesh: Mesh) -> str:
             return _decode_entry(bundle)
     for member in (each for each in list_members(cluster, plan) if each.address):
         command = ["cat", f"{member.mount_paths[0]}/ca.crt"]
-        result = cluster.exec(member.namespace, member.name, command, within=FILES_TIMEOUT, container=member.container)
+        result = cluster.exec(member.namespace, member.name, command, container=member.container)
         if not result.exit_code:
             return result.stdout.decode("ascii", "ignore")
     raise ProbeError(f"no ca.crt in {cluster.region}; check database.node_secret in the environment file")
@@ -117,7 +114,7 @@ def observe_files(mesh: Mesh, members: Sequence[MemberPod]) -> tuple[tuple[Mount
 
     def dump_files(cluster: Cluster, member: MemberPod) -> str:
         command = ["/bin/sh", "-c", FILES_SCRIPT, "sh", *member.mount_paths]
-        result = cluster.exec(member.namespace, member.name, command, within=FILES_TIMEOUT, container=member.container)
+        result = cluster.exec(member.namespace, member.name, command, container=member.container)
         if result.exit_code:
             raise ProbeError(f"{member.region}/{member.name}: {result.stderr.decode('utf-8', 'replace').strip()}")
         return result.stdout.decode("utf-8", "replace")

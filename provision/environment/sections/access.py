@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field, StrictBool
 
-from analysis.core.fleet import DEFAULT_FULL_MESH_LIMIT, PodSettings
+from analysis.core.fleet import DEFAULT_FULL_MESH_LIMIT, DEFAULT_REQUEST_TIMEOUT, PodSettings
 from analysis.core.plan import DnsPlan
 from provision.environment.sections.section import Section
 from provision.environment.values import (
@@ -16,6 +16,7 @@ from provision.environment.values import (
     DnsLabel,
     DnsName,
     DnsNames,
+    Duration,
     ExternalName,
     FilePath,
     IntRange,
@@ -126,6 +127,10 @@ class Probes(Section):
         default=DEFAULT_FULL_MESH_LIMIT,
         description="most ordered pairs of pods, and of nodes, to probe exhaustively; above it, a sample covers "
         "every node in every directed pair of regions",
+    )
+    request_timeout: Duration = Field(
+        default=DEFAULT_REQUEST_TIMEOUT,
+        description="limit for one API request or exec, and for how long a failed one is retried",
     )
 
     def pod_settings(self) -> PodSettings:

@@ -15,6 +15,7 @@ from analysis.core.fleet import Capability, ClusterHandle, Fleet
 from kube.cluster import Cluster
 from kube.errors import ApiError
 from kube.exec import ExecResult
+from kube.retries import RequestPolicy
 from probes.runtime.agent_client import run_agent
 from probes.runtime.mesh import Mesh
 from tests.topologies import aws_calico
@@ -28,12 +29,12 @@ class LocalPod:
     def __init__(self, *prefix: str) -> None:
         self.prefix = prefix
         self.execs = 0
-        self.retries = 0
+        self.policy = RequestPolicy()
 
-    def exec(self, namespace, pod, command, *, within, stdin=b"", container=None):
+    def exec(self, namespace, pod, command, *, within=timedelta(0), stdin=b"", container=None):
         self.execs += 1
         argv = [*self.prefix, sys.executable if command[0] == "python3" else command[0], *command[1:]]
-        result = subprocess.run(argv, input=stdin, capture_output=True, timeout=within.total_seconds())
+        result = subprocess.run(argv, input=stdin, capture_output=True, timeout=(within + WITHIN).total_seconds())
         return ExecResult(result.returncode, result.stdout, result.stderr)
 
     def run(self, *operations, within=WITHIN, control=None):
@@ -96,6 +97,7 @@ class ApiDouble:
         self.requests = []
         self.execs = []
         self.exec_status = 101
+        self.headers = {}  # of queued responses and refused execs
         self.containers = ["main"]
         self.behave = finish(0)
         self.offered = None
@@ -104,7 +106,7 @@ class ApiDouble:
         self.requests.append((request.method, request.path))
         if self.responses.get(request.path):
             status, body = self.responses[request.path].pop(0)
-            return web.json_response(body, status=status)
+            return web.json_response(body, status=status, headers=self.headers)
         found = self.objects.get(request.path)
         if found is None:
             return web.json_response({"kind": "Status", "message": f"{request.path} not found"}, status=404)
@@ -119,7 +121,8 @@ class ApiDouble:
             return web.json_response({"kind": "Status", "message": message}, status=400)
         self.exec_container = request.query.get("container")
         if self.exec_status != 101:
-            return web.json_response({"kind": "Status", "message": "exec is not possible"}, status=self.exec_status)
+            status = {"kind": "Status", "message": "exec is not possible"}
+            return web.json_response(status, status=self.exec_status, headers=self.headers)
         socket = web.WebSocketResponse(protocols=self.protocols)
         await socket.prepare(request)
         await self.behave(socket)
@@ -223,7 +226,7 @@ class RecordedCluster:
         self.created, self.deleted, self.reviews = [], [], []
         self.denied = set()
         self.denied_in = set()  # with the namespace
-        self.retries = 0
+        self.policy = RequestPolicy()
         self.local = LocalPod()
 
     def get(self, path, **query):
@@ -273,7 +276,7 @@ class RecordedCluster:
         for item in self.items(path, **query):
             yield "ADDED", item
 
-    def exec(self, namespace, pod, command, *, within, stdin=b"", container=None):
+    def exec(self, namespace, pod, command, *, within=timedelta(0), stdin=b"", container=None):
         output = self.exec_outputs.get(pod)
         if isinstance(output, Exception):
             raise output

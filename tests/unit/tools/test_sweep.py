@@ -10,6 +10,7 @@ from analysis.core.verdict import Finding, Outcome, conclude
 from kube.cluster import Cluster
 from kube.errors import ApiError
 from kube.exec import ExecResult
+from kube.retries import RequestPolicy
 from probes.observers.cilium.api import split_outputs
 from tools.sweep.failures import failures_of
 from tools.sweep.recording import SweepRecording
@@ -24,7 +25,7 @@ def check(facts, require):
 @pytest.mark.parametrize(("swallows", "flips"), [(False, 0), (True, 5)])
 def test_detects_swallowed_errors(monkeypatch, swallows, flips):
     cluster = object.__new__(Cluster)
-    cluster.region, cluster.retries, cluster._attempts = "east", 0, 3
+    cluster.region, cluster.policy = "east", RequestPolicy()
 
     def observe(*_):
         try:

@@ -8,6 +8,7 @@ from datetime import timedelta
 import pytest
 
 from kube.exec import ExecResult
+from kube.retries import RequestPolicy
 from probes.agent.clocks import is_conclusive
 from probes.runtime.agent_client import run_agent
 
@@ -72,7 +73,7 @@ def test_reads_files(pod, tmp_path):
 class StreamingPod:
     """Runs commands locally and streams stdout to a handler, as `Cluster.exec` does."""
 
-    retries = 0
+    policy = RequestPolicy()
 
     def __init__(self, ahead=0.0):
         self.ahead = ahead

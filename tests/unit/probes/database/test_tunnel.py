@@ -224,7 +224,7 @@ def test_reports_missing_probe_pod(tunnels):
     dialer = tunnels(pods=())
     with connect(dialer, 1) as client:
         assert client.recv(1) == b""
-    assert dialer.last_error(EAST, "localhost", 1) == f"no probe pod runs in {EAST}"
+    assert dialer.last_error(EAST, "localhost", 1) == f"no probe pod is ready in {EAST}"
 
 
 def test_closing_ends_every_connection_and_every_relay(tunnels, api, listener):

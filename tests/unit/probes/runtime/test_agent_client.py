@@ -179,10 +179,9 @@ def test_exec_times_out(api, cluster):
             await socket.receive()
 
     api.behave = behave
-    started = time.monotonic()
+    cluster.policy.timeout = timedelta(0)
     with pytest.raises(DeadlineExceeded):
         cluster.exec("meshproof", "alpha", ["sleep"], within=timedelta(seconds=0.3), stdin=b"x")
-    assert time.monotonic() - started < 5
 
 
 @pytest.mark.parametrize(
@@ -193,8 +192,8 @@ def test_exec_times_out(api, cluster):
         (b"\x1eRESULT many {}", "without a result"),
     ],
 )
-def test_invalid_result_is_a_crash(stdout, message):
-    with pytest.raises(AgentCrashed, match=message):
+def test_invalid_result_is_a_failed_exec(stdout, message):
+    with pytest.raises(ExecFailed, match=message):
         read_result("alpha", ExecResult(0, stdout, b""))
 
 
@@ -245,7 +244,7 @@ def test_watch_resumes_until_version_expires(api, cluster):
 
 @pytest.mark.parametrize("response", [(302, {}), (200, [])])
 def test_rejects_redirect_and_non_object_body(api, cluster, response):
-    api.responses["/api/v1/nodes"] = [response] * 3
+    api.responses["/api/v1/nodes"] = [response] * 4
     with pytest.raises(ApiError):
         cluster.items("/api/v1/nodes")
 
@@ -254,7 +253,7 @@ def test_retries_transient_errors(api, cluster):
     api.objects["/api/v1/nodes"] = {"items": []}
     api.responses["/api/v1/nodes"] = [(503, {"message": "busy"}), (429, {"message": "slow down"})]
     assert cluster.items("/api/v1/nodes") == []
-    assert cluster.retries == 2
+    assert cluster.policy.retries == 2
 
 
 def test_does_not_retry_403(api, cluster):

@@ -11,7 +11,6 @@ import pytest
 
 from kube.cluster import Cluster
 from kube.errors import DeadlineExceeded
-from probes.runtime import agent_client
 from probes.runtime.agent_client import MULTIPLEX_COMMAND, run_agent
 from probes.runtime.errors import AgentCrashed
 
@@ -86,7 +85,7 @@ def test_concurrent_requests_share_one_stream_and_get_their_own_results(api, clu
 
     with ThreadPoolExecutor(len(files)) as pool:
         assert list(pool.map(read, files)) == [[content] for content in files.values()]
-    assert (len(api.execs), cluster.retries) == (1, 0)
+    assert (len(api.execs), cluster.policy.retries) == (1, 0)
 
 
 def test_a_pending_request_blocks_no_other_and_survives_its_crash(api, cluster):
@@ -106,7 +105,7 @@ def test_timeout_retires_the_stream_but_spares_pending_requests(api, cluster, mo
     with ThreadPoolExecutor() as pool:
         watch = start_watch(pool, cluster, stop)
         with monkeypatch.context() as patch:
-            patch.setattr(agent_client, "OVERHEAD", timedelta(seconds=-2.5))
+            patch.setattr(cluster.policy, "timeout", timedelta(seconds=-2.5))
             with pytest.raises(DeadlineExceeded):
                 request(cluster, WATCH, within=timedelta(seconds=3))
         request(cluster)

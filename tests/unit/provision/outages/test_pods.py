@@ -97,7 +97,7 @@ class FakeApi:
         assert path == self.base
         return iter([("DELETED", self.pod(name)) for name in self.names])
 
-    def start(self, _namespace, name, _command, *, within, container):
+    def start(self, _namespace, name, _command, *, container):
         assert container == "db"
         return FakeShell(name, self.log, "" if name == self.without_shell else sigkill.READY, self.kill_result)
 

@@ -17,7 +17,7 @@ from tests.unit.analysis.formation.database_world import cockroachdb
 class FakeCluster:
     """A fake cluster that returns the same result for every exec."""
 
-    region, retries = "us-east-1", 0
+    region = "us-east-1"
 
     def __init__(self, result, *objects):
         self._result = result
@@ -27,7 +27,8 @@ class FakeCluster:
     def items(self, path):
         return self._objects
 
-    def exec(self, namespace, pod, command, *, container, within):
+    def exec(self, namespace, pod, command, *, container, read_only):
+        assert not read_only
         self.commands.append((namespace, pod, container, command))
         if isinstance(self._result, Exception):
             raise self._result

@@ -1,0 +1,143 @@
+"""The request policy, through the Kubernetes client and on a simulated clock."""
+
+import time
+from contextlib import closing
+from datetime import timedelta
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from kube.cluster import Cluster
+from kube.errors import ApiError, ApiUnreachable, DeadlineExceeded, ExecFailed
+from kube.retries import ATTEMPTS, RequestPolicy
+from probes.runtime.agent_client import run_agent
+
+PODS = "/api/v1/namespaces/a/pods"
+REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
+REFUSED = ApiUnreachable("east", "GET /", 0, "connection refused")
+
+
+@pytest.fixture(autouse=True)
+def waits(monkeypatch):
+    """The delays before retries. Only they advance the policy's clock."""
+    delays = []
+    monkeypatch.setattr(time, "sleep", delays.append)
+    monkeypatch.setattr("kube.retries.time", SimpleNamespace(monotonic=lambda: sum(delays)))
+    return delays
+
+
+@pytest.fixture
+def api(make_api):
+    with make_api() as double:
+        double.objects = {path: {"metadata": {}} for path in (PODS, f"{PODS}/b", REVIEWS)}
+        yield double
+
+
+@pytest.fixture
+def cluster(api, tmp_path):
+    with closing(Cluster(api.handle(tmp_path))) as cluster:
+        yield cluster
+
+
+WRITES = [
+    lambda cluster: cluster.create(PODS, {}),
+    lambda cluster: cluster.update(PODS, {}),
+    lambda cluster: cluster.patch(PODS, {}),
+    lambda cluster: cluster.delete(PODS),
+]
+READS = [
+    lambda cluster: cluster.get(PODS),
+    lambda cluster: cluster.text(PODS),
+    lambda cluster: cluster.create(PODS, {}, dryRun="All"),
+    lambda cluster: cluster.create(REVIEWS, {}),
+]
+
+
+@pytest.mark.parametrize("send", READS + WRITES)
+def test_throttled_request_waits_as_the_server_asks(api, cluster, waits, send):
+    api.headers = {"Retry-After": "3"}
+    api.responses = {path: [(429, {})] * 6 for path in (PODS, REVIEWS)}
+    send(cluster)
+    assert len(waits) == cluster.policy.retries == 6
+    assert min(waits) >= 3
+
+
+@pytest.mark.parametrize("send", READS)
+def test_read_is_retried_after_a_server_error(api, cluster, send):
+    api.responses = {path: [(500, {})] for path in (PODS, REVIEWS)}
+    send(cluster)
+    assert cluster.policy.retries == 1
+
+
+@pytest.mark.parametrize("send", WRITES)
+def test_write_that_may_have_acted_is_not_retried(api, cluster, send):
+    api.responses[PODS] = [(504, {})]
+    with pytest.raises(ApiError, match="504"):
+        send(cluster)
+    assert len(api.requests) == 1
+
+
+def test_throttled_watch_is_retried(api, cluster):
+    pod = {"metadata": {"resourceVersion": "2"}}
+    api.responses[PODS] = [(429, {}), (200, {"type": "ADDED", "object": pod})]
+    assert next(cluster.watch(PODS, within=timedelta(seconds=5), since="1")) == ("ADDED", pod)
+
+
+@pytest.mark.parametrize(
+    "run",
+    [
+        lambda cluster: cluster.exec("a", "b", ["true"], read_only=False),
+        lambda cluster: cluster.start("a", "b", ["sh"]),
+        lambda cluster: run_agent(cluster, "a", "b", [{"op": "take_counters"}]),
+    ],
+)
+def test_throttled_exec_is_retried_until_the_timeout(api, cluster, waits, run):
+    api.exec_status, api.headers = 429, {"Retry-After": "10"}
+    with pytest.raises(ExecFailed, match=r"^could not observe: us-east-1/b: exec refused with 429"):
+        run(cluster)
+    assert list(map(int, waits)) == [10, 10, 10]
+
+
+@pytest.mark.parametrize(("read_only", "execs"), [(True, ATTEMPTS), (False, 1)])
+def test_truncated_exec_is_retried_if_read_only(api, cluster, read_only, execs):
+    api.behave = api.finish(0, b"one\n")
+    with pytest.raises(ExecFailed, match="incomplete output"):
+        cluster.exec("a", "b", ["sh", "-c", "echo one; echo two"], read_only=read_only)
+    assert len(api.execs) == execs
+
+
+def test_slow_exec_is_retried():
+    assert RequestPolicy().call(Mock(side_effect=[DeadlineExceeded("slow"), "output"])) == "output"
+
+
+def test_denial_is_an_observation():
+    with pytest.raises(ApiError, match=r"^the Kubernetes API"):
+        RequestPolicy().call(Mock(side_effect=ApiError("east", "GET /", 403, "forbidden")))
+
+
+def attempts_until_given_up(policy, error=REFUSED):
+    attempt = Mock(side_effect=error)
+    with pytest.raises(ApiError):
+        policy.call(attempt)
+    return attempt.call_count
+
+
+def test_outage_of_the_server_is_waited_for_once(waits):
+    policy = RequestPolicy()
+    assert attempts_until_given_up(policy) == 2, "it has never responded"
+    policy.call(Mock())
+    attempts_until_given_up(policy)
+    assert sum(waits) >= policy.timeout.total_seconds()
+    assert attempts_until_given_up(policy) == 2
+
+
+def test_cancelled_run_does_not_wait_for_the_server():
+    policy = RequestPolicy()
+    policy.call(Mock())
+    policy.cancel()
+    assert attempts_until_given_up(policy) == ATTEMPTS
+
+
+def test_excessive_retry_after_ends_the_request():
+    assert attempts_until_given_up(RequestPolicy(), ApiError("east", "GET /", 429, "", retry_after=3600)) == 1
