@@ -250,10 +250,19 @@ class PodChurn:
             results.append((observer, sample))
         return results
 
-    def check_baseline(self, region: str, observers: Sequence[ProbePod], condition: Condition, *, what: str) -> bool:
+    def check_baseline(
+        self,
+        region: str,
+        observers: Sequence[ProbePod],
+        condition: Condition,
+        *,
+        what: str,
+        within: timedelta | None = None,
+    ) -> bool:
         """Run the positive control: return whether the condition holds at every observer before any change.
 
-        A failure is recorded as a gap in `region`, with `what` as its subject.
+        A failure is recorded as a gap in `region`, with `what` as its subject. For an object that was just created,
+        pass the convergence budget as `within`; the default is CONTROL_TIMEOUT.
         """
 
         def first_failure() -> str:
@@ -263,7 +272,7 @@ class PodChurn:
                     return f"control failed at {observer.identity} before any change: {detail}"
             return ""
 
-        failure = poll(first_failure, until=lambda failure: not failure, within=CONTROL_TIMEOUT)
+        failure = poll(first_failure, until=lambda failure: not failure, within=within or CONTROL_TIMEOUT)
         if failure:
             self.record_gap(region, what, failure)
         return not failure

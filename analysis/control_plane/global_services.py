@@ -30,7 +30,23 @@ def judge_global_services(plan: Plan, federation: Federation) -> Verdict:
     )
     views: defaultdict[tuple[str, str], dict[str, list[str]]] = defaultdict(dict)
     violations: list[Finding] = []
+    exporters: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
     for service in federation.services:
+        if not service.annotated:
+            violations.append(
+                Finding(
+                    f"service {service.namespace}/{service.name} in {service.region}",
+                    "the annotation service.cilium.io/global, as in other clusters",
+                    "the Service is not global",
+                    "this cluster uses only its own backends, and no other cluster uses them",
+                )
+            )
+            continue
+        if service.shared:
+            own = (
+                name for name, n in service.backends if n and name in regions and regions[name].name == service.region
+            )
+            exporters[service.namespace, service.name].update(own)
         clusters = sorted(cluster or UNKNOWN_CLUSTER for cluster, backends in service.backends if backends)
         views[service.namespace, service.name][service.region] = clusters
         if (service.region, service.namespace) in database_namespaces:
@@ -52,6 +68,16 @@ def judge_global_services(plan: Plan, federation: Federation) -> Verdict:
             )
             for region, clusters in sorted(by_region.items())
             if len(named := [cluster for cluster in clusters if cluster != UNKNOWN_CLUSTER]) < 2
+        ]
+        violations += [
+            Finding(
+                f"service {namespace}/{name} in {region}",
+                "the backends of every cluster that shares the Service",
+                f"no backends in {format_list(sorted(missing))}",
+                "the cluster is disconnected, or does not export the namespace",
+            )
+            for region, clusters in sorted(by_region.items())
+            if len(clusters) > 1 and (missing := exporters[namespace, name].difference(clusters))
         ]
         violations += [
             Finding(

@@ -43,6 +43,10 @@ RECOMMENDED_REPLICAS = 2
 
 # Likely causes by substring of an etcd client or Go network error, most specific first.
 _CAUSES = (
+    (
+        "client certificate",
+        "the client certificate is missing, has expired or is from a CA that the datastore distrusts",
+    ),
     ("x509", "the server certificate is from an untrusted CA or lacks the SAN"),
     ("certificate", "the server or client certificate was rejected: see MESH-CP-006 and MESH-CP-007"),
     ("authentication handshake", "the TLS handshake failed: see MESH-CP-006 and MESH-CP-007"),
@@ -61,8 +65,8 @@ def cilium_kubectl(plan: Plan) -> str:
     return f"kubectl -n {plan.cni_namespace or 'kube-system'}"
 
 
-def judge_kvstore_redundancy(plan: Plan, components: Components) -> Verdict:
-    """Verify that every cluster has two ready replicas of clustermesh-apiserver (NET-ROUTE-004).
+def judge_kvstore_redundancy(plan: Plan, inventory: Inventory, components: Components) -> Verdict:
+    """Verify that every cluster has ready replicas of clustermesh-apiserver on two nodes (NET-ROUTE-004).
 
     A single replica has a subject of its own, so that a waiver for it does not cover a cluster that has none.
     """
@@ -83,8 +87,17 @@ def judge_kvstore_redundancy(plan: Plan, components: Components) -> Verdict:
         and item.desired
         and min(item.desired, item.ready or 0) < RECOMMENDED_REPLICAS
     ]
+    hosts: defaultdict[str, set[str]] = defaultdict(set)
+    for pod in inventory.pods:
+        if ("k8s-app", CLUSTERMESH_APISERVER) in pod.labels and pod.node and pod.ready and not pod.terminating:
+            hosts[pod.region].add(pod.node)
+    replicated = [
+        item.region
+        for item in components.components
+        if item.name == CLUSTERMESH_APISERVER and min(item.desired or 0, item.ready or 0) >= RECOMMENDED_REPLICAS
+    ]
     return conclude(
-        expected=f"every cluster has {RECOMMENDED_REPLICAS} ready replicas of {CLUSTERMESH_APISERVER}",
+        expected=f"every cluster has ready replicas of {CLUSTERMESH_APISERVER} on {RECOMMENDED_REPLICAS} nodes",
         examined=len(known),
         what=f"{CLUSTERMESH_APISERVER} Deployments",
         measured=format_groups(desired.items(), "desired replicas"),
@@ -98,8 +111,23 @@ def judge_kvstore_redundancy(plan: Plan, components: Components) -> Verdict:
             for name in known
             if desired.get(name, 0) == 0
         ]
-        + too_few,
+        + too_few
+        + [
+            Finding(
+                f"cluster {name}",
+                f"ready replicas of {CLUSTERMESH_APISERVER} on {RECOMMENDED_REPLICAS} nodes",
+                f"all ready replicas are on {format_list(hosts[name])}",
+                "the chart only prefers different nodes; if this one fails, remote clusters receive no updates",
+            )
+            for name in replicated
+            if len(hosts[name]) == 1
+        ],
         gaps=[
+            *(
+                Finding(f"cluster {name}", f"the nodes of {CLUSTERMESH_APISERVER}", "no ready pod was listed")
+                for name in replicated
+                if not hosts[name]
+            ),
             *gap_findings(components.gaps),
             *missing_region_gaps(plan, known, f"its {CLUSTERMESH_APISERVER}"),
             *(
@@ -110,7 +138,8 @@ def judge_kvstore_redundancy(plan: Plan, components: Components) -> Verdict:
                 if name in desired and desired[name] is None
             ),
         ],
-        remedy=f"{cilium_kubectl(plan)} scale deployment/{CLUSTERMESH_APISERVER} --replicas={RECOMMENDED_REPLICAS}",
+        remedy=f"{cilium_kubectl(plan)} scale deployment/{CLUSTERMESH_APISERVER} --replicas={RECOMMENDED_REPLICAS}, "
+        "and spread the replicas with the Helm value clustermesh.apiserver.topologySpreadConstraints",
     )
 
 
@@ -184,7 +213,7 @@ def judge_agents_connected(plan: Plan, inventory: Inventory, federation: Federat
             if problem:
                 failure = (mesh_name(remote), problem)
                 deviations.append((key, failure))
-                messages.setdefault(failure, link.message if link else "")
+                messages.setdefault(failure, _error_of(link) if link else "")
     with_kvstoremesh = {link.region for link in federation.remotes if link.node is None}
     return conclude(
         expected=f"every agent is connected to and synchronized with all {len(plan.regions) - 1} remote clusters",
@@ -209,8 +238,9 @@ def judge_agents_connected(plan: Plan, inventory: Inventory, federation: Federat
         gaps=[
             *gap_findings(inventory.gaps),
             *(node_gap(node, "the agent's remote cluster connections", federation.gaps) for node in unobserved),
-            # Every KVStoreMesh replica must have been observed.
+            # Every KVStoreMesh replica and every new connection must have been observed.
             *gap_findings((gap for gap in federation.gaps if gap.region in with_kvstoremesh), "remotes"),
+            *gap_findings(gap for gap in federation.gaps if "reconnects" in gap.parts),
             *(
                 Finding(
                     f"KVStoreMesh of {region} -> {remote}",
@@ -313,24 +343,28 @@ def judge_clusters_connected(plan: Plan, federation: Federation) -> Verdict:
             continue
         examined += 1
         down = [link for link in present if not link.connected]
+        refused = next((link.reconnect_error for link in present if link.reconnect_error), "")
         subject = f"{region.name} -> {mesh_name(remote)}"
         if not present:
             violations.append(Finding(subject, "a connection", "not configured"))
         elif down:
-            message = next((link.message for link in down if link.message), "")
+            message = refused or next((link.message for link in down if link.message), "")
             summary = f"{len(down)} of {pluralize(len(present), 'connection')} are down" if len(present) > 1 else "down"
             violations.append(
                 Finding(
                     subject, "connected", summary + (f": {message}" if message else ""), _disconnection_cause(message)
                 )
             )
+        elif refused:
+            observed_state = f"{_CANNOT_RECONNECT}: {refused}"
+            violations.append(Finding(subject, "a new connection", observed_state, _disconnection_cause(refused)))
     return conclude(
         expected="every cluster is connected to the datastore of every other cluster",
         examined=examined,
         what="ordered cluster pairs",
         measured=format_groups((link.region, link.remote) for link in federation.remotes if link.connected),
         violations=violations,
-        gaps=gap_findings(federation.gaps, "remotes")
+        gaps=gap_findings(federation.gaps, "remotes", "reconnects")
         + missing_region_gaps(plan, observed, "its remote cluster connections"),
     )
 
@@ -436,6 +470,7 @@ def _disconnection_cause(message: str) -> str | None:
 
 
 _UNKNOWN = "not in the agent's list of remote clusters"
+_CANNOT_RECONNECT = "reported as connected, but a new connection fails"
 
 
 class _AgentConnections:
@@ -464,9 +499,15 @@ def _problem(link: RemoteCluster | None) -> str | None:
         return _UNKNOWN
     if not link.connected:
         return "not connected"
+    if link.reconnect_error:
+        return _CANNOT_RECONNECT
     if not link.ready:
         return "connected, but not ready"
     return "connected, but not synchronized" if link.synced is False else None
+
+
+def _error_of(link: RemoteCluster) -> str:
+    return link.reconnect_error or link.message
 
 
 def _id_mismatch(link: RemoteCluster | None, remote: RegionPlan) -> str | None:

@@ -191,7 +191,7 @@ def judge_node_health(plan: Plan, inventory: Inventory, federation: Federation) 
     nodes = planned_nodes(plan, inventory)
     deviations: list[tuple[NodeKey, tuple[str, str]]] = []
     details: dict[tuple[str, str], str] = {}
-    pending: list[tuple[NodeKey, NodeKey]] = []
+    pending: defaultdict[str, list[tuple[NodeKey, NodeKey]]] = defaultdict(list)
     examined = 0
     keys = [(node.region, node.name) for node in nodes]
     for group in equivalent_nodes(keys, results):
@@ -201,7 +201,7 @@ def judge_node_health(plan: Plan, inventory: Inventory, federation: Federation) 
             reachable, detail = table.get((names[node[0]], node[1]), (None, ""))
             others = [] if reachable else [agent for agent in group if agent != node]
             if reachable is None and (names[node[0]], node[1]) in table:
-                pending += product(others, [node])
+                pending[detail or "not probed yet"] += product(others, [node])
             elif others:
                 failure = qualify_name(node), "not a probe target" if reachable is None else "not reachable"
                 deviations += product(others, [failure])
@@ -212,7 +212,8 @@ def judge_node_health(plan: Plan, inventory: Inventory, federation: Federation) 
         what="node-to-node health probes",
         measured=format_groups(
             ((item.cluster, item.name) for item, _ in distinct_rows(federation.health) if item.reachable), "reached"
-        ),
+        )
+        + f"; {describe_health_age(federation)}",
         violations=[
             Finding(
                 f"{describe_nodes(agents, inventory)} -> {target}",
@@ -231,14 +232,21 @@ def judge_node_health(plan: Plan, inventory: Inventory, federation: Federation) 
             *(
                 Finding(
                     f"{describe_nodes(agents, inventory)} -> {describe_nodes(targets, inventory)}",
-                    "a probe result",
-                    "not probed yet",
+                    "a current probe result",
+                    reason,
                 )
-                for agents, targets in group_by_location(pending)
+                for reason, pairs in sorted(pending.items())
+                for agents, targets in group_by_location(pairs)
             ),
         ],
-        remedy=f"{cilium_kubectl(plan)} exec POD -c cilium-agent -- cilium-health status --probe",
+        remedy=f"{cilium_kubectl(plan)} exec POD -c cilium-agent -- cilium-health status --verbose",
     )
+
+
+def describe_health_age(federation: Federation) -> str:
+    """State how old the successful cilium-health probes are."""
+    age = federation.health_age
+    return "probes of unknown age" if age is None else f"probes up to {age:.0f} s old"
 
 
 def _node_mismatches(entry: KnownNode, node: Node, blocks: set[IPv4Network]) -> list[tuple[str, str, str | None]]:

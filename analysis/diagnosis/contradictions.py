@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 
+from analysis.control_plane.sync import describe_health_age
 from analysis.core.cidr import covers
 from analysis.core.formatting import format_list, pluralize, qualify_name
 from analysis.core.plan import Plan, RegionPlan, mesh_name
@@ -182,7 +183,8 @@ def _control_state(
         if item.region == local.name and item.cluster == mesh_name(remote_region)
     ]
     if health and all(health):
-        state.healthy.append(f"the agents' health probes reach all nodes of {remote_region.name}")
+        age = describe_health_age(observed.federation)
+        state.healthy.append(f"the agents' health probes reached all nodes of {remote_region.name} ({age})")
     return state
 
 

@@ -29,6 +29,8 @@ class RemoteCluster:
         cluster_id: the id that the remote cluster advertises.
         failures: the number of connection failures.
         cached: the agent reads the local KVStoreMesh cache, which the cluster-wide connection fills.
+        reconnect_error: why a new connection with the same configuration failed; empty if it succeeded or was not
+            attempted. An established connection outlives its credentials and, for minutes, the network path.
     """
 
     region: str
@@ -44,6 +46,7 @@ class RemoteCluster:
     failures: int | None = None
     message: str = ""
     cached: bool = False
+    reconnect_error: str = ""
 
 
 @dataclass(frozen=True)
@@ -189,7 +192,11 @@ class IdentityCount:
 
 @dataclass(frozen=True)
 class NodeHealth:
-    """A cilium-health result from `region`/`node` to `cluster`/`name`. `reachable` is None while it is pending."""
+    """A cilium-health result from `region`/`node` to `cluster`/`name`.
+
+    Attributes:
+        reachable: None if there is no current result; `detail` then has the reason.
+    """
 
     region: str
     node: str
@@ -207,6 +214,7 @@ class GlobalService:
         backends: (cluster name, backend count); the name is empty for backends that belong to no cluster.
         shared: local backends are exported to remote clusters.
         keeps_stale_backends: backends of a disconnected cluster never expire and keep receiving connections.
+        annotated: false for a local Service with the name and namespace of another cluster's global Service.
     """
 
     region: str
@@ -215,6 +223,7 @@ class GlobalService:
     backends: tuple[tuple[str, int], ...]
     shared: bool = True
     keeps_stale_backends: bool = False
+    annotated: bool = True
 
 
 @dataclass(frozen=True)
@@ -240,7 +249,11 @@ class LoadBalancingTrial:
 
 @dataclass(frozen=True)
 class Federation:
-    """The state of Cluster Mesh or Calico federation in all clusters."""
+    """The state of Cluster Mesh or Calico federation in all clusters.
+
+    Attributes:
+        health_age: the age in seconds of the oldest successful probe in `health`; None if unknown.
+    """
 
     remotes: tuple[RemoteCluster, ...] = ()
     settings: tuple[RemoteClusterConfig, ...] = ()
@@ -254,3 +267,4 @@ class Federation:
     services: tuple[GlobalService, ...] = ()
     balance: tuple[LoadBalancingTrial, ...] = ()
     gaps: tuple[Gap, ...] = ()
+    health_age: float | None = None

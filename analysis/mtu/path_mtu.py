@@ -88,7 +88,7 @@ def judge_mtu_headroom(plan: Plan, mtu: Mtu) -> Verdict:
     pod_paths = _cross_region_paths(plan, mtu, on_host=False)
     overhead = plan.overhead
     protocols = plan.encapsulation.value + (f", {plan.encryption.value}" if plan.encrypted else "")
-    deviations: dict[tuple[RegionPair, tuple[str, str, str]], set[ProbeEndpoint]] = defaultdict(set)
+    deviations: dict[tuple[RegionPair, tuple[str, str, str]], list[PathMtu]] = defaultdict(list)
     gaps = [*gap_findings(mtu.gaps, "paths"), *_unprobed_pairs(plan, pod_paths)]
     for path in pod_paths:
         if path.effective_mtu is None:
@@ -97,7 +97,7 @@ def judge_mtu_headroom(plan: Plan, mtu: Mtu) -> Verdict:
         limit = pod_mtu_limit(plan, underlay.between(path.source, path.target))
         if path.effective_mtu > limit.pod_mtu and not _adapts_to_path(plan, path):
             expected = f"an MTU of at most {limit.pod_mtu} (underlay PMTU {limit.underlay_mtu}, overhead {overhead})"
-            deviations[_pair(path), (expected, f"pod MTU {path.effective_mtu}", limit.reason)].add(path.source)
+            deviations[_pair(path), (expected, f"pod MTU {path.effective_mtu}", limit.reason)].append(path)
     return conclude(
         expected=f"the pod MTU plus {overhead} bytes of overhead ({protocols}) fits the underlay PMTU",
         examined=sum(path.effective_mtu is not None for path in pod_paths),
@@ -114,7 +114,7 @@ def judge_pod_pmtu(plan: Plan, mtu: Mtu) -> Verdict:
     """Verify that packets of the pod MTU pass with DF set, and larger ones return an error (NET-MTU-002)."""
     underlay = _NodePaths(plan, mtu)
     pod_paths = _cross_region_paths(plan, mtu, on_host=False)
-    deviations: dict[tuple[RegionPair, tuple[str, str, str]], set[ProbeEndpoint]] = defaultdict(set)
+    deviations: dict[tuple[RegionPair, tuple[str, str, str]], list[PathMtu]] = defaultdict(list)
     fragmented: dict[tuple[int, int], set[RegionPair]] = defaultdict(set)
     oversized_mss: dict[tuple[int, int], set[RegionPair]] = defaultdict(set)
     gaps = [*gap_findings(mtu.gaps), *_unprobed_pairs(plan, pod_paths)]
@@ -132,7 +132,7 @@ def judge_pod_pmtu(plan: Plan, mtu: Mtu) -> Verdict:
         outer = path.effective_mtu + plan.overhead
         problem = _pmtu_deviation(path, path.effective_mtu, node_path, plan.overhead)
         if problem is not None:
-            deviations[_pair(path), problem].add(path.source)
+            deviations[_pair(path), problem].append(path)
         elif node_path is not None and node_path.largest is not None and outer > node_path.largest:
             fragmented[outer, node_path.largest].add(_pair(path))
     return conclude(
@@ -547,21 +547,27 @@ def _path_gap(path: PathMtu, expected: str) -> Finding:
 
 
 def _merge_deviations(
-    deviations: Mapping[tuple[RegionPair, tuple[str, str, str]], Collection[ProbeEndpoint]], paths: Iterable[PathMtu]
+    deviations: Mapping[tuple[RegionPair, tuple[str, str, str]], Collection[PathMtu]], paths: Iterable[PathMtu]
 ) -> list[Finding]:
-    """Return one finding per distinct deviation, with its region pairs and the share of affected pods."""
-    senders: defaultdict[RegionPair, set[ProbeEndpoint]] = defaultdict(set)
+    """Return one finding per distinct deviation. An end is named by its region, or by its nodes if others conform."""
+    probed: defaultdict[RegionPair, list[PathMtu]] = defaultdict(list)
     for path in paths:
-        senders[_pair(path)].add(path.source)
-    counts: defaultdict[tuple[str, str, str], dict[RegionPair, int]] = defaultdict(dict)
-    for (pair, deviation), sources in deviations.items():
-        counts[deviation][pair] = len(sources)
-    findings = []
-    for (expected, observed, cause), pairs in sorted(counts.items(), key=lambda entry: -len(entry[1])):
-        affected, total = sum(pairs.values()), sum(len(senders[pair]) for pair in pairs)
-        share = f" (from {affected} of {total} pods)" if affected < total else ""
-        findings.append(Finding(_format_pairs(pairs), expected, observed + share, cause or None))
-    return findings
+        probed[_pair(path)].append(path)
+
+    def describe(affected: Iterable[ProbeEndpoint], ends: Iterable[ProbeEndpoint]) -> str:
+        nodes = sorted({(end.region, end.node) for end in affected})
+        whole_region = len(nodes) == len({end.node for end in ends})
+        return nodes[0][0] if whole_region else format_list(map(qualify_name, nodes))
+
+    pairs: defaultdict[tuple[str, str, str], list[RegionPair]] = defaultdict(list)
+    for (pair, deviation), affected in deviations.items():
+        sources = describe((path.source for path in affected), (path.source for path in probed[pair]))
+        targets = describe((path.target for path in affected), (path.target for path in probed[pair]))
+        pairs[deviation].append((sources, targets))
+    return [
+        Finding(_format_pairs(ends), expected, observed, cause or None)
+        for (expected, observed, cause), ends in sorted(pairs.items(), key=lambda entry: -len(entry[1]))
+    ]
 
 
 def _format_pairs(pairs: Iterable[RegionPair]) -> str:

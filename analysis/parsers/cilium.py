@@ -1,7 +1,7 @@
-"""Parse the JSON and text output of `cilium-dbg` and `cilium-health`, versions 1.11 to 1.19.
+"""Parse the output of `cilium-dbg` and `cilium-health`, versions 1.11 to 1.19.
 
-A missing JSON key means zero, false or empty (Go's `omitempty`). Fields that a version does not report are None. Text
-is matched by tokens, not by column positions. Every parser raises `CiliumParseError` for unrecognized output.
+A missing JSON key means zero, false or empty (Go's `omitempty`). Fields that a version does not report are None. Log
+lines are ignored. Every parser raises `CiliumParseError` for unrecognized output.
 """
 
 from __future__ import annotations
@@ -11,8 +11,9 @@ import binascii
 import json
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from datetime import datetime, timedelta
 from ipaddress import AddressValueError, IPv4Address, IPv4Network, NetmaskValueError
 from typing import Any, TypeVar
 
@@ -29,6 +30,7 @@ RESERVED_IDENTITIES = 256
 NO_TUNNEL = IPv4Address("0.0.0.0")  # noqa: S104 - not a bind address
 
 _SYNCED = ("nodes", "endpoints", "identities", "services")
+_LOG_LINE = re.compile(r'^(?:(?:time=\S+ )?level=\w+ msg=|\{"level":").*\n?', re.MULTILINE)
 
 T = TypeVar("T")
 
@@ -127,12 +129,26 @@ class ListedIdentity:
 
 @dataclass(frozen=True)
 class ProbedNode:
-    """The `cilium-health` result for a node. `reachable` is None while probes are pending."""
+    """The `cilium-health` result for a node.
+
+    Attributes:
+        reachable: None while probes are pending.
+        probed: the time of the newest failed probe or, if none failed, of the oldest probe; None if unknown.
+    """
 
     cluster: str
     name: str
     reachable: bool | None
     problem: str
+    probed: datetime | None = None
+
+
+@dataclass(frozen=True)
+class HealthReport:
+    """The output of `cilium-health status`. The agent probes each node once per `interval`."""
+
+    nodes: tuple[ProbedNode, ...]
+    interval: timedelta
 
 
 @dataclass(frozen=True)
@@ -165,13 +181,13 @@ class KvstoreEntries:
 
 
 def parse_status(output: str) -> AgentStatus:
-    """Parse `cilium-dbg status` (JSON or text)."""
-    return _parse("status", output, _status_json, _status_text)
+    """Parse `cilium-dbg status -o json`."""
+    return _parse("status", output, _status_json)
 
 
 def parse_remotes(output: str) -> tuple[RemoteStatus, ...]:
-    """Parse `kvstoremesh-dbg status` (JSON only)."""
-    return _parse("status", output, lambda remotes: tuple(map(_remote, remotes or ())), lambda _: _fail("JSON"))
+    """Parse `kvstoremesh-dbg status -o json`."""
+    return _parse("status", output, lambda remotes: tuple(map(_remote, remotes or ())))
 
 
 def _status_json(status: Any) -> AgentStatus:
@@ -244,77 +260,6 @@ def _stale(status: Mapping[str, Any]) -> Iterable[str]:
     return (f"stale: {name}" for name in sorted(status.get("stale") or ()))
 
 
-def _status_text(output: str) -> AgentStatus:
-    lines = _labelled_lines(output)
-    if "Cilium" not in lines:
-        raise KeyError("a line 'Cilium:'")
-    state, _, message = lines["Cilium"].partition(" ")
-    message = message.strip()
-    routing = re.search(r"Network:\s*(\w+)(?:\s*\[(\w+)\])?", lines.get("Routing", ""))
-    masquerading = lines.get("Masquerading")
-    excluded = re.search(r"\]\s+([0-9./]+)\s", f"{masquerading or ''} ")
-    id_range = re.findall(r"\d+", lines.get("Global Identity Range", ""))
-    cluster_id, bits = _identity_range(*map(int, id_range)) if len(id_range) == 2 else (None, IDENTITY_BITS)
-    return AgentStatus(
-        state=state,
-        message=message,
-        version=_version_of(message),
-        cluster="",
-        node="",
-        cluster_id=cluster_id,
-        routing=routing[1].lower() if routing else None,
-        encapsulation=routing[2] if routing else None,
-        masquerades=None
-        if masquerading is None
-        else not masquerading.startswith("Disabled") and "IPv4: Disabled" not in masquerading,
-        not_masqueraded=_networks([excluded[1]] if excluded else []),
-        remotes=tuple(_remote_texts(output)),
-        failing=(),
-        identity_bits=bits,
-    )
-
-
-def _labelled_lines(output: str) -> dict[str, str]:
-    """Parse unindented "Label: value" lines."""
-    matches = (re.match(r"(\S[^:]*):\s+(.*)$", line) for line in output.splitlines())
-    return {match[1]: match[2].rstrip() for match in matches if match}
-
-
-_REMOTE_LINE = re.compile(
-    r"^\s+(?P<name>\S+): (?P<ready>ready|not-ready), (?P<nodes>\d+) nodes, (?:(?P<endpoints>\d+) endpoints, )?"
-    r"(?P<identities>\d+) identities, \d+ services,.*? (?P<failures>\d+) (?:failures|reconnections)"
-)
-
-
-def _remote_texts(output: str) -> Iterator[RemoteStatus]:
-    """Parse each remote cluster's summary line and the detail lines below it."""
-    groups: list[tuple[re.Match[str], list[str]]] = []
-    for line in output.splitlines():
-        if match := _REMOTE_LINE.match(line):
-            groups.append((match, []))
-        elif groups and re.match(r"^\s+└", line):
-            groups[-1][1].append(line.split("└", 1)[1].strip())
-    for head, details in groups:
-        config = next((line for line in details if line.startswith("remote configuration:")), "")
-        progress = next((line for line in details if line.startswith("synchronization status:")), "")
-        status = next((line for line in details if line not in (config, progress)), "")
-        cluster_id = re.search(r"cluster-id=(\d+)", config)
-        synced = dict(re.findall(r"(\w+)=(true|false)", progress))
-        yield RemoteStatus(
-            name=head["name"],
-            connected=_has_answered(status),
-            ready=head["ready"] == "ready",
-            synced=all(synced.get(kind) == "true" for kind in _SYNCED) if head["endpoints"] else None,
-            nodes=int(head["nodes"]),
-            endpoints=int(head["endpoints"] or 0),
-            identities=int(head["identities"]),
-            failures=int(head["failures"]),
-            cluster_id=int(cluster_id[1]) if cluster_id and "retrieved=true" in config else None,
-            status=status,
-            cached="kvstoremesh=true" in config,
-        )
-
-
 def _version_of(message: str) -> str:
     match = re.match(r"v?(\d+\.\d+\.\d+(?:-[\w.]+)?)", message)
     return match[1] if match else ""
@@ -324,30 +269,18 @@ def _version_of(message: str) -> str:
 
 
 def parse_nodes(output: str) -> tuple[ListedNode, ...]:
-    """Parse `cilium-dbg node list` (JSON or text)."""
-    return _parse("node list", output, _nodes_json, _nodes_text)
+    """Parse `cilium-dbg node list -o json`."""
+    return _parse("node list", output, lambda nodes: tuple(map(_listed_node, nodes or ())))
 
 
-def _nodes_json(nodes: Any) -> tuple[ListedNode, ...]:
-    return tuple(
-        _listed_node(node["name"], address.get("ip"), [address.get("alloc-range") or ""])
-        for node in nodes or ()
-        for address in ((node.get("primary-address") or {}).get("ipv4") or {},)
-    )
-
-
-def _nodes_text(output: str) -> tuple[ListedNode, ...]:
-    rows = _rows(output, "Name", "IPv4 Address")
-    return tuple(_listed_node(fields[0], fields[1] if len(fields) > 1 else None, fields[2:3]) for fields in rows)
-
-
-def _listed_node(full_name: str, address: str | None, cidrs: list[str]) -> ListedNode:
-    cluster, _, name = full_name.rpartition("/")
-    return ListedNode(cluster, name, parse_ipv4(address), _networks(cidrs))
+def _listed_node(node: Mapping[str, Any]) -> ListedNode:
+    cluster, _, name = node["name"].rpartition("/")
+    address = (node.get("primary-address") or {}).get("ipv4") or {}
+    return ListedNode(cluster, name, parse_ipv4(address.get("ip")), _networks([address.get("alloc-range") or ""]))
 
 
 def parse_tunnels(output: str) -> dict[IPv4Address, IPv4Address]:
-    """Parse `cilium-dbg bpf tunnel list` (JSON or text; up to 1.17) into {network address: tunnel endpoint}.
+    """Parse `cilium-dbg bpf tunnel list -o json` (up to 1.17) into {network address: tunnel endpoint}.
 
     The map has no prefix lengths; take them from the nodes' pod CIDRs.
     """
@@ -356,10 +289,7 @@ def parse_tunnels(output: str) -> dict[IPv4Address, IPv4Address]:
         pairs = ((key, values[0]) for key, values in (entries or {}).items() if values)
         return dict(_tunnel(key, value) for key, value in pairs if "." in key)
 
-    def read_text(text: str) -> dict[IPv4Address, IPv4Address]:
-        return dict(_tunnel(fields[0], fields[1]) for fields in _rows(text, "TUNNEL", "VALUE") if "." in fields[0])
-
-    return _parse("bpf tunnel list", output, read_json, read_text)
+    return _parse("bpf tunnel list", output, read_json)
 
 
 def _tunnel(key: str, value: str) -> tuple[IPv4Address, IPv4Address]:
@@ -368,17 +298,15 @@ def _tunnel(key: str, value: str) -> tuple[IPv4Address, IPv4Address]:
 
 
 def parse_ipcache(output: str) -> tuple[IpcacheEntry, ...]:
-    """Parse the IPv4 entries of `cilium-dbg bpf ipcache list` (JSON or text)."""
-
-    def read_json(entries: Any) -> tuple[IpcacheEntry, ...]:
-        parsed = (_ipcache_entry(key, " ".join(values)) for key, values in (entries or {}).items())
-        return tuple(entry for entry in parsed if entry)
+    """Parse the IPv4 entries of `cilium-dbg bpf ipcache list`."""
 
     def read_text(text: str) -> tuple[IpcacheEntry, ...]:
-        parsed = (_ipcache_entry(fields[0], " ".join(fields[1:])) for fields in _rows(text, "IP", "IDENTITY"))
-        return tuple(entry for entry in parsed if entry)
+        header, *rows = (line.split() for line in text.splitlines() if line.strip())
+        if "IDENTITY" not in header:
+            raise KeyError("the heading IDENTITY")
+        return tuple(entry for key, *values in rows if (entry := _ipcache_entry(key, " ".join(values))))
 
-    return _parse("bpf ipcache list", output, read_json, read_text)
+    return _parse("bpf ipcache list", output, read_text, decode=str)
 
 
 def _ipcache_entry(key: str, value: str) -> IpcacheEntry | None:
@@ -395,7 +323,7 @@ def _ipcache_entry(key: str, value: str) -> IpcacheEntry | None:
 
 
 def parse_identities(output: str) -> tuple[ListedIdentity, ...]:
-    """Parse `cilium-dbg identity list` (JSON or text)."""
+    """Parse `cilium-dbg identity list -o json`."""
 
     def read_json(identities: Any) -> tuple[ListedIdentity, ...]:
         return tuple(
@@ -403,18 +331,7 @@ def parse_identities(output: str) -> tuple[ListedIdentity, ...]:
             for identity in identities or ()
         )
 
-    def read_text(text: str) -> tuple[ListedIdentity, ...]:
-        labels: dict[int, list[str]] = {}
-        number = None
-        for fields in _rows(text, "ID", "LABELS"):
-            if fields[0].isdigit():
-                number = int(fields.pop(0))
-                labels[number] = []
-            if number is not None:
-                labels[number] += fields
-        return tuple(ListedIdentity(number, cluster_of(values)) for number, values in labels.items())
-
-    return _parse("identity list", output, read_json, read_text)
+    return _parse("identity list", output, read_json)
 
 
 def cluster_of(labels: Iterable[str]) -> str | None:
@@ -425,22 +342,28 @@ def cluster_of(labels: Iterable[str]) -> str | None:
 # --- health ---------------------------------------------------------------------------------------------------------
 
 
-def parse_health(output: str) -> tuple[ProbedNode, ...]:
-    """Parse `cilium-health status` (JSON, or text with `--verbose`).
+def parse_health(output: str) -> HealthReport:
+    """Parse `cilium-health status -o json`.
 
     As in Cilium, a node is reachable if all its host and health endpoint addresses respond to both ICMP and HTTP.
+    Versions without `lastProbed` and `probeInterval` probe all nodes together, once a minute, at `timestamp`.
     """
-    return _parse("cilium-health status", output, _health_json, _health_text)
+
+    def read_json(report: Any) -> HealthReport:
+        if not report.keys() & {"local", "nodes"}:
+            raise KeyError("nodes")
+        units = {"h": 3600, "m": 60, "s": 1}
+        parts = re.findall(r"([\d.]+)([hms])(?!s)", report.get("probeInterval") or "1m")
+        return HealthReport(
+            tuple(_probed_node(node, report.get("timestamp")) for node in report.get("nodes") or ()),
+            timedelta(seconds=sum(float(number) * units[unit] for number, unit in parts)),
+        )
+
+    return _parse("cilium-health status", output, read_json)
 
 
-def _health_json(report: Any) -> tuple[ProbedNode, ...]:
-    if not report.keys() & {"local", "nodes"}:
-        raise KeyError("nodes")
-    return tuple(_probed_node(node["name"], list(_paths(node))) for node in report.get("nodes") or ())
-
-
-def _paths(node: Mapping[str, Any]) -> Iterator[tuple[str, list[str]]]:
-    """Yield a description of each probed address and its error per protocol; an empty string means success."""
+def _probes(node: Mapping[str, Any]) -> Iterator[tuple[str, Mapping[str, Any] | None]]:
+    """Yield the target and the result of each probe of a node. The result is None if the probe is pending."""
     endpoint = node.get("health-endpoint") or node.get("endpoint") or {}
     host = node.get("host") or {}
     for target, path in (
@@ -450,45 +373,31 @@ def _paths(node: Mapping[str, Any]) -> Iterator[tuple[str, list[str]]]:
         *(("health endpoint", path) for path in endpoint.get("secondary-addresses") or ()),
     ):
         if path:
-            errors = [
-                path[protocol].get("status") or "" for protocol in _HEALTH_PROBES if path.get(protocol) is not None
-            ]
-            yield f"{target} {path.get('ip', '')}", errors
+            yield from (
+                (f"{kind.upper()} to {target} {path.get('ip', '')}", path.get(kind)) for kind in ("icmp", "http")
+            )
 
 
-def _probed_node(full_name: str, paths: Sequence[tuple[str, list[str]]]) -> ProbedNode:
-    cluster, _, name = full_name.rpartition("/")
-    if failures := [f"{target}: {'; '.join(filter(None, errors))}" for target, errors in paths if any(errors)]:
-        return ProbedNode(cluster, name, False, ", ".join(failures))
-    if not paths or any(len(errors) < len(_HEALTH_PROBES) for _, errors in paths):
+def _probed_node(node: Mapping[str, Any], timestamp: str | None) -> ProbedNode:
+    def times(results: Iterable[Mapping[str, Any]]) -> list[datetime]:
+        return [datetime.fromisoformat(time) for result in results if (time := result.get("lastProbed") or timestamp)]
+
+    cluster, _, name = node["name"].rpartition("/")
+    probes = list(_probes(node))
+    done = {target: result for target, result in probes if result is not None}
+    if failed := {target: result for target, result in done.items() if result.get("status")}:
+        problem = "; ".join(f"{target}: {result['status']}" for target, result in failed.items())
+        return ProbedNode(cluster, name, False, problem, max(times(failed.values()), default=None))
+    if not probes or any(result is None for _, result in probes):
         return ProbedNode(cluster, name, None, "not probed yet")
-    return ProbedNode(cluster, name, True, "")
-
-
-_HEALTH_PROBES = ("icmp", "http")
-_HEALTH_HOST = re.compile(r"^  (\S+)(?: \(localhost\))?:\s*$")
-_HEALTH_RESULT = re.compile(r"^\s+(ICMP to stack|HTTP to agent):\s*(.*?)\s*$")
-
-
-def _health_text(output: str) -> tuple[ProbedNode, ...]:
-    nodes: list[tuple[str, list[tuple[str, list[str]]]]] = []
-    for line in output.splitlines():
-        if match := _HEALTH_HOST.match(line):
-            nodes.append((match[1], []))
-        elif nodes and (match := re.match(r"^\s+(Host|Endpoint) connectivity to (\S+):", line)):
-            nodes[-1][1].append((f"{'node' if match[1] == 'Host' else 'health endpoint'} {match[2]}", []))
-        elif nodes and nodes[-1][1] and (match := _HEALTH_RESULT.match(line)):
-            nodes[-1][1][-1][1].append("" if match[2].startswith("OK") else match[2])
-    if not nodes and "Probe time" not in output:
-        raise KeyError("a line 'Probe time:'")
-    return tuple(_probed_node(name, paths) for name, paths in nodes)
+    return ProbedNode(cluster, name, True, "", min(times(done.values()), default=None))
 
 
 # --- services -------------------------------------------------------------------------------------------------------
 
 
 def parse_services(output: str) -> tuple[ListedService, ...]:
-    """Parse `cilium-dbg service list` (JSON only, because the text format has no Service names)."""
+    """Parse `cilium-dbg service list -o json`."""
 
     def read_json(services: Any) -> tuple[ListedService, ...]:
         parsed = []
@@ -501,24 +410,22 @@ def parse_services(output: str) -> tuple[ListedService, ...]:
             )
         return tuple(parsed)
 
-    return _parse("service list", output, read_json, lambda _text: _fail("JSON"))
+    return _parse("service list", output, read_json)
 
 
 # --- kvstore --------------------------------------------------------------------------------------------------------
 
 
 def count_kvstore_entries(output: str, identity_bits: int = IDENTITY_BITS) -> tuple[KvstoreEntries, ...]:
-    """Count the entries of `cilium-dbg kvstore get --recursive` (JSON or text) by kind and owning cluster."""
-
-    def read_json(entries: Any) -> tuple[KvstoreEntries, ...]:
-        return _count(((key, _decode_value(entry)) for key, entry in (entries or {}).items()), identity_bits)
+    """Count the entries of `cilium-dbg kvstore get` (JSON or "KEY => VALUE" lines) by kind and owning cluster."""
 
     def read_text(text: str) -> tuple[KvstoreEntries, ...]:
-        lines = (line.partition(" => ") for line in text.splitlines() if line.strip())
-        pairs = ((key, value if arrow else _fail("'key => value'")) for key, arrow, value in lines)
-        return _count(pairs, identity_bits)
+        if text.startswith("{"):
+            return _count(((key, _decode_value(entry)) for key, entry in json.loads(text).items()), identity_bits)
+        lines = (line.split(" => ", 1) for line in text.splitlines() if line.strip() not in ("", "null"))
+        return _count(((key, value) for key, value in lines), identity_bits)
 
-    return _parse("kvstore get", output, read_json, read_text)
+    return _parse("kvstore get", output, read_text, decode=str)
 
 
 def _decode_value(entry: Any) -> str:
@@ -563,33 +470,21 @@ def _json_of(value: str) -> dict[str, Any]:
 # --- shared ---------------------------------------------------------------------------------------------------------
 
 
-def _parse(command: str, output: str, read_json: Callable[[Any], T], read_text: Callable[[str], T]) -> T:
-    text = output.strip()
+def without_logs(output: str) -> str:
+    """Remove log lines and outer whitespace. `cilium-dbg kvstore` logs to stdout, before and between the data."""
+    return _LOG_LINE.sub("", output).strip()
+
+
+def _parse(command: str, output: str, read: Callable[[Any], T], decode: Callable[[str], Any] = json.loads) -> T:
+    text = without_logs(output)
     try:
         if not text:
             raise KeyError("any output")
-        if text[0] in "{[" or text == "null":
-            return read_json(json.loads(text))
-        return read_text(output)
+        return read(decode(text))
     except (KeyError, TypeError, ValueError, AttributeError, binascii.Error) as error:
         raise CiliumParseError(
             f"{command}: unrecognized output ({type(error).__name__}: {error}): {text[:120]!r}"
         ) from error
-
-
-def _rows(output: str, *headings: str) -> Iterator[list[str]]:
-    """Yield the fields of each line below the header. Raises KeyError if the header is missing."""
-    lines = iter(output.splitlines())
-    for line in lines:
-        if all(heading in line for heading in headings):
-            break
-    else:
-        raise KeyError(f"the headings {' '.join(headings)}")
-    yield from (line.split() for line in lines if line.strip())
-
-
-def _fail(expected: str) -> Any:
-    raise KeyError(expected)
 
 
 def _networks(texts: Iterable[str]) -> tuple[IPv4Network, ...]:

@@ -12,7 +12,7 @@ from analysis.parsers.cilium import CiliumParseError
 
 @dataclass(frozen=True)
 class TroubleshootReport:
-    """The etcd client configuration for one remote cluster.
+    """The etcd client configuration for one remote cluster, and the result of a new connection with it.
 
     Attributes:
         remote: the configured name of the remote cluster.
@@ -20,6 +20,8 @@ class TroubleshootReport:
         ca_serials: serial numbers of the trusted CA certificates.
         client_serials: serial numbers of the client certificates that have a key.
         problem: the error if the configuration is unusable.
+        reached: the address that accepted the TCP connection.
+        error: the first step that failed, if no etcd session could be established.
     """
 
     remote: str
@@ -27,12 +29,16 @@ class TroubleshootReport:
     ca_serials: frozenset[int] = frozenset()
     client_serials: frozenset[int] = frozenset()
     problem: str = ""
+    reached: IPv4Address | None = None
+    error: str = ""
 
 
 _HEADING = re.compile(r'^(?:Remote c|C)luster "([^"\n]+)":\s*$', re.MULTILINE)
 _ENDPOINT = re.compile(r"^\s+- (https?://\S+)\s*$(?:\n.*Hostname resolved to: (.*)$)?", re.MULTILINE)
 _SERIAL = re.compile(r"Serial number:\s+([0-9a-f:]+)")
 _UNUSABLE = re.compile(r"(Cannot parse etcd configuration|Configuration not found|No available endpoints)(.*)")
+_REACHED = re.compile(r"TCP connection successfully established to ([\d.]+):")
+_FAILURE = re.compile(r"❌\s*(.*)")
 
 
 def parse_troubleshoot(output: str) -> tuple[TroubleshootReport, ...]:
@@ -43,20 +49,24 @@ def parse_troubleshoot(output: str) -> tuple[TroubleshootReport, ...]:
     """
     head, *parts = _HEADING.split(output)
     announced = re.search(r"(\d+) (?:remote )?cluster configurations", head)
-    if announced is None or int(announced[1]) > len(parts[::2]):
+    if announced is None or (1 if "filtered subset" in head else int(announced[1])) > len(parts[::2]):
         raise CiliumParseError(f"troubleshoot: unrecognized output: {output[:120]!r}")
     return tuple(_parse_section(remote, text) for remote, text in zip(parts[::2], parts[1::2], strict=True))
 
 
 def _parse_section(remote: str, text: str) -> TroubleshootReport:
     trusted, _, client = text.partition("TLS client certificates")
-    unusable = _UNUSABLE.search(text)
+    unusable, reached = _UNUSABLE.search(text), _REACHED.search(text)
+    # One of several endpoints may fail while the client as a whole connects.
+    failed = unusable or _FAILURE.search(text.partition("Etcd client:")[2])
     return TroubleshootReport(
         remote,
         tuple((url, _addresses(resolved)) for url, resolved in _ENDPOINT.findall(text)),
         _serials(trusted),
         _serials(client),
         "".join(unusable.groups()) if unusable else "",
+        parse_ipv4(reached[1]) if reached else None,
+        next(iter(_FAILURE.findall(text)), "") if failed else "",
     )
 
 

@@ -42,6 +42,15 @@ def helm_values(installation: Installation, region: RegionPlan) -> Manifest:
         for other in plan.others(region.name)
     ]
     pool = {"clusterPoolIPv4PodCIDRList": [str(region.pod_cidr)], "clusterPoolIPv4MaskSize": region.block_size}
+    # The chart's anti-affinity is only preferred, so both replicas would start on the first node that is ready.
+    spread = {
+        "topologyKey": "kubernetes.io/hostname",
+        "maxSkew": 1,
+        "minDomains": replicas,
+        "whenUnsatisfiable": "DoNotSchedule",
+        "labelSelector": {"matchLabels": {"k8s-app": "clustermesh-apiserver"}},
+        "matchLabelKeys": ["pod-template-hash"],  # a rolling update spreads the new replicas on their own
+    }
     return {
         "cluster": {"name": mesh_name(region), "id": int(region.cluster_id or 0)},
         "ipam": {"mode": "cluster-pool", "operator": pool},
@@ -57,6 +66,10 @@ def helm_values(installation: Installation, region: RegionPlan) -> Manifest:
             "useAPIServer": True,
             "maxConnectedClusters": 511 if any(int(each.cluster_id or 0) > 255 for each in plan.regions) else 255,
             "config": {"enabled": True, "clusters": remotes},
-            "apiserver": {"replicas": replicas, "service": {"type": "NodePort", "nodePort": NODE_PORT}},
+            "apiserver": {
+                "replicas": replicas,
+                "topologySpreadConstraints": [spread],
+                "service": {"type": "NodePort", "nodePort": NODE_PORT},
+            },
         },
     }

@@ -34,8 +34,10 @@ requirements:
       observation: >-
         Reads the state of remote cluster connections from every Cilium agent and KVStoreMesh replica, or from the logs
         of all Typha pods. The datastore is the Cluster Mesh kvstore with Cilium and the API server with Calico.
-      met: For every ordered pair of clusters, at least one connection exists and all are up.
-      violated: A connection is down, or a cluster has none to a planned cluster.
+        With Cilium 1.16 and later, every KVStoreMesh replica and one agent per cluster also open a new connection with
+        their `troubleshoot` command, because a status can say ready after the path or the credentials have failed.
+      met: For every ordered pair of clusters, at least one connection exists, all are up, and new ones succeed.
+      violated: A connection is down, a new one fails twice, or a cluster has none to a planned cluster.
       inconclusive: A status could not be read, or Typha's log no longer mentions a connection.
     remedy: >-
       Check `regions[].cluster_name` in the environment file. If the file is correct, verify that the remote datastore
@@ -283,12 +285,14 @@ requirements:
     cni: [calico, cilium]
     method:
       observation: >-
-        Reads `cilium-health status` from every Cilium agent, or the BGP sessions from BIRD on every Calico node.
+        Reads `cilium-health status` from every Cilium agent, or the BGP sessions from BIRD on every Calico node. An
+        agent probes each node only once in several minutes. If a probe is pending, or failed before the observation
+        began, the next one is awaited for up to 5 min.
       met: >-
-        Every agent reaches all other nodes and their health endpoints by ICMP and HTTP, or every session is
-        Established.
+        Every agent reached all other nodes and their health endpoints by ICMP and HTTP, or every session is
+        Established. The verdict states the age of the oldest probe.
       violated: An agent fails to reach or does not probe a node, or a session is not Established.
-      inconclusive: A node could not be queried or reports no sessions, or a health probe is still pending.
+      inconclusive: A node could not be queried or reports no sessions, or a health probe is pending or outdated.
     remedy: >-
       Check the CNI agent on the peer node, then the path to it, which must allow TCP 179 for Calico, or ICMP, TCP 4240
       and the tunnel port for Cilium.
@@ -342,9 +346,9 @@ requirements:
         probe pods and connects to it from every region, ignoring clusters that are disconnected or not directly
         reachable. Finally deletes one region's only backend.
       met: >-
-        Existing Services have backends in at least two clusters, all of them planned, and are outside the database
-        namespaces. Connections reach every cluster. Remote clusters remove the deleted backend within
-        `budgets.convergence`.
+        Existing Services have backends in at least two clusters, all of them planned, and in every cluster that shares
+        some. They are outside the database namespaces and, with Cilium, global in every cluster that has them.
+        Connections reach every cluster. Remote clusters remove the deleted backend within `budgets.convergence`.
       violated: >-
         An existing Service fails these conditions, a cluster receives no connections, or the deleted backend stays in
         use too long.

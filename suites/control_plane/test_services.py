@@ -15,7 +15,6 @@ from analysis.core.plan import mesh_name
 from analysis.core.verdict import not_tested
 from analysis.routing.convergence import judge_convergence
 from probes.runtime.polling import poll
-from scenarios.pod_churn import CONTROL_TIMEOUT
 
 
 @pytest.mark.supplementary
@@ -53,11 +52,9 @@ def delete_backend(churn, service, pod, observers, budget):
     """Delete a region's only backend, then wait until remote nodes remove it and connections stop failing."""
     subject = f"backend {pod.address} of the global test Service in {pod.region}"
     has_backend, fails = service.has_backend(pod), service.loses_connections(pod)
-    if not churn.check_baseline(pod.region, observers, has_backend, what=subject):
+    if not churn.check_baseline(pod.region, observers, has_backend, what=subject, within=budget):
         return
-    failed_before = poll(
-        lambda: churn.holds_anywhere(observers, fails), until=lambda fail: not fail, within=CONTROL_TIMEOUT
-    )
+    failed_before = poll(lambda: churn.holds_anywhere(observers, fails), until=lambda fail: not fail, within=budget)
     churn.stop(pod)
     deleted_at = time.monotonic()
     cause = f"{pod.region} did not withdraw the backend, or remote clusters missed the update"

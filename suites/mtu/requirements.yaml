@@ -23,9 +23,10 @@ requirements:
         A probe failed, a pair of regions was not probed, a pod's MTU is unknown, or no packet passed between the nodes
         of two regions.
     remedy: >-
-      Check `underlay.path_mtu` and `cni.encapsulation` in the environment file. If the file is correct, set the CNI's
-      MTU to the lowest underlay PMTU minus the overhead (20 bytes for IP-in-IP, 50 for VXLAN or Geneve), and restart
-      the pods. For WireGuard with Cilium before 1.15, set `cni.overhead: 60` in the file.
+      Check `underlay.path_mtu` and `cni.encapsulation` in the environment file. If the file is correct, restore the
+      interface MTU of a node that the finding names. Otherwise set Calico's MTU to the lowest underlay PMTU minus the
+      overhead (20 bytes for IP-in-IP, 50 for VXLAN), or Cilium's `MTU` to that PMTU itself, and restart the pods. For
+      WireGuard with Cilium before 1.15, set `cni.overhead: 60` in the file.
     layer: mtu
     per_path: true
     causes: [database-outage]
@@ -60,7 +61,8 @@ requirements:
         A probe failed, a pair of regions was not probed, or no packet size got a reply. With cloud facts, also if an
         instance or security group is missing.
     remedy: >-
-      Lower the CNI's MTU to the reported PMTU and restart the pods, or raise the MTU of the limiting hop. Allow ICMP
+      Lower Calico's MTU to the reported PMTU, or Cilium's `MTU` to that plus the overhead, and restart the pods.
+      Alternatively, raise the MTU of the limiting hop. Allow ICMP
       type 3 code 4 along the path.
     layer: mtu
     per_path: true

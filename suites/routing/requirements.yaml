@@ -75,15 +75,15 @@ requirements:
     method:
       observation: >-
         Calico: counts the Ready nodes that `regions[].route_reflectors` selects. Cilium: reads the desired and ready
-        replicas of clustermesh-apiserver. Calico needs this only with `cni.bgp: route-reflectors`.
-      met: Every cluster has at least two. If the plan names more than two route reflectors, all are Ready.
+        replicas of clustermesh-apiserver, and their nodes. Calico needs this only with `cni.bgp: route-reflectors`.
+      met: Every cluster has two on different nodes. If the plan names more than two route reflectors, all are Ready.
       violated: >-
         A cluster has fewer. A waiver for a single route reflector or replica does not cover a cluster that has none.
-      inconclusive: A cluster's inventory (Calico) or component status (Cilium) could not be read.
+      inconclusive: A cluster's inventory or component status (Cilium) could not be read.
     remedy: >-
       With Calico, check `regions[].route_reflectors` in the environment file, then add a route reflector and its
-      BGPPeers. With Cilium, scale clustermesh-apiserver to two replicas. Alternatively, accept the risk with a waiver.
-      If Calico has no route reflectors by design, set `cni.bgp` in the file.
+      BGPPeers. With Cilium, scale clustermesh-apiserver to two replicas and spread them over nodes. Alternatively,
+      accept the risk with a waiver. If Calico has no route reflectors by design, set `cni.bgp` in the file.
     layer: control
     affects_service: false
 
@@ -121,7 +121,7 @@ requirements:
     method:
       observation: >-
         Calico: runs `birdcl show protocols all` on every route reflector. Cilium: reads the remote cluster status of
-        every agent, and of KVStoreMesh if agents use its cache.
+        every agent, and of KVStoreMesh if agents use its cache, and opens new connections as MESH-CP-002 does.
       met: >-
         Every route reflector has an Established session, with the planned ASN, to at least one route reflector of each
         remote cluster. With Cilium, every connection is up, ready and synchronized, and reports no unplanned cluster

@@ -13,7 +13,7 @@ from analysis.control_plane.remote_clusters import (
 @pytest.mark.needs("tunnel-map")
 @pytest.mark.requirement("NET-ROUTE-004")
 def test_clustermesh_apiserver_is_redundant(plan, facts, require):
-    require(judge_kvstore_redundancy(plan, facts.components))
+    require(judge_kvstore_redundancy(plan, facts.inventory, facts.components))
 
 
 @pytest.mark.needs("tunnel-map")

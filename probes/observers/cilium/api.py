@@ -12,7 +12,7 @@ from ipaddress import IPv4Address
 from typing import TypeVar
 
 from analysis.facts import Gap
-from analysis.parsers.cilium import CiliumParseError
+from analysis.parsers.cilium import CiliumParseError, without_logs
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ExecFailed, PodGone, ProbeError, suppress_status
 from probes.runtime.cilium_api import AGENT_SELECTOR, cilium_namespace, namespace_of_agents
@@ -20,6 +20,8 @@ from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CILIUM_GROUP
 
 CONTAINER = "cilium-agent"
+TIMED_OUT = 124
+"""The exit code of `timeout` if it ended the command."""
 
 T = TypeVar("T")
 
@@ -47,8 +49,9 @@ class CliOutput:
 
     @property
     def summary(self) -> str:
-        """The end of stderr, or else of stdout, on one line."""
-        return " ".join((self.error or self.text)[-300:].split()) or f"exit code {self.exit_code}"
+        """The end of stderr, or else of stdout, on one line and without log lines."""
+        message = " ".join((without_logs(self.error) or without_logs(self.text))[-300:].split())
+        return message or ("timed out" if self.exit_code == TIMED_OUT else f"exit code {self.exit_code}")
 
     def read(self, parse: Callable[[str], T]) -> T:
         """Parse stdout. Raises ExecFailed if the command failed or its output is unrecognized."""

@@ -9,7 +9,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from datetime import timedelta
 from typing import TypeVar
 
 from analysis.core.plan import Plan, mesh_name
@@ -22,9 +24,7 @@ from analysis.parsers.cilium import (
     IDENTITY_BITS,
     ListedIdentity,
     ListedNode,
-    ProbedNode,
     RemoteStatus,
-    parse_health,
     parse_identities,
     parse_nodes,
     parse_status,
@@ -32,9 +32,10 @@ from analysis.parsers.cilium import (
 from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.observers.cilium.api import AgentPod, CliOutput, all_agents, find_agent, query_agent, query_agents
+from probes.observers.cilium.health import HEALTH_COMMANDS, HealthSample, await_current, read_sample, success_ages
 from probes.observers.cilium.identities import Listings, missing_identities
 from probes.observers.cilium.kvstore import observe_kvstores
-from probes.observers.cilium.kvstoremesh import observe_kvstore_clients
+from probes.observers.cilium.kvstoremesh import observe_kvstore_clients, troubleshoot
 from probes.observers.cilium.services import GLOBAL, observe_services
 from probes.observers.cilium.settings import READ_SETTINGS, KvstoreConfig, read_files, read_settings
 from probes.observers.control_plane.global_service import (
@@ -52,9 +53,10 @@ COMMANDS = {
     "status": '"$cilium" status -o json',
     "nodes": '"$cilium" node list -o json',
     "identities": '"$cilium" identity list -o json',
-    "health": "cilium-health status -o json",
     "settings": READ_SETTINGS,
+    **HEALTH_COMMANDS,
 }
+TROUBLESHOOT = {"troubleshoot": '"$cilium" troubleshoot clustermesh'}
 
 
 @dataclass
@@ -68,8 +70,16 @@ class _AgentFacts:
     identities: list[IdentityCount] = field(default_factory=list)
     listings: dict[tuple[str, str], tuple[ListedIdentity, ...]] = field(default_factory=dict)
     health: RowCollector[NodeHealth] = field(default_factory=lambda: RowCollector(lambda row: (row.cluster, row.name)))
+    health_age: float | None = None
+    outdated_health: list[tuple[AgentPod, HealthSample]] = field(default_factory=list)
     gaps: list[Gap] = field(default_factory=list)
     bits: int = IDENTITY_BITS
+
+    def add_health(self, agent: AgentPod, sample: HealthSample) -> None:
+        """Record an agent's final health results."""
+        self.health.add(sample.results(agent))
+        if ages := list(success_ages(sample)):
+            self.health_age = max(*ages, self.health_age or 0.0)
 
     def read(
         self, agent: AgentPod, part: str, subject: str, output: CliOutput, parse: Callable[[str], tuple[T, ...]]
@@ -104,21 +114,26 @@ def _observe(mesh: Mesh, probe_set: ProbeSet, test_service: GlobalTestService) -
             _add_agent_facts(facts, plan, agent, outputs)
     agent_by_region = {agent.region: agent for agent in reversed(responsive)}
     cached = {(remote.region, remote.remote) for remote in facts.remotes if remote.cached}
-    clients = observe_kvstore_clients(mesh, tuple(facts.settings), facts.files, cached)
     nodes = facts.nodes.rows()
     queried = {(agent.region, agent.node) for agent in responsive}
     sources = [pod for pod in probe_set.on_pods() if (pod.region, pod.node) in queried]
-    with ThreadPoolExecutor(max_workers=2) as executor:
+    with ThreadPoolExecutor(max_workers=4) as executor:
+        health_future = executor.submit(await_current, mesh, facts.outdated_health)
+        reconnect_future = executor.submit(_reconnect, mesh, agent_by_region.values(), facts.remotes)
         identity_future = executor.submit(
             missing_identities, plan, facts.listings, lambda: _list_identities(mesh, responsive)
         )
         balance_future = executor.submit(probe_global_service, mesh, probe_set, test_service, sources, facts.remotes)
+        clients = observe_kvstore_clients(mesh, tuple(facts.settings), facts.files, cached)
         kvstores = observe_kvstores(mesh, probe_set, agent_by_region, clients.settings, facts.bits)
         services, service_gaps = observe_services(mesh, agent_by_region, [row for row, _ in distinct_rows(nodes)])
         balance, balance_gaps = balance_future.result()
     missing = identity_future.result()
+    for agent, sample in health_future.result():
+        facts.add_health(agent, sample)
+    remotes, reconnect_gaps = reconnect_future.result()
     return Federation(
-        remotes=(*facts.remotes, *(remote_cluster(region, None, entry) for region, entry in clients.remotes)),
+        remotes=(*remotes, *(remote_cluster(region, None, entry, error) for region, entry, error in clients.remotes)),
         settings=tuple(setting.fact for setting in clients.settings),
         certificates=kvstores.certificates,
         trials=kvstores.trials,
@@ -131,8 +146,38 @@ def _observe(mesh: Mesh, probe_set: ProbeSet, test_service: GlobalTestService) -
         health=facts.health.rows(),
         services=tuple(services),
         balance=tuple(balance),
-        gaps=(*facts.gaps, *clients.gaps, *kvstores.gaps, *service_gaps, *balance_gaps),
+        gaps=(*facts.gaps, *reconnect_gaps, *clients.gaps, *kvstores.gaps, *service_gaps, *balance_gaps),
+        health_age=facts.health_age,
     )
+
+
+def _reconnect(
+    mesh: Mesh, agents: Iterable[AgentPod], remotes: list[RemoteCluster]
+) -> tuple[list[RemoteCluster], list[Gap]]:
+    """Let these agents open new connections to their kvstores, and add the errors to `remotes`."""
+
+    def connect(cluster: Cluster, agent: AgentPod) -> dict[str, str]:
+        def run(timeout: timedelta) -> CliOutput:
+            output = query_agent(cluster, agent, TROUBLESHOOT, timeout)["troubleshoot"]
+            if output.exit_code and "unknown command" in output.error:
+                raise NotImplementedError
+            return output
+
+        names = [link.remote for link in remotes if (link.region, link.node) == (agent.region, agent.node)]
+        with suppress(NotImplementedError):  # before Cilium 1.16
+            return {name: report.error for name, report in troubleshoot(run, names).items()} if names else {}
+        return {}
+
+    errors: dict[tuple[str, str | None, str], str] = {}
+    gaps: list[Gap] = []
+    for agent, result in mesh.each(agents, lambda agent: agent.region, connect):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap(agent.region, f"node {agent.node}: new connections", str(result), ("reconnects",)))
+        else:
+            errors |= {(agent.region, agent.node, name): error for name, error in result.items()}
+    return [
+        replace(link, reconnect_error=errors.get((link.region, link.node, link.remote), "")) for link in remotes
+    ], gaps
 
 
 def _list_identities(mesh: Mesh, agents: list[AgentPod]) -> Listings:
@@ -151,8 +196,15 @@ def _add_agent_facts(facts: _AgentFacts, plan: Plan, agent: AgentPod, outputs: M
     facts.bits = next((entry.identity_bits for entry in status), facts.bits)
     facts.listings[region, node] = identities
     facts.identities += count_identities(plan, region, node, identities, facts.bits)
-    health = facts.read(agent, "health", "node health", outputs["health"], parse_health)
-    facts.health.add(node_health(region, node, entry) for entry in health)
+    try:
+        sample = read_sample(outputs)
+    except ProbeError as error:
+        facts.gaps.append(Gap(region, f"node {node}: node health", str(error), ("health",)))
+    else:
+        if sample.current:
+            facts.add_health(agent, sample)
+        else:
+            facts.outdated_health.append((agent, sample))
     settings = facts.read(
         agent, "settings", "remote configurations", outputs["settings"], lambda text: read_settings(agent, text)
     )
@@ -171,7 +223,7 @@ def unsynced_clusters(cluster: Cluster, observer: ProbePod) -> set[str]:
     return unsynced if status.remotes else {"all remote clusters"}
 
 
-def remote_cluster(region: str, node: str | None, remote: RemoteStatus) -> RemoteCluster:
+def remote_cluster(region: str, node: str | None, remote: RemoteStatus, reconnect_error: str = "") -> RemoteCluster:
     """Convert a connection's status. `node` is None for KVStoreMesh."""
     return RemoteCluster(
         region=region,
@@ -187,6 +239,7 @@ def remote_cluster(region: str, node: str | None, remote: RemoteStatus) -> Remot
         failures=remote.failures,
         message=remote.status,
         cached=remote.cached,
+        reconnect_error=reconnect_error,
     )
 
 
@@ -204,8 +257,3 @@ def count_identities(
     out_of_range = Counter(cluster for cluster, number in owners if cluster in ids and number != ids[cluster])
     for cluster, count in Counter(cluster for cluster, _ in owners).items():
         yield IdentityCount(region, node, cluster, count, out_of_range[cluster])
-
-
-def node_health(region: str, node: str, probed: ProbedNode) -> NodeHealth:
-    """Convert a cilium-health result."""
-    return NodeHealth(region, node, probed.cluster, probed.name, probed.reachable, probed.problem)

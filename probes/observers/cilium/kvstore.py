@@ -28,10 +28,10 @@ from analysis.facts import (
     Gap,
     ProbeOutcome,
 )
-from analysis.parsers.cilium import KvstoreEntries, count_kvstore_entries
+from analysis.parsers.cilium import KvstoreEntries, count_kvstore_entries, without_logs
 from kube.cluster import Cluster
 from kube.errors import ProbeError
-from probes.observers.cilium.api import AgentPod, CliOutput, query_agent
+from probes.observers.cilium.api import TIMED_OUT, AgentPod, CliOutput, query_agent
 from probes.observers.cilium.settings import KvstoreConfig
 from probes.observers.control_plane.tcp_connect import DatastoreEndpoint, probe_datastores
 from probes.observers.observer import merge_facts
@@ -206,9 +206,9 @@ def write_and_list_commands(setting: KvstoreConfig, key: str, *, counted: bool) 
     """Build the commands that write and delete `key` and, if `counted`, list the kvstore's entries."""
     write = _kvstore_command(f'"$0" kvstore set --key {key} --value meshproof', setting)
     delete = _kvstore_command(f'"$0" kvstore delete {key}', setting)
-    # The result is that of the write alone. A write that timed out (exit code 124) may have been applied.
+    # The result is that of the write alone. A write that timed out may have been applied.
     cleanup = f"{delete} >/dev/null 2>&1 || echo {KEY_LEFT} {key}"
-    script = f"{write}; code=$?; case $code in 0|124) {cleanup};; esac; exit $code"
+    script = f"{write}; code=$?; case $code in 0|{TIMED_OUT}) {cleanup};; esac; exit $code"
     commands = {"write": f'sh -c {shlex.quote(script)} "$cilium"'}
     if counted:
         for name, prefix in COUNTED_PREFIXES.items():
@@ -219,7 +219,7 @@ def write_and_list_commands(setting: KvstoreConfig, key: str, *, counted: bool) 
 def classify_access(output: CliOutput) -> tuple[bool | None, str]:
     """Return (allowed, detail). `allowed` is None if the command failed for a reason other than a denial."""
     if output.exit_code == 0:
-        return True, f"succeeded, but {output.text.strip()}" if KEY_LEFT in output.text else "succeeded"
+        return True, f"succeeded, but {without_logs(output.text)}" if KEY_LEFT in output.text else "succeeded"
     detail = output.summary
     if MISSING_KEY in detail:
         return True, detail

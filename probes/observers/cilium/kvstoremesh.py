@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
+from ipaddress import IPv4Address
 
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509 import Certificate
@@ -45,11 +46,11 @@ class KvstoreClients:
 
     Attributes:
         settings: the configurations of KVStoreMesh where it is used, otherwise those of the agents.
-        remotes: (region, status) of each KVStoreMesh connection.
+        remotes: (region, status, error of a new connection) of each KVStoreMesh connection.
     """
 
     settings: tuple[KvstoreConfig, ...]
-    remotes: tuple[tuple[str, RemoteStatus], ...] = ()
+    remotes: tuple[tuple[str, RemoteStatus, str], ...] = ()
     gaps: tuple[Gap, ...] = ()
 
 
@@ -75,8 +76,8 @@ def observe_kvstore_clients(
         if _LOCAL_KVSTORE.fullmatch(config.fact.host) or (config.fact.region, config.fact.remote) in cached_remotes
     }
     regions = sorted({config.fact.region for config in cached if config.fact.remote != names[config.fact.region]})
-    direct = dict.fromkeys(config for config in settings if config not in cached)
-    remotes: list[tuple[str, RemoteStatus]] = []
+    direct = {config.fact: config for config in settings if config not in cached}
+    remotes: list[tuple[str, RemoteStatus, str]] = []
     gaps: list[Gap] = []
     pods: list[tuple[str, KubeObject]] = []
     for region, replicas in mesh.each(regions, str, lambda cluster, _: cilium_pods(cluster, SELECTOR)):
@@ -89,21 +90,21 @@ def observe_kvstore_clients(
             gaps.append(_kvstoremesh_gap(region, str(result)))
             continue
         connections, reports = result
-        remotes += ((region, connection) for connection in connections)
-        for report in reports:
+        remotes += ((region, connection, reports[connection.name].error) for connection in connections)
+        for report in reports.values():
             upstream = tuple(_agent_configs(region, report, pod, files.get(region, {}), mesh.run_id))
             if problem := report.problem or ("" if upstream else "no endpoint reported"):
                 gaps.append(Gap(region, f"KVStoreMesh configuration for {report.remote}", problem, _DEPENDENT_PARTS))
             else:
-                direct |= dict.fromkeys(upstream)
-    return KvstoreClients(tuple(direct), tuple(remotes), tuple(gaps))
+                direct |= {config.fact: config for config in upstream}
+    return KvstoreClients(tuple(direct.values()), tuple(remotes), tuple(gaps))
 
 
 def _kvstoremesh_gap(region: str, reason: str) -> Gap:
     return Gap(region, "KVStoreMesh", reason, ("remotes", *_DEPENDENT_PARTS))
 
 
-def _query(cluster: Cluster, pod: KubeObject) -> tuple[tuple[RemoteStatus, ...], tuple[TroubleshootReport, ...]]:
+def _query(cluster: Cluster, pod: KubeObject) -> tuple[tuple[RemoteStatus, ...], dict[str, TroubleshootReport]]:
     metadata = pod["metadata"]
 
     def run(timeout: timedelta, *arguments: str) -> CliOutput:
@@ -116,11 +117,32 @@ def _query(cluster: Cluster, pod: KubeObject) -> tuple[tuple[RemoteStatus, ...],
         )
 
     connections = run(timedelta(0), "status", "-o", "json").read(parse_remotes)
-    reports = run(len(connections) * TROUBLESHOOT_TIMEOUT, "troubleshoot").read(parse_troubleshoot)
-    # The image has no shell that could mark the end of the output.
-    if missing := sorted({entry.name for entry in connections} - {entry.remote for entry in reports}):
-        raise ProbeError(f"{cluster.region}/{metadata['name']}: troubleshoot does not report on {', '.join(missing)}")
-    return connections, reports
+    return connections, troubleshoot(lambda timeout: run(timeout, "troubleshoot"), [each.name for each in connections])
+
+
+def troubleshoot(run: Callable[[timedelta], CliOutput], remotes: Collection[str]) -> dict[str, TroubleshootReport]:
+    """Open a new connection to each remote kvstore, and return the reports by cluster name.
+
+    A failure counts only if a second attempt fails too, because the command's own timeout is short for a busy node.
+
+    Args:
+        run: runs a `troubleshoot` command that may take the given time.
+        remotes: the clusters that it must report on. Without a shell, nothing else marks the end of the output.
+
+    Raises:
+        ProbeError: the command failed, or its output is unrecognized or incomplete.
+    """
+
+    def attempt() -> dict[str, TroubleshootReport]:
+        output = run(len(remotes) * TROUBLESHOOT_TIMEOUT)
+        reports = {report.remote: report for report in output.read(parse_troubleshoot)}
+        if missing := sorted(set(remotes) - reports.keys()):
+            raise ProbeError(f"troubleshoot does not report on {', '.join(missing)}")
+        return reports
+
+    first = attempt()
+    succeeded = {name: report for name, report in first.items() if not report.error}
+    return first if succeeded == first else attempt() | succeeded
 
 
 def _agent_configs(
@@ -149,7 +171,7 @@ def _agent_configs(
             fact,
             f"/tmp/meshproof-{run_id}-{report.remote}" if client_file else "",  # noqa: S108 - in the agent's pod
             "".join(cert.public_bytes(Encoding.PEM).decode("ascii") for cert in trusted) or None,
-            _etcd_config(fact, client_file) if client_file else "",
+            _etcd_config(fact, report.reached, client_file) if client_file else "",
         )
 
 
@@ -160,16 +182,17 @@ def _certificates(text: str) -> list[Certificate]:
         return []  # KVStoreMesh cannot be using a malformed file
 
 
-def _etcd_config(fact: RemoteClusterConfig, certificate: str) -> str:
-    """Build an etcd client configuration with IP endpoints, because the agent's pod cannot resolve the host name.
+def _etcd_config(fact: RemoteClusterConfig, reached: IPv4Address | None, certificate: str) -> str:
+    """Build an etcd client configuration with an IP endpoint, because the agent's pod cannot resolve the host name.
 
-    This rules out server verification here; the TLS probes verify the certificate instead.
+    This rules out server verification here; the TLS probes verify the certificate instead. There is only one
+    endpoint: each clustermesh-apiserver replica has its own etcd, which does not know the leases of the others.
     """
-    hosts = [str(address) for address in fact.addresses] or [fact.host]
+    host = reached if reached in fact.addresses else next(iter(fact.addresses), fact.host)
     file = f"{CONFIG_DIR}/{certificate}"
     return json.dumps(
         {
-            "endpoints": [f"https://{host}:{fact.port}" for host in hosts],
+            "endpoints": [f"https://{host}:{fact.port}"],
             "cert-file": file,
             "key-file": file.removesuffix(".crt") + ".key",
             "insecure-skip-tls-verify": True,

@@ -34,18 +34,26 @@ CACHE_TTL = "clustermesh-cache-ttl"
 def observe_services(
     mesh: Mesh, agents: Mapping[str, AgentPod], nodes: Iterable[KnownNode]
 ) -> tuple[list[GlobalService], list[Gap]]:
-    """List each region's global Services, except the test Service, with the backends that one agent reports."""
+    """List each region's global Services, except the test Service, with the backends that one agent reports.
+
+    A Service without the annotation is included if another region has a global one of the same name and namespace.
+    """
     region_nodes = _by_region(nodes)
     services: list[GlobalService] = []
     gaps: list[Gap] = []
+    listed = dict(mesh.each_region(lambda cluster: cluster.items("/api/v1/services")))
+    names = {
+        _key(item)
+        for items in listed.values()
+        if not isinstance(items, ProbeError)
+        for item in items
+        if annotation_enabled(item, GLOBAL_ANNOTATIONS, "false") and OWNED not in (item["metadata"].get("labels") or {})
+    }
 
     def observe(cluster: Cluster) -> list[GlobalService]:
-        declared = [
-            item
-            for item in cluster.items("/api/v1/services")
-            if annotation_enabled(item, GLOBAL_ANNOTATIONS, "false")
-            and OWNED not in (item["metadata"].get("labels") or {})
-        ]
+        if isinstance(items := listed[cluster.region], ProbeError):
+            raise items
+        declared = [item for item in items if _key(item) in names]
         if not declared or cluster.region not in agents:
             return []
         entries = query_agent(cluster, agents[cluster.region], SERVICES)["services"].read(parse_services)
@@ -68,7 +76,7 @@ def observe_services(
 def annotation_enabled(service: KubeObject, names: Iterable[str], default: str) -> bool:
     """Return whether the first of these annotations that is present, or else `default`, is "true"."""
     annotations = service["metadata"].get("annotations") or {}
-    return str(next((annotations[name] for name in names if name in annotations), default)) == "true"
+    return str(next((annotations[name] for name in names if name in annotations), default)).lower() == "true"
 
 
 def global_services(
@@ -85,10 +93,17 @@ def global_services(
                 backends[key].add(str(address))
                 counts[key][next(iter(clusters.longest(address)), "")] += 1
     for item in declared:
-        key = item["metadata"]["namespace"], item["metadata"]["name"]
         yield GlobalService(
-            region, *key, tuple(sorted(counts[key].items())), annotation_enabled(item, SHARED_ANNOTATIONS, "true")
+            region,
+            *_key(item),
+            tuple(sorted(counts[_key(item)].items())),
+            shared=annotation_enabled(item, SHARED_ANNOTATIONS, "true"),
+            annotated=annotation_enabled(item, GLOBAL_ANNOTATIONS, "false"),
         )
+
+
+def _key(service: KubeObject) -> tuple[str, str]:
+    return service["metadata"]["namespace"], service["metadata"]["name"]
 
 
 def _by_region(nodes: Iterable[KnownNode]) -> Mapping[str, list[KnownNode]]:
@@ -106,8 +121,7 @@ def _global_manifests(service: KubeObject) -> list[KubeObject]:
 def _known_backends(cluster: Cluster, pod: ProbePod, service: KubeObject) -> set[IPv4Address]:
     """Return the backends that the agent on the pod's node reports. Raises ProbeError."""
     entries = query_agent(cluster, find_agent(cluster, pod.node), SERVICES)["services"].read(parse_services)
-    key = service["metadata"]["namespace"], service["metadata"]["name"]
-    return {address for item in entries if (item.namespace, item.name) == key for address in item.backends}
+    return {address for item in entries if (item.namespace, item.name) == _key(service) for address in item.backends}
 
 
 GLOBAL = GlobalServiceKind(_global_manifests, _known_backends)

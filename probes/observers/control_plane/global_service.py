@@ -14,7 +14,7 @@ from typing import Any
 from tenacity import wait_exponential
 
 from analysis.control_plane.global_services import ready_remotes
-from analysis.core.plan import mesh_name
+from analysis.core.plan import Cni, mesh_name
 from analysis.facts import Gap, LoadBalancingTrial, ProbeOutcome, RemoteCluster
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
@@ -29,7 +29,7 @@ PART = "balance"
 
 TIMEOUT_S = 3.0
 FIRST_BACKEND_TIMEOUT = timedelta(seconds=5)
-"""If a cluster has no backend after this time, not even a local one, no controller handles the Service."""
+"""If a Calico cluster has no backend after this time, not even a local one, no controller handles the Service."""
 
 DATAPATH_TIMEOUT = timedelta(seconds=15)
 """The time allowed from the appearance of backends until the datapath uses them, on a busy node."""
@@ -158,7 +158,7 @@ def probe_global_service(
             return all(region in reached or mesh_name(plan.region(region)) not in known for region in trial.direct)
 
         known = poll(backend_clusters, until=bool, within=FIRST_BACKEND_TIMEOUT, wait=POLL_BACKOFF, min_attempts=2)
-        if known:
+        if known or plan.cni is Cni.CILIUM_CLUSTERMESH:
             known = poll(
                 backend_clusters,
                 until=expected.issubset,

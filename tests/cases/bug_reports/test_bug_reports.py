@@ -18,7 +18,7 @@ from analysis.parsers import cilium, kvstoremesh
 from gathering.cache import FactCache
 from kube.errors import ProbeError
 from probes.database.cockroachdb import statements
-from probes.observers.cilium import addressing, federation, forwarding, kvstore, settings
+from probes.observers.cilium import addressing, federation, forwarding, health, kvstore, settings
 from probes.observers.cilium.api import AgentPod, CliOutput
 from provision.cloud.aws_facts import parse_networks
 from storage.facts import facts_file, read_facts
@@ -68,8 +68,8 @@ def agent(case):
         new = [federation.remote_cluster(*location, entry) for entry in cilium.parse_status(output["status"]).remotes]
         observed = replace(observed, remotes=(*of_other_nodes(observed.remotes), *new))
     if "health" in output:  # only the nodes that the case lists are replaced
-        parsed = cilium.parse_health(output["health"])
-        new = {(AGENT.node, entry.name): federation.node_health(*location, entry) for entry in parsed}
+        sample = health.read_sample({"clock": command_result("0"), "health": command_result(output["health"])})
+        new = {(AGENT.node, entry.name): entry for entry in sample.results(AGENT)}
         observed = replace(
             observed, health=tuple(new.get((entry.node, entry.name), entry) for entry in observed.health)
         )

@@ -187,6 +187,21 @@ def _inventory(mesh: _Mesh, matrix: ReachabilityMatrix) -> Inventory:
                 )
                 for number, node in enumerate(mesh.nodes)
             ),
+            *(
+                Pod(
+                    region.name,
+                    "kube-system",
+                    f"clustermesh-apiserver-{number}",
+                    node.name,
+                    None,
+                    False,
+                    "Running",
+                    True,
+                    (("k8s-app", "clustermesh-apiserver"),),
+                )
+                for region in mesh.plan.regions
+                for number, node in enumerate([node for node in mesh.nodes if node.region == region.name][:2])
+            ),
         ),
         tuple(
             service

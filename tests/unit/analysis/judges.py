@@ -98,7 +98,7 @@ CALICO_ONLY: Judges = {
 }
 
 CILIUM_ONLY: Judges = {
-    "NET-ROUTE-004": lambda w: remote_clusters.judge_kvstore_redundancy(w.plan, w.components),
+    "NET-ROUTE-004": lambda w: remote_clusters.judge_kvstore_redundancy(w.plan, w.inventory, w.components),
     "NET-ROUTE-005": lambda w: remote_clusters.judge_agents_healthy(w.plan, w.inventory, w.components),
     "NET-ROUTE-006": lambda w: remote_clusters.judge_agents_connected(w.plan, w.inventory, w.federation),
     "NET-ROUTE-007": lambda w: remote_clusters.judge_kvstore_endpoints(w.plan, w.inventory, w.federation),

@@ -145,7 +145,7 @@ def test_no_judge_crashes_on_missing_fact():
     for family in ("components", "federation"):
         facts = getattr(PERFECT, family)
         for part in fields(facts):
-            for item in getattr(facts, part.name)[:2]:
+            for item in (getattr(facts, part.name) or ())[:2]:
                 verdicts(PERFECT.edit(family, part.name, remove_item, lambda candidate, item=item: candidate is item))
 
 

@@ -228,11 +228,11 @@ def test_warns_about_underlay_fragmentation():
     assert "1500 bytes exceed the underlay PMTU of 1400" in verdict.warnings[0]
 
 
-def test_reports_share_of_affected_pods():
+def test_names_the_affected_node():
     (name,) = {pmtu.source.node for pmtu in mtu_facts().paths if pmtu.source.node.endswith("east-1-node-3")}
     facts = mtu_facts(with_pmtu(1350), lambda pmtu: between_pods(pmtu) and pmtu.source.node == name)
     (finding,) = judge_pod_pmtu(TWO_REGIONS, facts).findings
-    assert "from 1 of 4 pods" in finding.observed
+    assert finding.subject == "us-east-1-node-3 -> us-east-2"
 
 
 @pytest.mark.parametrize(

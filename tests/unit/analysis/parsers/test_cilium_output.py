@@ -1,4 +1,4 @@
-"""Parsing the output of `cilium-dbg` and `cilium-health`, in every version and format."""
+"""Parsing the output of `cilium-dbg` and `cilium-health`, in every version."""
 
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
@@ -26,9 +26,9 @@ def version(request):
     return request.param
 
 
-@pytest.fixture(params=["json", "text"])
-def output(request, version):
-    return SAMPLES[version][request.param]
+@pytest.fixture
+def output(version):
+    return SAMPLES[version]
 
 
 def test_remote_clusters(output):
@@ -71,7 +71,7 @@ def test_identity_bits_with_511_clusters(output):
 
 
 def test_failing_controllers(version):
-    (failing,) = parse_status(SAMPLES[version]["json"]["status"]).failing
+    (failing,) = parse_status(SAMPLES[version]["status"]).failing
     assert failing.startswith(f"remote-etcd-{NORTH}: dial tcp")
 
 
@@ -110,14 +110,14 @@ def test_identities(output):
 
 
 def test_node_health(output):
-    healthy, unhealthy = parse_health(output["health"])
+    healthy, unhealthy = parse_health(output["health"]).nodes
     assert (healthy.cluster, healthy.name, healthy.problem) == (EAST, "crdb-eastus-node1", "")
     assert (unhealthy.cluster, unhealthy.name) == (WEST, "crdb-westus-node1")
     assert "Connection timed out" in unhealthy.problem
 
 
 def test_services(version):
-    (service,) = parse_services(SAMPLES[version]["json"]["services"])
+    (service,) = parse_services(SAMPLES[version]["services"])
     assert (service.namespace, service.name) == ("default", "echo")
     assert service.backends == (IPv4Address("10.10.0.17"), IPv4Address("10.11.0.17"))
 
@@ -141,6 +141,6 @@ def test_rejects_unexpected_output(parser, output):
     ],
 )
 def test_ipcache_formats_of_other_releases(key, value, entry):
-    (parsed,) = parse_ipcache(f'{{"{key}": ["{value}"], "fd00::1/128": ["identity=1"]}}')
+    (parsed,) = parse_ipcache(f"IP PREFIX/ADDRESS IDENTITY\n{key} {value}\nfd00::1/128 identity=1\n")
     assert parsed.prefix == IPv4Network(key.partition("@")[0])
     assert (parsed.tunnel and str(parsed.tunnel), parsed.cluster_id) == entry

@@ -38,12 +38,11 @@ def run(line, state=STATE):
         ("cilium-dbg bpf ipcache list", "ipcache"),
         ("cilium-dbg identity list -o json", "identities"),
         ("cilium-dbg service list -o json", "services"),
-        ("cilium-health status -o json", "health"),
     ],
 )
 def test_lists_match_samples(line, sample):
     read = getattr(parsers, f"parse_{sample}")
-    assert read(run(line).out) == read(SAMPLES["1.16.5"]["json"][sample])
+    assert read(run(line).out) == read(SAMPLES["1.16.5"][sample])
 
 
 @pytest.mark.parametrize(
@@ -58,7 +57,7 @@ def test_lists_match_samples(line, sample):
 def test_status_matches_sample(sample, changes):
     reply = run("cilium-dbg status -o json", replace(STATE, **changes))
     assert reply.code == 0
-    assert parsers.parse_status(reply.out) == parsers.parse_status(SAMPLES["1.16.5"]["json"][sample])
+    assert parsers.parse_status(reply.out) == parsers.parse_status(SAMPLES["1.16.5"][sample])
 
 
 def test_status_omits_zero_values():

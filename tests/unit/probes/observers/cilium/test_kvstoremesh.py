@@ -113,6 +113,8 @@ def make_cached_mesh(make_mesh, make_cluster):
             nodes=command_output(NODES),
             identities=command_output("[]"),
             health=command_output('{"nodes": []}'),
+            clock=command_output("0"),
+            troubleshoot=command_output(report()),
             settings=command_output(MOUNTED),
             **outputs,
         )
@@ -202,6 +204,20 @@ def test_temporary_etcd_config_is_removed(make_cached_mesh, make_cluster, tmp_pa
     (setting,) = kvstore_clients(make_cached_mesh(kvstoremesh(report()))).settings
     commands = with_config_file(setting, {"read": read_command(setting)})
     config = json.loads(query_agent(make_cluster(EAST), agent(), commands)["read"].text)
-    assert config["endpoints"] == [f"https://{address}:32380" for address in ADDRESSES]
+    assert config["endpoints"] == [f"https://{ADDRESSES[0]}:32380"]
     assert config["key-file"] == "/var/lib/cilium/clustermesh/common-etcd-client.key"
     assert not Path(setting.file).exists()
+
+
+def test_etcd_client_has_the_one_address_that_was_reached(make_cached_mesh):
+    output = report(resolved=f"✅ TCP connection successfully established to {ADDRESSES[1]}:32380")
+    (setting,) = kvstore_clients(make_cached_mesh(kvstoremesh(output))).settings
+    assert json.loads(setting.content)["endpoints"] == [f"https://{ADDRESSES[1]}:32380"]
+
+
+@pytest.mark.parametrize(("failures", "error"), [(1, ""), (2, "Failed to establish connection")])
+def test_new_connection_must_fail_twice(make_cached_mesh, failures, error):
+    failed = report(resolved="") + "⚙️ Etcd client:\n   ❌ Failed to establish connection\n"
+    outputs = iter([*[failed] * failures, report()])
+    mesh = make_cached_mesh(lambda command: kvstoremesh(next(outputs) if "troubleshoot" in command else "")(command))
+    assert [entry[2] for entry in kvstore_clients(mesh).remotes] == [error]

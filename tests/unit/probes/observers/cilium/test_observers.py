@@ -166,18 +166,18 @@ def test_unsupported_ipam_mode_is_named(cilium_mesh, make_cluster):
 # --- forwarding -------------------------------------------------------------------------------------------------------
 
 
-def maps(tunnels='{"192.168.64.0": ["10.1.1.10:0"]}', ipcache="{}", no_tunnel_map=False):
+def maps(tunnels='{"192.168.64.0": ["10.1.1.10:0"]}', ipcache=None, no_tunnel_map=False):
     return {
         "nodes": command_output(NODES),
         "tunnels": command_output(code=1, error='unknown command "tunnel list"')
         if no_tunnel_map
         else command_output(tunnels),
-        "ipcache": command_output(ipcache),
+        "ipcache": command_output("\n".join(["IP PREFIX/ADDRESS IDENTITY", *map(" ".join, (ipcache or {}).items())])),
     }
 
 
 def entry(tunnel, identity=2):
-    return [f"identity={identity} encryptkey=0 tunnelendpoint={tunnel} flags=hastunnel"]
+    return f"identity={identity} encryptkey=0 tunnelendpoint={tunnel} flags=hastunnel"
 
 
 def test_tunnel_map_uses_node_prefix_lengths():
@@ -185,7 +185,7 @@ def test_tunnel_map_uses_node_prefix_lengths():
 
 
 def test_falls_back_to_ipcache():
-    ipcache = json.dumps({"192.168.64.0/26": entry("10.1.1.10"), "192.168.64.9/32": entry("10.1.1.10", 131912)})
+    ipcache = {"192.168.64.0/26": entry("10.1.1.10"), "192.168.64.9/32": entry("10.1.1.10", 131912)}
     assert read_tunnels(PLAN, maps(ipcache=ipcache, no_tunnel_map=True)) == {
         IPv4Network("192.168.64.0/26"): IPv4Address("10.1.1.10")
     }
@@ -199,7 +199,7 @@ def test_removed_tunnel_command_is_not_an_error():
 
 
 def test_ipcache_override_becomes_host_route():
-    ipcache = json.dumps({"192.168.64.9/32": entry("10.1.1.99", 131912)})
+    ipcache = {"192.168.64.9/32": entry("10.1.1.99", 131912)}
     result = read_tunnels(PLAN, maps(ipcache=ipcache))
     assert result[IPv4Network("192.168.64.9/32")] == IPv4Address("10.1.1.99")
 
@@ -461,6 +461,8 @@ def test_kvstore_access_with_agent_credentials(cilium_mesh, make_cluster):
         nodes=command_output(NODES),
         identities=command_output('[{"id": 131900, "labels": ["k8s:io.cilium.k8s.policy.cluster=mesh-west"]}]'),
         health=command_output(code=1, error="no daemon"),
+        clock=command_output("0"),
+        troubleshoot=command_output(code=1, error='Error: unknown command "troubleshoot" for "cilium-dbg"'),
         settings=command_output(settings_files(self_signed_credential("ca").certificate)),
         **{
             "0.read": command_output("x => y"),
@@ -516,6 +518,22 @@ def test_cache_ttl(cilium_mesh, make_cluster, settings, keeps):
     cluster = make_cluster(EAST, collections, exec_outputs={"cilium-e1": framed(services=command_output("[]"))})
     (service,), gaps = observe_services(cilium_mesh(cluster), {EAST: agent()}, ())
     assert (service.keeps_stale_backends, gaps) == (keeps, [])
+
+
+def test_lists_local_service_that_is_global_elsewhere(cilium_mesh, make_cluster):
+    def cluster(region, annotations):
+        items = [{"metadata": {"namespace": "app", "name": "echo", "annotations": annotations}}]
+        items.append({"metadata": {"namespace": "other", "name": "echo"}})
+        outputs = {"cilium-e1": framed(services=command_output("[]"))}
+        return make_cluster(region, {"/api/v1/services": items, CONFIG: {"data": {}}}, exec_outputs=outputs)
+
+    mesh = cilium_mesh(cluster(EAST, {"service.cilium.io/global": "True"}), cluster(WEST, {}))
+    services, gaps = observe_services(mesh, {EAST: agent(), WEST: replace(agent(), region=WEST)}, ())
+    assert [(each.region, each.namespace, each.annotated) for each in services] == [
+        (EAST, "app", True),
+        (WEST, "app", False),
+    ]
+    assert not gaps
 
 
 @pytest.fixture

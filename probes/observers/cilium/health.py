@@ -1,0 +1,94 @@
+"""Read current cilium-health results (MESH-CP-015).
+
+An agent reports the last probe of each node, which is minutes old: 2.5 min at most with six nodes, and more in a larger
+mesh. A success is recorded with its age. A failure counts only if it was probed after the observation began.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
+
+from tenacity import wait_exponential
+
+from analysis.facts import NodeHealth
+from analysis.parsers.cilium import CiliumParseError, HealthReport, ProbedNode, parse_health
+from kube.errors import ProbeError
+from probes.observers.cilium.api import AgentPod, CliOutput, query_agents
+from probes.runtime.mesh import Mesh
+from probes.runtime.polling import poll
+
+HEALTH_COMMANDS = {"clock": "date +%s", "health": "cilium-health status -o json"}
+"""Ages are computed with the node's clock, so that they do not depend on the local one."""
+
+PROBE_DURATION = timedelta(seconds=30)
+"""A probe's result appears this much later if the probe times out."""
+
+MAX_WAIT = timedelta(minutes=5)
+POLL_BACKOFF = wait_exponential(max=15)
+
+
+@dataclass(frozen=True)
+class HealthSample:
+    """An agent's report at the time `read`. `since` is the time of the agent's first sample."""
+
+    report: HealthReport
+    read: datetime
+    since: datetime
+
+    def results(self, agent: AgentPod) -> Iterator[NodeHealth]:
+        """Yield the result for each node. An outdated one is unknown."""
+        for node in self.report.nodes:
+            reason = self._outdated(node)
+            reachable = None if reason else node.reachable
+            yield NodeHealth(agent.region, agent.node, node.cluster, node.name, reachable, reason or node.problem)
+
+    @property
+    def current(self) -> bool:
+        """Whether every node has a result that is not outdated."""
+        return not any(node.reachable is None or self._outdated(node) for node in self.report.nodes)
+
+    def _outdated(self, node: ProbedNode) -> str:
+        if node.probed is None:
+            return ""
+        if node.reachable:
+            overdue = self.read - node.probed > 2 * self.report.interval + PROBE_DURATION
+            return "the last probe is more than two probe intervals old" if overdue else ""
+        return "the last probe failed, but is older than this observation" if node.probed < self.since else ""
+
+
+def read_sample(outputs: Mapping[str, CliOutput]) -> HealthSample:
+    """Parse the results of HEALTH_COMMANDS. Raises ExecFailed."""
+    now = outputs["clock"].read(_parse_clock)
+    return HealthSample(outputs["health"].read(parse_health), now, now)
+
+
+def _parse_clock(output: str) -> datetime:
+    if not output.strip().isdecimal():
+        raise CiliumParseError(f"date: unrecognized output: {output[:120]!r}")
+    return datetime.fromtimestamp(int(output), UTC)
+
+
+def await_current(mesh: Mesh, waiting: list[tuple[AgentPod, HealthSample]]) -> list[tuple[AgentPod, HealthSample]]:
+    """Query agents until their results are current, for at most one probe interval; return the last samples."""
+    samples = {(agent.region, agent.node): (agent, sample) for agent, sample in waiting}
+
+    def refresh() -> bool:
+        agents = [agent for agent, sample in samples.values() if not sample.current]
+        for agent, sample in query_agents(mesh, agents, HEALTH_COMMANDS, read_sample):
+            if not isinstance(sample, ProbeError):
+                key = agent.region, agent.node
+                samples[key] = agent, replace(sample, since=samples[key][1].since)
+        return all(sample.current for _, sample in samples.values())
+
+    if waiting:
+        interval = max(sample.report.interval for _, sample in waiting)
+        poll(refresh, until=bool, within=min(interval + PROBE_DURATION, MAX_WAIT), wait=POLL_BACKOFF)
+    return list(samples.values())
+
+
+def success_ages(sample: HealthSample) -> Iterable[float]:
+    """Return the ages of the successful probes, in seconds."""
+    times = (node.probed for node in sample.report.nodes if node.reachable and node.probed)
+    return (max(0.0, (sample.read - time).total_seconds()) for time in times)

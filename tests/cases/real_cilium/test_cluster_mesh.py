@@ -1,0 +1,190 @@
+"""Output of Cilium 1.19.4, from the agent on crdb-eastus-node2 and from KVStoreMesh, parsed and judged."""
+
+import re
+from dataclasses import replace
+from datetime import datetime, timedelta
+from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from tenacity import wait_none
+
+from analysis.facts import GlobalService
+from analysis.parsers import cilium
+from analysis.parsers.kvstoremesh import parse_troubleshoot
+from probes.observers.cilium import health
+from probes.observers.cilium.api import TIMED_OUT, AgentPod, CliOutput
+from probes.observers.cilium.federation import remote_cluster
+from probes.observers.cilium.forwarding import read_tunnels
+from probes.observers.cilium.kvstore import classify_access
+from provision.addons.cilium import wait_for_mesh
+from tests.cases.bug_reports.test_bug_reports import Recording
+
+AGENT = AgentPod("eastus", "crdb-eastus-node2", {})
+EAST, WEST, NORTH = (f"crdb-cilium-{region}" for region in ("eastus", "westus", "northeurope"))
+
+
+def captured(name):
+    return Path(__file__).with_name(name).read_text(encoding="utf-8")
+
+
+def succeeded(text):
+    return CliOutput(0, text, "")
+
+
+@pytest.fixture
+def mesh():
+    return Recording("real-cilium")
+
+
+def test_agent_output(mesh):
+    status = cilium.parse_status(captured("status.json"))
+    assert (status.version, status.cluster, status.cluster_id, status.encapsulation) == ("1.19.4", EAST, 1, "vxlan")
+    assert [(each.name, each.synced, each.cached) for each in status.remotes] == [
+        (NORTH, True, True),
+        (WEST, True, True),
+    ]
+    assert len(cilium.parse_nodes(captured("node-list.json"))) == 6
+    assert {each.cluster for each in cilium.parse_identities(captured("identity-list.json"))} == {
+        None,
+        EAST,
+        WEST,
+        NORTH,
+    }
+    assert "kube-dns" in {each.name for each in cilium.parse_services(captured("service-list.json"))}
+    outputs = {
+        "ipcache": succeeded(captured("ipcache.txt")),
+        "tunnels": CliOutput(1, "", captured("bpf-tunnel-list.txt")),
+    }
+    tunnels = read_tunnels(mesh.plan, outputs)
+    assert (len(tunnels), tunnels[IPv4Network("10.12.0.0/24")]) == (5, IPv4Address("10.3.1.5"))
+
+
+def test_addon_recognizes_the_status_line(mesh):
+    commands = []
+    wait_for_mesh(
+        SimpleNamespace(plan=mesh.plan, wait_for_rollout=lambda *_: None, retry=lambda *args: commands.extend(args))
+    )
+    pattern = commands[-1].split("'")[1]
+    assert re.search(pattern, captured("status.txt"), re.MULTILINE)
+    assert not re.search(pattern, captured("status.txt").replace("2/2", "1/2"), re.MULTILINE)
+
+
+def test_log_lines_are_neither_data_nor_errors():
+    *logs, data, _exit = captured("kvstore-get-stdout.txt").splitlines(keepends=True)
+    for output in ([*logs, data], [*logs[:4], data, *logs[4:]]):
+        assert cilium.count_kvstore_entries("".join(output)) == (
+            cilium.KvstoreEntries("cluster-config", WEST, None, False, 1),
+        )
+    assert cilium.count_kvstore_entries("".join([*logs, "{\n", logs[0], "}\n"])) == ()
+    assert classify_access(CliOutput(TIMED_OUT, "".join(logs), "")) == (None, "timed out")
+
+
+def sample(name, time):
+    clock = datetime.fromisoformat(f"2026-12-26T{time}Z").timestamp()
+    return health.read_sample({"clock": succeeded(f"{clock:.0f}\n"), "health": succeeded(captured(name))})
+
+
+def judge_health(mesh, taken):
+    others = (row for row in mesh.federation.health if row.node != AGENT.node)
+    age = max(health.success_ages(taken))
+    mesh.federation = replace(mesh.federation, health=(*others, *taken.results(AGENT)), health_age=age)
+    return mesh.judge("MESH-CP-015")
+
+
+@pytest.mark.parametrize(
+    ("name", "time", "outcome", "reason"),
+    [
+        ("health.json", "09:56:40", "met", "probes up to 147 s old"),
+        ("health.json", "10:30:00", "inconclusive", "more than two probe intervals old"),
+        (
+            "vxlan-dropped-health.json",
+            "10:06:31",
+            "violated",
+            "ICMP to health endpoint 10.12.0.99: Connection timed out",
+        ),
+        ("vxlan-dropped-health.json", "10:07:30", "inconclusive", "older than this observation"),
+    ],
+)
+def test_health_probe_counts_with_its_age(mesh, name, time, outcome, reason):
+    taken = sample(name, time)
+    assert taken.report.interval // timedelta(seconds=1) == 153
+    verdict, observed = judge_health(mesh, taken)
+    assert verdict == outcome
+    assert reason in observed
+
+
+def test_waits_for_the_next_health_probe(mesh, monkeypatch):
+    old = sample("vxlan-dropped-health.json", "10:07:30")
+    nodes = tuple(replace(node, probed=old.read + timedelta(seconds=95)) for node in old.report.nodes)
+    new = replace(sample("vxlan-dropped-health.json", "10:09:15"), report=replace(old.report, nodes=nodes))
+    samples = iter((old, new))
+    monkeypatch.setattr(health, "query_agents", lambda *_: [(AGENT, next(samples))])
+    monkeypatch.setattr(health, "POLL_BACKOFF", wait_none())
+    ((_, last),) = health.await_current(None, [(AGENT, old)])
+    assert judge_health(mesh, last)[0] == "violated"
+
+
+def test_replicas_on_one_node(mesh):
+    outcome, observed = mesh.judge("NET-ROUTE-004")
+    assert outcome == "violated"
+    assert "all ready replicas are on crdb-eastus-node2" in observed
+    pods = (replace(pod, node=pod.name) for pod in mesh.inventory.pods)
+    mesh.inventory = replace(mesh.inventory, pods=tuple(pods))
+    assert mesh.judge("NET-ROUTE-004")[0] == "met"
+
+
+@pytest.mark.parametrize("requirement", ["MESH-CP-002", "NET-ROUTE-006"])
+@pytest.mark.parametrize(
+    ("status", "report", "outcome", "reason"),
+    [
+        ("", "", "met", ""),
+        ("", "bad-client-cert-", "violated", "client certificate is not signed by any acceptable CA"),
+        ("", "unreachable-", "violated", "dial tcp 10.2.1.4:32379: i/o timeout"),
+        ("unreachable-", "unreachable-", "violated", "dial tcp 10.2.1.4:32379: i/o timeout"),
+    ],
+)
+def test_connection_counts_only_if_a_new_one_succeeds(mesh, requirement, status, report, outcome, reason):
+    errors = {each.remote: each.error for each in parse_troubleshoot(captured(f"{report}kvstoremesh-troubleshoot.txt"))}
+    links = cilium.parse_remotes(captured(f"{status}kvstoremesh-status.json"))
+    replica = (remote_cluster("eastus", None, link, errors.get(link.name, "")) for link in links)
+    mesh.federation = replace(mesh.federation, remotes=(*mesh.federation.remotes, *replica))
+    verdict, observed = mesh.judge(requirement)
+    assert verdict == outcome
+    assert reason in observed
+
+
+def test_agent_reconnects_to_its_own_kvstore():
+    reports = parse_troubleshoot(captured("troubleshoot-agent.txt"))
+    assert [(each.remote, each.error) for each in reports] == [(NORTH, ""), (WEST, "")]
+
+
+@pytest.mark.parametrize(
+    ("third", "reason"),
+    [
+        (None, ""),
+        ({"backends": ((EAST, 1), (WEST, 1), (NORTH, 1)), "shared": False}, ""),
+        ({"backends": ((NORTH, 1),), "annotated": False}, "app/echo in northeurope: the Service is not global"),
+        ({"backends": ((EAST, 1), (WEST, 1), (NORTH, 1))}, f"app/echo in eastus: no backends in {NORTH}"),
+    ],
+)
+def test_service_that_is_global_in_two_clusters(mesh, third, reason):
+    services = [GlobalService(region, "app", "echo", ((EAST, 1), (WEST, 1))) for region in ("eastus", "westus")]
+    services += [GlobalService("northeurope", "app", "echo", **third)] if third else []
+    mesh.federation = replace(mesh.federation, services=tuple(services))
+    outcome, observed = mesh.judge("MESH-CP-018")
+    assert outcome == ("violated" if reason else "met")
+    assert reason in observed
+
+
+def test_node_with_smaller_mtu_is_named(mesh):
+    def shrink(path):
+        affected = path.source.on_host and AGENT.node in (path.source.node, path.target.node)
+        return replace(path, largest=1400) if affected else path
+
+    mesh.mtu = replace(mesh.mtu, paths=tuple(map(shrink, mesh.mtu.paths)))
+    outcome, observed = mesh.judge("NET-MTU-001")
+    assert outcome == "violated"
+    assert "eastus/crdb-eastus-node2 -> westus" in observed
+    assert "crdb-eastus-node1" not in observed
