@@ -29,6 +29,7 @@ from lab.topology import LabTopology
 log = logging.getLogger(__name__)
 
 RETRY_S = 1.0
+MAX_KVSTORE_REPLICAS = 2
 
 
 class CiliumController:
@@ -83,7 +84,8 @@ class CiliumController:
                         folders.add(context.settings_folder, context.files_changed.set)
                     tasks.create_task(watch.run())
                     tasks.create_task(SettingsMounts(watch, [context.settings_folder for context in contexts]).run())
-                    tasks.create_task(KvstoreSyncer(region.name, watch).run())
+                    for replica in range(MAX_KVSTORE_REPLICAS):
+                        tasks.create_task(KvstoreSyncer(region.name, watch, replica).run())
                     for context in contexts:
                         agent = self._agents[context.node.name] = _AgentSupervisor(context)
                         tasks.create_task(agent.run())

@@ -32,11 +32,12 @@ def build_ipcache(
 ) -> tuple[IpcacheRecord, ...]:
     """Return every known address with its security identity and tunnel endpoint, sorted by prefix.
 
-    `tunnels` is the kernel's tunnel map.
+    `tunnels` is the kernel's tunnel map. As in Cilium 1.18 and later, its pod CIDRs are entries too.
     """
     tunnel_map = {entry.prefix: entry.endpoint for entry in tunnels}
     lengths = sorted({prefix.prefixlen for prefix in tunnel_map}, reverse=True)
     entries = {_DEFAULT_ROUTE: IpcacheRecord(_DEFAULT_ROUTE, WORLD)}
+    entries |= {prefix: IpcacheRecord(prefix, WORLD, endpoint) for prefix, endpoint in tunnel_map.items()}
 
     def add(address: IPv4Address, identity: int) -> None:
         # Pass integers: `ipaddress` would format an address object and parse it again.

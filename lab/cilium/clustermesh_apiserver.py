@@ -124,9 +124,10 @@ def exported_state(cluster: str, config: keys.StoredConfig, watch: CiliumWatch) 
 
 
 class KvstoreSyncer:
-    """Keeps a cluster's kvstore in sync while its clustermesh-apiserver pod exists."""
+    """Keeps the etcd of one clustermesh-apiserver pod in sync. `replica` counts the pods from the newest."""
 
-    def __init__(self, region: str, watch: CiliumWatch) -> None:
+    def __init__(self, region: str, watch: CiliumWatch, replica: int = 0) -> None:
+        self._replica = replica
         self._region = region
         self._watch = watch
         self._changed = asyncio.Event()
@@ -195,9 +196,10 @@ class KvstoreSyncer:
             self._changed.set()
 
     def _pod(self) -> KubeObject | None:
-        """Return the newest clustermesh-apiserver pod that has an IP and is not terminating."""
+        """Return this replica's pod among those that have an IP and are not terminating."""
         pods = [pod for pod in self._watch.pods if _is_apiserver_pod(pod) and (pod.get("status") or {}).get("podIP")]
-        return max(pods, key=lambda pod: pod["metadata"]["creationTimestamp"], default=None)
+        pods.sort(key=lambda pod: (pod["metadata"]["creationTimestamp"], pod["metadata"]["name"]), reverse=True)
+        return pods[self._replica] if self._replica < len(pods) else None
 
     def _pod_uid(self) -> str | None:
         pod = self._pod()

@@ -177,7 +177,7 @@ class AgentInstance:
         return tuple(sorted(local, key=lambda node: node.source is not NodeSource.LOCAL)) + tuple(remote_nodes)
 
     async def state(self, *, maps: bool = False) -> AgentState:
-        """Return a snapshot of the agent. With `maps`, also read the tunnel map and build the ipcache."""
+        """Return a snapshot of the agent. With `maps`, also build the ipcache from the tunnel map."""
         context = self._context
         nodes = self.nodes()
         tunnels = await asyncio.to_thread(context.datapath.tunnel_map) if maps else ()
@@ -192,7 +192,6 @@ class AgentInstance:
             settings=self._settings,
             kubernetes_error=kubernetes_error,
             nodes=nodes,
-            tunnels=tunnels,
             ipcache=cluster_view.build_ipcache(context.watch, nodes, remotes, tunnels) if maps else (),
             identities=cluster_view.list_identities(context.watch, remotes),
             endpoints=entries,
@@ -221,12 +220,15 @@ class AgentInstance:
             await asyncio.sleep(DEBOUNCE_S)
 
     async def _sync_remotes(self, tasks: asyncio.TaskGroup) -> None:
-        """Maintain a connection to each configured remote cluster, and reconnect when its configuration changes."""
+        """Maintain a connection to each configured remote cluster, and reconnect when its configuration changes.
+
+        As in Cilium, changed certificates apply only to later connections.
+        """
         running: dict[str, asyncio.Task[None]] = {}
-        previous: dict[str, object] = {}
+        previous: dict[str, str] = {}
         while True:
             self._context.files_changed.clear()
-            configs = await asyncio.to_thread(self._read_settings)
+            configs = dict(await asyncio.to_thread(settings.configured_clusters, self._context.settings_folder))
             configs.pop(self._cluster.name, None)
             for name in running.keys() - configs.keys():
                 running.pop(name).cancel()
@@ -237,7 +239,7 @@ class AgentInstance:
                     remote = RemoteClusterSync(
                         self._context.node.name,
                         name,
-                        partial(self._access, name),
+                        partial(self.access, name),
                         self._ids.accept,
                         self._on_remote_change,
                     )
@@ -341,19 +343,8 @@ class AgentInstance:
             for entry in entries
         )
 
-    def _read_settings(self) -> dict[str, object]:
-        """Return each remote cluster's configuration and certificate contents, for change detection."""
-        configs: dict[str, object] = {}
-        for name, text in settings.configured_clusters(self._context.settings_folder).items():
-            try:
-                config = settings.read_settings(text)
-                files = [self._read(path) for path in (config.ca, config.certificate, config.key) if path is not None]
-            except (settings.SettingsError, BadCertificateError):
-                files = []  # the connection attempt reports the error
-            configs[name] = (text, *files)
-        return configs
-
-    def _access(self, name: str) -> KvstoreAccess:
+    def access(self, name: str) -> KvstoreAccess:
+        """Read the current endpoint and credentials of a remote cluster. Raises EtcdError."""
         try:
             config = settings.read_settings((self._context.settings_folder / name).read_text())
             _, host, port = settings.split_endpoint(config.endpoints[0])

@@ -1,6 +1,6 @@
 """Build the initial Cilium objects of a lab cluster: CRDs, cilium-config, CiliumNodes and workloads.
 
-Names and fields follow the Cilium 1.16 Helm chart with Cluster Mesh enabled. `lab.cilium.pki` builds the Secrets.
+Names and fields follow the Cilium Helm chart with Cluster Mesh enabled. `lab.cilium.pki` builds the Secrets.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from lab.cluster.manifests import (
 from lab.kube.objects import KubeObject
 from lab.topology import LabRegion, LabTopology
 
-CILIUM_VERSION = "v1.16.5"
+CILIUM_VERSION = "v1.19.4"
 AGENT_IMAGE = f"quay.io/cilium/cilium:{CILIUM_VERSION}"
 OPERATOR_IMAGE = f"quay.io/cilium/operator-generic:{CILIUM_VERSION}"
 CLUSTERMESH_IMAGE = f"quay.io/cilium/clustermesh-apiserver:{CILIUM_VERSION}"
@@ -125,6 +125,7 @@ def settings(region: LabRegion) -> dict[str, str]:
         "max-connected-clusters": "255",
         "monitor-aggregation": "medium",
         "policy-audit-mode": "false",
+        "policy-default-local-cluster": "false",
         "routing-mode": "tunnel",
         "tunnel-protocol": "vxlan",
     }

@@ -161,7 +161,6 @@ class AgentState:
         version: from the pod's image tag, such as "1.16.5".
         settings: the data of cilium-config when the agent started.
         kubernetes_error: the error of the API server check, or "".
-        tunnels: the tunnel map, read from the kernel.
     """
 
     version: str
@@ -171,7 +170,6 @@ class AgentState:
     settings: dict[str, str] = field(default_factory=dict)
     kubernetes_error: str = ""
     nodes: tuple[NodeEntry, ...] = ()
-    tunnels: tuple[TunnelEntry, ...] = ()
     ipcache: tuple[IpcacheRecord, ...] = ()
     identities: tuple[IdentityEntry, ...] = ()
     endpoints: tuple[EndpointEntry, ...] = ()

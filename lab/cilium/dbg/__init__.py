@@ -1,1 +1,1 @@
-"""Simulate `cilium-dbg`: render agent state in the text and JSON formats of Cilium 1.14 to 1.19."""
+"""Simulate `cilium-dbg`: render agent state in the text and JSON formats of Cilium 1.19."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from ipaddress import IPv4Address
 from typing import Protocol
 
+from lab.cilium.remote import KvstoreAccess
 from lab.cilium.state import AgentState, NodeHealth
 
 
@@ -20,10 +21,14 @@ class AgentApi(Protocol):
         """Resolve a host name as the agent's pod would. An unknown name has no addresses."""
         ...
 
+    def access(self, name: str) -> KvstoreAccess:
+        """Read the current endpoint and credentials of a remote cluster. Raises EtcdError."""
+        ...
+
     async def probe(self) -> tuple[NodeHealth, ...]:
         """Probe all nodes, or none if health checking is disabled."""
         ...
 
     async def state(self, *, maps: bool = False) -> AgentState:
-        """Return a snapshot of the agent's state. With `maps`, include the tunnel map and the ipcache."""
+        """Return a snapshot of the agent's state. With `maps`, include the ipcache."""
         ...

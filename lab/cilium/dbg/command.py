@@ -10,13 +10,13 @@ from lab.cilium.dbg import output
 from lab.cilium.dbg.agent import AgentApi
 from lab.cilium.dbg.commandline import parse
 from lab.cilium.dbg.kvstore import run_kvstore
+from lab.cilium.dbg.troubleshoot import troubleshoot
 from lab.cilium.state import AgentState
 from lab.runtime.kernel import KernelError
 
 _RENDERERS: Mapping[str, Callable[[AgentState], str]] = {
     "status": output.status,
     "node list": output.nodes,
-    "bpf tunnel list": output.tunnels,
     "bpf ipcache list": output.ipcache,
     "identity list": output.identities,
     "endpoint list": output.endpoints,
@@ -34,6 +34,10 @@ async def run_command(request: CliRequest, agent: AgentApi) -> CliReply:
         return CliReply(output.health(report)) if report else error_reply("Error: Cannot get status: no probe has run")
     if name.startswith("kvstore"):
         return await run_kvstore(command, Path(f"/proc/{request.pid}/root"), agent)
+    if name == "troubleshoot clustermesh":
+        return await troubleshoot(agent)
+    if name == "bpf tunnel list":  # removed in 1.18, so `bpf` gets the options
+        return error_reply("Error: unknown shorthand flag: 'o' in -o\nUsage:\n  cilium-dbg bpf [command]")
     if name not in _RENDERERS:
         return error_reply(
             f'Error: unknown command "{name}"; the lab\'s {program} has {", ".join(_RENDERERS)}, kvstore'

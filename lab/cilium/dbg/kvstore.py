@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import base64
+from dataclasses import replace
+from datetime import UTC, datetime
 from pathlib import Path, PurePosixPath
 
 from lab.cilium.api import CliReply, error_reply
@@ -36,7 +38,7 @@ def read_tls(root: Path, settings: EtcdSettings) -> TlsCredentials:
 
 
 async def run_kvstore(command: CommandLine, root: Path, agent: AgentApi) -> CliReply:
-    """Run a `kvstore` subcommand.
+    """Run a `kvstore` subcommand. Like the real one, it logs to stdout.
 
     Args:
         command: `kvstore ACTION KEY --kvstore etcd --kvstore-opt etcd.config=FILE`; `set` also accepts `--key`.
@@ -55,8 +57,16 @@ async def run_kvstore(command: CommandLine, root: Path, agent: AgentApi) -> CliR
     name, _, config = command.options.get("kvstore-opt", "").partition("=")
     if command.options.get("kvstore") != "etcd" or name != "etcd.config":
         return error_reply("Error: Unable to setup kvstore: specify --kvstore etcd --kvstore-opt etcd.config=FILE")
+    log = f'time={datetime.now(UTC):%FT%T.%fZ} level=info msg="Creating etcd client" subsys=cilium-dbg\n'
+    reply = await _execute(action, key, command, root, PurePosixPath(config), agent)
+    return replace(reply, out=log + reply.out)
+
+
+async def _execute(
+    action: str, key: str, command: CommandLine, root: Path, config: PurePosixPath, agent: AgentApi
+) -> CliReply:
     try:
-        settings = read_settings(read_file(root, PurePosixPath(config)).decode(errors="replace"))
+        settings = read_settings(read_file(root, config).decode(errors="replace"))
         _, host, port = split_endpoint(settings.endpoints[0])
         target = EtcdTarget(agent.namespace, host, agent.resolve(host), port)
         client = await EtcdClient.connect(target, read_tls(root, settings))

@@ -1,8 +1,10 @@
-"""Render an agent's state in the formats of Cilium 1.16, limited to the fields that meshproof reads."""
+"""Render an agent's state in the formats of Cilium 1.19, limited to the fields that meshproof reads."""
 
 from __future__ import annotations
 
 import json
+import math
+from datetime import UTC, datetime
 from ipaddress import IPv4Address
 from typing import Any
 
@@ -68,19 +70,14 @@ def nodes(state: AgentState) -> str:
     )
 
 
-def tunnels(state: AgentState) -> str:
-    """Render `bpf tunnel list -o json`."""
-    return to_json({str(entry.prefix.network_address): [f"{entry.endpoint}:0"] for entry in state.tunnels})
-
-
 def ipcache(state: AgentState) -> str:
     """Render `bpf ipcache list` as text, which the observers filter line by line."""
     rows = (
-        f"{entry.prefix!s:21}identity={entry.identity} encryptkey=0 tunnelendpoint={entry.tunnel or IPv4Address(0)} "
+        f"{entry.prefix!s:20}identity={entry.identity} encryptkey=0 tunnelendpoint={entry.tunnel or IPv4Address(0)} "
         f"flags={'hastunnel' if entry.tunnel else '<none>'}\n"
         for entry in state.ipcache
     )
-    return "IP PREFIX/ADDRESS    IDENTITY\n" + "".join(rows)
+    return "IP PREFIX/ADDRESS   IDENTITY\n" + "".join(rows)
 
 
 def identities(state: AgentState) -> str:
@@ -120,12 +117,18 @@ def services(state: AgentState) -> str:
 
 
 def health(report: tuple[NodeHealth, ...]) -> str:
-    """Render `cilium-health status -o json`. A successful probe has no `status` field."""
-    return to_json({"nodes": [{"name": node.name, "host": {"primary-address": _probes(node)}} for node in report]})
+    """Render `cilium-health status -o json` for probes that have just run. A successful one has no `status` field."""
+    now = f"{datetime.now(UTC):%FT%TZ}"
+    minutes, seconds = divmod(60 * math.log1p(2 * len(report)), 60)  # Cilium probes two addresses per node
 
+    def probes(node: NodeHealth) -> dict[str, Any]:
+        results = {"icmp": node.icmp, "http": node.http}
+        return {kind: _omit_empty(status=error, lastProbed=now) for kind, error in results.items()}
 
-def _probes(node: NodeHealth) -> dict[str, Any]:
-    return {"ip": str(node.address), "icmp": _omit_empty(status=node.icmp), "http": _omit_empty(status=node.http)}
+    hosts = [
+        {"name": node.name, "host": {"primary-address": {"ip": str(node.address), **probes(node)}}} for node in report
+    ]
+    return to_json({"nodes": hosts, "probeInterval": f"{minutes:.0f}m{seconds:.9f}s", "timestamp": now})
 
 
 def _remote(remote: RemoteState) -> dict[str, Any]:

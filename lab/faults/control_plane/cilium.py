@@ -8,7 +8,7 @@ from analysis.core.layer import Layer
 from lab.cilium.keys import NODES, config_key
 from lab.cilium.names import ADMIN_SECRET, CLUSTERMESH_SECRET, REMOTE_SECRET, SERVER_SECRET
 from lab.faults.expectations import KVSTORE_UNREACHABLE, REMOTE_STATE_LOST, ids
-from lab.faults.model import Confirm, Control, Fault, NftFilter, Patch
+from lab.faults.model import Confirm, Control, Create, Fault, NftFilter, Patch
 from lab.faults.steps.cilium import DEPLOYMENTS, SYSTEM
 from lab.faults.steps.cilium.components import KVSTORE, WithRestart, reconfigure_agents
 from lab.faults.steps.cilium.kvstore import PutKvstoreKey, is_restoring, remove_key, restore_deleted
@@ -26,6 +26,7 @@ from lab.faults.steps.node import (
 )
 from lab.faults.steps.objects import EditSecret, SecretData, create_service, read_secret, remove_options
 from lab.faults.steps.untrusted_ca import untrusted_ca_pem, untrusted_certificate
+from lab.kube.objects import KubeObject
 from lab.topology import LabRegion, LabTopology
 
 _SECRETS = f"{SYSTEM}/secrets"
@@ -115,6 +116,16 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
             create_service(first.name, "no-backends", {"service.cilium.io/global": "true"}, selector={"app": "none"}),
         ),
     )
+    yield Fault(
+        name="global-service-not-annotated",
+        summary=f"a Service is global in two clusters, and local in {third.name}",
+        layer=Layer.SERVICE,
+        requirement="MESH-CP-018",
+        steps=tuple(
+            Create(region.name, f"{SYSTEM}/services", _dns_service(is_global=region is not third))
+            for region in lab.regions
+        ),
+    )
     remote_backend = f"ct original ip daddr {first.plan.service_cidr} ip daddr != {first.plan.pod_cidr}"
     yield Fault(
         name="global-services-local-only",
@@ -154,6 +165,14 @@ def _access_faults(region: LabRegion, remote: LabRegion) -> Iterator[Fault]:
         layer=Layer.CONTROL,
         requirement="MESH-CP-004",
         steps=(EditSecret(region.name, settings, use_admin),),
+    )
+    yield Fault(
+        name="client-certificate-untrusted",
+        summary=f"the client certificate of {region.name} is from an untrusted CA; established connections persist",
+        layer=Layer.SESSION,
+        requirement="MESH-CP-002",
+        steps=(_replace_certificate(region, REMOTE_SECRET, "remote"),),
+        follows=KVSTORE_UNREACHABLE,
     )
     yield Fault(
         name="kvstore-without-mtls",
@@ -198,6 +217,13 @@ def _access_faults(region: LabRegion, remote: LabRegion) -> Iterator[Fault]:
         steps=(EditSecret(region.name, f"{_SECRETS}/{REMOTE_SECRET}", lambda *_: {"tls.key": b""}),),
         follows=_KVSTORE_DOWN,
     )
+
+
+def _dns_service(*, is_global: bool) -> KubeObject:
+    """Build a Service for the DNS pods, which every cluster has."""
+    metadata = {"name": "partly-global", "annotations": {"service.cilium.io/global": "true"} if is_global else {}}
+    spec = {"selector": {"k8s-app": "kube-dns"}, "ports": [{"port": 53}]}
+    return {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec}
 
 
 def _replace_certificate(region: LabRegion, secret: str, name: str) -> EditSecret:

@@ -16,6 +16,7 @@ from lab.faults.steps.cilium.components import (
     CleanUpIdentities,
     SetTunnelMapEntry,
     WithRestart,
+    kvstores_run_on,
     reconfigure_agents,
     tunnel_map_has,
     tunnel_route,
@@ -78,6 +79,16 @@ def _clusters(lab: LabTopology) -> Iterator[Fault]:
         steps=(Delete(third.name, f"{DEPLOYMENTS}/{KVSTORE}"),),
         confirm=cannot_connect(server, third.nodes[0].address, third.kvstore_port),
         follows=REMOTE_STATE_LOST | {"MESH-CP-001"},
+    )
+    host = third.nodes[-1].name
+    pinned = {"replicas": 2, "template": {"spec": {"nodeSelector": {"kubernetes.io/hostname": host}}}}
+    yield Fault(
+        name="kvstore-replicas-on-one-node",
+        summary=f"both clustermesh-apiserver replicas of {third.name} run on {host}",
+        layer=Layer.CONTROL,
+        requirement="NET-ROUTE-004",
+        steps=(Patch(third.name, f"{DEPLOYMENTS}/{KVSTORE}", {"spec": pinned}),),
+        confirm=kvstores_run_on(third, [host, host]),
     )
     yield Fault(
         name="api-server-blocked-from-one-node",

@@ -69,6 +69,16 @@ class WithRestart:
         }
 
 
+def kvstores_run_on(region: LabRegion, nodes: list[str]) -> Confirm:
+    """Confirm that the region's clustermesh-apiserver pods are Ready, and on exactly these nodes."""
+
+    def confirm(control: Control) -> bool:
+        pods = (control.get(region.name, f"{SYSTEM}/pods?labelSelector=k8s-app={KVSTORE}") or {})["items"]
+        return all(map(is_ready, pods)) and [pod["spec"].get("nodeName") for pod in pods] == nodes
+
+    return confirm
+
+
 def reconfigure_agents(region: LabRegion, setting: str, value: object) -> WithRestart:
     """Return a step that changes cilium-config and restarts the agents, which read it only at start-up."""
     return WithRestart(Patch(region.name, CONFIG, {"data": {setting: str(value)}}), region.name)
