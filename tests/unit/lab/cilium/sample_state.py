@@ -15,7 +15,6 @@ from lab.cilium.state import (
     NodeSource,
     RemoteState,
     ServiceEntry,
-    TunnelEntry,
 )
 
 HEALTHY_STATUS = (
@@ -71,7 +70,7 @@ def remote_unreachable() -> RemoteState:
 def agent_state() -> AgentState:
     local = node(EAST, 1, 1, NodeSource.LOCAL)
     return AgentState(
-        version="1.16.5",
+        version="1.19.1",
         cluster=EAST,
         cluster_id=1,
         node=local.name,
@@ -87,10 +86,6 @@ def agent_state() -> AgentState:
             local,
             node(EAST, 1, 2, NodeSource.CUSTOM_RESOURCE),
             node(WEST, 2, 1, NodeSource.CLUSTERMESH),
-        ),
-        tunnels=(
-            TunnelEntry(IPv4Network("10.10.1.0/24"), IPv4Address("10.1.1.5")),
-            TunnelEntry(IPv4Network("10.11.0.0/24"), IPv4Address("10.2.1.4")),
         ),
         ipcache=(
             IpcacheRecord(IPv4Network("10.1.1.4/32"), 1),

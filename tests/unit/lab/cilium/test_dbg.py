@@ -1,4 +1,4 @@
-"""Test that the suite's parsers read the same from the lab's `cilium-dbg` as from the samples of Cilium 1.16."""
+"""Compare the lab's `cilium-dbg` with output captured from Cilium 1.19.4, and with samples of other states."""
 
 from __future__ import annotations
 
@@ -11,10 +11,15 @@ from unittest.mock import AsyncMock
 import pytest
 
 from analysis.parsers import cilium as parsers
+from analysis.parsers.kvstoremesh import parse_troubleshoot
 from lab.cilium.api import CliRequest
+from lab.cilium.connection import BadCertificateError, EtcdTarget, EtcdUnreachableError, TlsCredentials
 from lab.cilium.dbg.command import run_command
 from lab.cilium.dbg.commandline import parse
+from lab.cilium.etcd import EtcdClient
+from lab.cilium.remote import KvstoreAccess
 from lab.cilium.state import NodeHealth
+from tests.cases.real_cilium.test_cluster_mesh import captured
 from tests.unit.analysis.parsers.test_cilium_output import SAMPLES
 from tests.unit.lab.cilium.sample_state import EAST, NORTH, WEST, agent_state
 
@@ -27,6 +32,9 @@ HEALTH = (
 
 def run(line, state=STATE):
     agent = AsyncMock(**{"state.return_value": state, "probe.return_value": HEALTH})
+    agent.access = lambda name: KvstoreAccess(
+        EtcdTarget(None, f"{name}.mesh.cilium.io", (), 32379), TlsCredentials(b"ca", b"certificate", b"key")
+    )
     return asyncio.run(run_command(CliRequest(tuple(line.split()), 1), agent))
 
 
@@ -34,7 +42,6 @@ def run(line, state=STATE):
     ("line", "sample"),
     [
         ("cilium-dbg node list -o json", "nodes"),
-        ("cilium-dbg bpf tunnel list -o json", "tunnels"),
         ("cilium-dbg bpf ipcache list", "ipcache"),
         ("cilium-dbg identity list -o json", "identities"),
         ("cilium-dbg service list -o json", "services"),
@@ -42,7 +49,7 @@ def run(line, state=STATE):
 )
 def test_lists_match_samples(line, sample):
     read = getattr(parsers, f"parse_{sample}")
-    assert read(run(line).out) == read(SAMPLES["1.16.5"][sample])
+    assert read(run(line).out) == read(SAMPLES["1.19.1"][sample])
 
 
 @pytest.mark.parametrize(
@@ -57,7 +64,68 @@ def test_lists_match_samples(line, sample):
 def test_status_matches_sample(sample, changes):
     reply = run("cilium-dbg status -o json", replace(STATE, **changes))
     assert reply.code == 0
-    assert parsers.parse_status(reply.out) == parsers.parse_status(SAMPLES["1.16.5"][sample])
+    assert parsers.parse_status(reply.out) == parsers.parse_status(SAMPLES["1.19.1"][sample])
+
+
+def fields(value, path=""):
+    """The paths and types of all values in a JSON document."""
+    if isinstance(value, dict):
+        return {field for key, item in value.items() for field in fields(item, f"{path}.{key}")}
+    if isinstance(value, list):
+        return {field for item in value for field in fields(item, path)}
+    return {(path, type(value))}
+
+
+@pytest.mark.parametrize(
+    ("line", "file"),
+    [
+        ("cilium-dbg status -o json", "status.json"),
+        ("cilium-dbg node list -o json", "node-list.json"),
+        ("cilium-dbg identity list -o json", "identity-list.json"),
+        ("cilium-dbg service list -o json", "service-list.json"),
+    ],
+)
+def test_prints_only_fields_of_real_cilium(line, file):
+    healthy = replace(STATE, remotes=STATE.remotes[1:], controllers=STATE.controllers[:1])
+    assert fields(json.loads(run(line, healthy).out)) <= fields(json.loads(captured(file)))
+
+
+def test_health_probes_have_times():
+    output, real = run("cilium-health status -o json").out, captured("vxlan-dropped-health.json")
+    # The capture has a failed probe of a health endpoint only, which has the same fields as that of a host.
+    assert fields(json.loads(output.replace('"host"', '"health-endpoint"'))) <= fields(json.loads(real))
+    assert [(node.reachable, bool(node.probed)) for node in parsers.parse_health(output).nodes] == [
+        (True, True),
+        (False, True),
+    ]
+
+
+def test_pod_cidrs_are_not_in_a_tunnel_list():
+    reply = run("cilium-dbg bpf tunnel list -o json")
+    assert reply.code == 1
+    assert captured("bpf-tunnel-list.txt").startswith(reply.err)
+    assert run("cilium-dbg bpf ipcache list").out.splitlines()[0] == captured("ipcache.txt").splitlines()[0]
+
+
+def test_kvstore_logs_to_stdout():
+    logged = run("cilium-dbg kvstore get key --kvstore etcd --kvstore-opt etcd.config=/missing").out
+    assert logged.startswith("time=")
+    assert logged.strip().partition(" ")[2] in captured("kvstore-get-stdout.txt")
+
+
+@pytest.mark.parametrize(
+    ("error", "prefix"),
+    [
+        (None, ""),
+        (BadCertificateError("sslv3 alert bad certificate"), "bad-client-cert-"),
+        (EtcdUnreachableError("dial tcp 10.2.1.4:32379: i/o timeout"), "unreachable-"),
+    ],
+)
+def test_troubleshoot_prints_lines_of_real_cilium(error, prefix, monkeypatch):
+    monkeypatch.setattr(EtcdClient, "connect", AsyncMock(side_effect=error))
+    output, real = run("cilium-dbg troubleshoot clustermesh").out, captured(f"{prefix}kvstoremesh-troubleshoot.txt")
+    assert set(output[output.index(f'Cluster "{WEST}"') :].splitlines()) <= set(real.splitlines())
+    assert parse_troubleshoot(output)[-1].error == parse_troubleshoot(real)[-1].error
 
 
 def test_status_omits_zero_values():

@@ -15,6 +15,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from analysis.parsers.cilium import without_logs
 from lab.cilium import keys, pki
 from lab.cilium.clustermesh_apiserver import ETCD_COMMAND, KvstoreSyncer, initialise
 from lab.cilium.connection import (
@@ -365,8 +366,8 @@ def test_cilium_dbg_kvstore_reads_and_reports_denials(etcd, pod):
 
     asyncio.run(bootstrap())
     key, value = node_entry(1)
-    assert dbg(f"kvstore get {key}", pod).out == f"{key} => {value.decode()}\n"
-    assert list(json.loads(dbg("kvstore get --recursive cilium/state/ -o json", pod).out)) == [key]
+    assert without_logs(dbg(f"kvstore get {key}", pod).out) == f"{key} => {value.decode()}"
+    assert list(json.loads(without_logs(dbg("kvstore get --recursive cilium/state/ -o json", pod).out))) == [key]
     missing = dbg("kvstore get cilium/state/none", pod)
     assert (missing.code, missing.err) == (1, "Error: key cilium/state/none is not found\n")
     for line in ("kvstore set cilium/state/x --value=1", "kvstore delete cilium/state/x", "kvstore get cilium/x"):
