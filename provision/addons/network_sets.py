@@ -10,7 +10,8 @@ import json
 import re
 from dataclasses import replace
 
-from analysis.core.plan import Plan, PolicyRole, RegionPlan
+from analysis.core.plan import Plan, PolicyPlan, PolicyRole, RegionPlan
+from analysis.formation.members import database_of
 from provision.addons import calico
 from provision.addons.cluster import AddonCluster, Installation
 from provision.addons.manifests import Manifest, deployment, grant, manifest, secret
@@ -70,15 +71,24 @@ def network_sets(plan: Plan, remote: RegionPlan) -> dict[PolicyRole, Manifest]:
     if plan.policy is None:
         return {}
     sets = {}
-    for role in plan.policy.roles:
+    for role in with_namespaces(plan, plan.policy, remote).roles:
         sets[role] = manifest(calico.API_VERSION, "GlobalNetworkSet", _as_name(f"{role.name}-in-{remote.name}"))
         sets[role]["metadata"]["labels"] |= plan.policy.labels(role.name, remote.name) | role_label(role)
     return sets
 
 
+def with_namespaces(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> PolicyPlan:
+    """Limit the roles that name no namespace to the region's database namespace, where the add-ons put their pods.
+
+    Otherwise, anyone who can create a pod in any namespace could take a role by setting its label.
+    """
+    default = (database_of(plan).namespace(region.name),)
+    return replace(intent, roles=tuple(replace(role, namespaces=role.namespaces or default) for role in intent.roles))
+
+
 def role_label(role: PolicyRole) -> dict[str, str]:
-    """Return the label that a role's sets have in place of its namespaces and service account, if it names any."""
-    return {"meshproof/remote-role": _as_name(role.name)} if role.namespaces else {}
+    """Return the label that a role's sets have in place of its namespaces and service account."""
+    return {"meshproof/remote-role": _as_name(role.name)}
 
 
 def _as_name(text: str) -> str:

@@ -51,6 +51,7 @@ def peer_rules(plan: Plan, intent: PolicyPlan, region: RegionPlan, *, ingress: b
 
 def _calico(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
     """Selectors match local pods and the network sets of remote ones; `nets` limits a rule to some regions."""
+    intent = network_sets.with_namespaces(plan, intent, region)
 
     def peer(rule: PeerRule) -> Manifest:
         nets = (
@@ -74,7 +75,7 @@ def _calico(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
     }
     spec = {
         "order": 100,
-        "selector": _selector(_subject(intent)),
+        "selector": _selector(_subject(intent) | {NAMESPACE: database_of(plan).namespace(region.name)}),
         "types": ["Ingress", "Egress"],
         "ingress": [
             {**tcp, "source": source, "destination": {"ports": ports}} for source, ports in peers(ingress=True)
@@ -89,8 +90,6 @@ def _calico(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
 
 def _calico_role(role: PolicyRole) -> str:
     """A GlobalNetworkSet has no namespace, so it gets a label for the role, which counts only on such a set."""
-    if not role.namespaces:
-        return _selector(role.labels)
     labels = role.labels | ({SERVICE_ACCOUNT: role.service_account} if role.service_account else {})
     pods = filter(None, (_selector(labels), f"{NAMESPACE} in {{{', '.join(map(json.dumps, role.namespaces))}}}"))
     return f"({' && '.join(pods)}) || ({_selector(network_sets.role_label(role))} && !has({NAMESPACE}))"
@@ -108,7 +107,8 @@ def _cilium(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
     def to_ports(ports: Iterable[int]) -> list[Manifest]:
         return [{"ports": [{"port": str(port), "protocol": "TCP"} for port in ports]}]
 
-    def pods(role: PolicyRole, peer_region: RegionPlan) -> Manifest:
+    def pods(name: str, peer_region: RegionPlan) -> Manifest:
+        role = network_sets.with_namespaces(plan, intent, peer_region).role(name)
         account = {identity.SERVICE_ACCOUNT: role.service_account} if role.service_account else {}
         labels = role.labels | account | {identity.CLUSTER: mesh_name(peer_region)}
         return {"matchLabels": labels} | _one_of(identity.NAMESPACE, role.namespaces)
@@ -116,7 +116,10 @@ def _cilium(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
     def rules(side: str, *, ingress: bool) -> list[Manifest]:
         return [
             *(
-                {f"{side}Endpoints": [pods(rule.role, each) for each in rule.regions], "toPorts": to_ports(rule.ports)}
+                {
+                    f"{side}Endpoints": [pods(rule.role.name, each) for each in rule.regions],
+                    "toPorts": to_ports(rule.ports),
+                }
                 for rule in peer_rules(plan, intent, region, ingress=ingress)
             ),
             *(
@@ -140,7 +143,9 @@ def _cilium(plan: Plan, intent: PolicyPlan, region: RegionPlan) -> Manifest:
         "toPorts": [{"ports": [{"port": "53", "protocol": protocol} for protocol in ("UDP", "TCP")], **proxy}],
     }
     spec = {
-        "endpointSelector": {"matchLabels": _subject(intent)},
+        "endpointSelector": {
+            "matchLabels": _subject(intent) | {identity.NAMESPACE: database_of(plan).namespace(region.name)}
+        },
         "ingress": rules("from", ingress=True),
         "egress": [resolver, *rules("to", ingress=False), *by_name],
     }
@@ -154,6 +159,7 @@ def kubernetes_policy(
     cidrs: Callable[[PolicyRole, RegionPlan], Iterable[str]] = lambda _role, remote: map(str, remote.pod_cidrs),
 ) -> Manifest:
     """Build a NetworkPolicy. It cannot select remote pods by label, so it lists `cidrs`: by default the pod CIDR."""
+    intent = network_sets.with_namespaces(plan, intent, region)
 
     def peers(role: PolicyRole, peer_region: RegionPlan) -> list[Manifest]:
         if peer_region == region:
@@ -195,8 +201,8 @@ def _subject(intent: PolicyPlan) -> dict[str, str]:
 
 
 def _one_of(key: str, values: tuple[str, ...]) -> Manifest:
-    """Return a label selector for any of the values; without values, one that selects everything."""
-    return {"matchExpressions": [{"key": key, "operator": "In", "values": list(values)}]} if values else {}
+    """Return a label selector for any of the values."""
+    return {"matchExpressions": [{"key": key, "operator": "In", "values": list(values)}]}
 
 
 def _selector(labels: dict[str, str]) -> str:

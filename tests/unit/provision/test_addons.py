@@ -7,13 +7,14 @@ import subprocess
 from base64 import b64decode, b64encode
 from dataclasses import replace
 from itertools import product
+from types import SimpleNamespace
 
 import pytest
 from cryptography import x509
 
 from analysis.core.verdict import Outcome
 from analysis.dns import coredns
-from analysis.facts import Addressing
+from analysis.facts import Addressing, LabelledNamespace, Policies, PolicyEndpoint, PolicyObject
 from analysis.parsers.cockroach import parse_start_command
 from analysis.policy import model
 from analysis.policy.decide import Evaluator
@@ -22,12 +23,13 @@ from analysis.policy.remainder.search import Remainder, compute_remainder
 from analysis.routing.ip_pools import judge_remote_pools
 from meshproof.cli import main
 from probes.observers.calico.addressing import read_pool
-from provision.addons import cockroachdb, dns, network_sets, policy, storage
+from provision.addons import cilium, cockroachdb, dns, network_sets, policy, storage
 from provision.addons.cluster import ClusterNode
 from provision.addons.stage import required_tools, with_database_access
 from provision.environment.sections.policy import PolicyIntent
 from provision.errors import ProvisionError
 from provision.incluster.network_set_sync import addresses
+from tests.cases.harness import judge
 from tests.unit.provision.addon_recorder import COREFILES, KINDS, ROOT, Recorder, bare_cluster, sample
 
 EAST = "us-east-1"
@@ -81,6 +83,8 @@ def test_cilium_clusters_share_a_ca_and_name_each_other(recorded):
     assert [each["cluster"]["id"] for each in values] == [1, 2, 3]
     assert len({each["tls"]["ca"]["cert"] for each in values}) == 1
     for each in values:
+        (spread,) = each["clustermesh"]["apiserver"]["topologySpreadConstraints"]
+        assert (spread["minDomains"], spread["whenUnsatisfiable"]) == (2, "DoNotSchedule")
         remotes = [remote["name"] for remote in each["clustermesh"]["config"]["clusters"]]
         assert remotes == [other["cluster"]["name"] for other in values if other is not each]
 
@@ -176,6 +180,56 @@ def test_the_linter_accepts_the_policy(kind, tmp_path):
     assert main(["policy", "lint", str(tmp_path / "policy.json")]) == 0
 
 
+def policy_facts(kind):
+    """The plan, and the add-on's objects in clusters that have only its pods and DNS."""
+    plan, objects, pods, namespaces = sample(kind).plan(), [], [], []
+    for region in plan.regions:
+        home = plan.database.namespace(region.name)
+        members = [(home, plan.policy.labels(role.name, region.name)) for role in plan.policy.roles]
+        for n, (namespace, labels) in enumerate([*members, (dns.NAMESPACE, dns.LABELS)], 1):
+            pairs, controller = tuple(labels.items()), "StatefulSet" if n == 1 else ""
+            where = (region.name, namespace, f"pod-{n}", "node", region.pod_cidr[n], False)
+            pods.append(PolicyEndpoint(*where, pairs, template_labels=pairs, database_controller=controller))
+        namespaces += (
+            LabelledNamespace(region.name, name, (("kubernetes.io/metadata.name", name),))
+            for name in (home, dns.NAMESPACE)
+        )
+        manifests = policy.policies(plan, region)
+        for remote in plan.others(region.name) if kind == "calico" else ():
+            sets = enumerate(network_sets.network_sets(plan, remote).values(), 1)
+            manifests += (each | {"spec": {"nets": [f"{remote.pod_cidr[n]}/32"]}} for n, each in sets)
+        for each in manifests:
+            name = each["metadata"].get("namespace", ""), each["metadata"]["name"]
+            objects.append(PolicyObject(region.name, each["kind"], each["apiVersion"], *name, json.dumps(each)))
+    settings = tuple((region.name, "version", cilium.CHART.version) for region in plan.regions if kind == "cilium")
+    return plan, Policies(tuple(objects), tuple(pods), tuple(namespaces), settings=settings)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("number", [2, 3, 4, 14, 19, 20])
+def test_policy_meets_the_requirements_on_objects(kind, number):
+    """NET-POL-016 and 022, the other two that send no probe, need a policy engine and an API server."""
+    plan, policies = policy_facts(kind)
+    outcome, reason = judge(f"NET-POL-{number:03}", plan, SimpleNamespace(policies=policies))
+    assert outcome == ("not-applicable" if number in (19, 20) and kind != "cilium" else "met"), reason
+    assert f'"{sample(kind).probes.namespace}"' not in "".join(
+        json.dumps(json.loads(each.document)["spec"]) for each in policies.objects
+    )
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("role", ["database", "client"])
+def test_label_alone_gives_no_access(kind, role):
+    plan = sample(kind).plan()
+    plan = replace(plan, regions=tuple(replace(region, cluster_name=None) for region in plan.regions))
+    world, roles = policy_world(kind, plan)
+    target, member = roles[0][0], next(pod for pod, name in roles[1:] if name == role)
+    other = replace(member, name="other", namespace="default", address=member.address + 100)
+    evaluator = Evaluator(replace(world, endpoints=(*world.endpoints, other)))
+    flows = (model.Flow(source, target, model.Protocol.TCP, 26257) for source in (member, other))
+    assert [evaluator.decide(flow).allowed for flow in flows] == [True, False]
+
+
 def policy_world(kind, plan):
     """The generated policies, and a pod of each role and one of none in each region; also the role of each pod."""
     roles, objects = [], []
@@ -190,7 +244,8 @@ def policy_world(kind, plan):
             nets = [f"{pod.address}/32" for pod, name in roles if (name, pod.cluster) == (role.name, remote.name)]
             objects.append(ApiObject(local.name, each | {"spec": {"nets": nets}}))
     engine = model.Engine("kubernetes" if kind == "native" else kind)
-    return world_from(engine, objects, endpoints=tuple(pod for pod, _ in roles)), roles
+    namespaces = {(pod.cluster, pod.namespace): {"kubernetes.io/metadata.name": pod.namespace} for pod, _ in roles}
+    return world_from(engine, objects, endpoints=tuple(pod for pod, _ in roles), namespaces=namespaces), roles
 
 
 @pytest.mark.parametrize("kind", KINDS)
