@@ -9,7 +9,7 @@ from datetime import date
 from analysis.core.catalogue import ALL, Level, Requirement
 from analysis.core.formatting import pluralize
 from analysis.core.plan import GateScope, Waiver
-from analysis.core.verdict import NEEDS_ALL_OUTAGES, Outcome
+from analysis.core.verdict import Outcome
 from reporting.aggregation import RequirementResult, RunResults
 
 EXIT_MET = 0
@@ -117,8 +117,8 @@ class Gate:
         """
         if exit_code != EXIT_MET:
             return "FAILED"
-        untested = (row for row in self.results.rows if row.verdict in _UNTESTED)
-        incomplete = any(row.reason != NEEDS_ALL_OUTAGES for row in untested)
+        untested = (row.deciding_check for row in self.results.rows if row.verdict in _UNTESTED)
+        incomplete = not all(check and check.needs_all_outages for check in untested)
         return "INCOMPLETE" if incomplete or self.results.with_outcome(Outcome.INCONCLUSIVE) else "PASSED"
 
     @property

@@ -100,7 +100,8 @@ def survival_data(plan: Plan, run: Run) -> list[dict[str, Any]]:
 
 def _outage_data(plan: Plan, outage: Outage, folder: Path) -> dict[str, Any]:
     rows, survivors = downtime_rows(plan, outage), surviving_regions(plan, outage)
-    worst = {x.data: _rounded(x.downtime) for x in sorted(measure_data(outage, survivors), key=lambda x: x.downtime)}
+    parts = measure_data(outage, outage.operations + outage.canaries, survivors)
+    worst = {x.data: _rounded(x.downtime) for x in sorted(parts, key=lambda x: x.downtime)}
     totals = unavailable_ranges(outage.ranges, survivors, outage.origin, outage.origin + outage.seconds)
     return {
         "name": outage.name,

@@ -23,6 +23,7 @@ class CheckResult:
         subjects: the distinct subjects of the findings.
         layer: the layer assigned by the judge; None means that of the requirement.
         opt_in: not tested only because an optional feature is off.
+        needs_all_outages: that feature is `--outages all`.
         waivers: the waivers that matched a violation.
         findings: the first `MAX_FINDINGS` violations and gaps.
         repeat: the command that verifies the requirement again.
@@ -43,6 +44,7 @@ class CheckResult:
     subjects: tuple[str, ...] = ()
     layer: Layer | None = None
     opt_in: bool = False
+    needs_all_outages: bool = False
     waivers: tuple[Waiver, ...] = ()
     examined: int = 0
     findings: tuple[Finding, ...] = ()

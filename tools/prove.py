@@ -37,7 +37,7 @@ from zlib import crc32
 ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 
-from analysis.core.catalogue import load_catalogue  # noqa: E402 - the path must be set first
+from analysis.core.fleet import OutageMode  # noqa: E402 - the path must be set first
 from analysis.core.verdict import Outcome  # noqa: E402
 from lab import launcher, state  # noqa: E402
 from lab.access import LabAccess  # noqa: E402
@@ -49,6 +49,7 @@ from lab.runtime.stages import Stage  # noqa: E402
 from lab.topology import TOPOLOGIES  # noqa: E402
 from provision.errors import ProvisionError  # noqa: E402
 from provision.progress import NoProgress  # noqa: E402
+from scenarios.survival.experiments import experiments_for, plan_experiments  # noqa: E402
 from tools.proof import Catalogues, FaultTrial, LabKind, PreviousResults, ProofRecord, current_revision, load_results  # noqa: E402
 from tools.trial_selection import read_deselected  # noqa: E402
 
@@ -301,7 +302,8 @@ class TrialLab:
         is_policy_fault = fault.requirement.startswith(POLICY_AREA)
         ports = () if is_policy_fault else ("--policy-sweep", "none")
         if self._narrow or fault.requirement.startswith(SURVIVAL_AREA):
-            outages = "all" if load_catalogue().get(fault.requirement).needs_all_outages else "needed"
+            default = plan_experiments(self._topology.plan, OutageMode, all_outages=False)
+            outages = "needed" if experiments_for(fault.requirement, default) else "all"
             return ("--requirement", fault.requirement, "--outages", outages, "--accept-quorum-loss=all", *ports)
         checks_policy = is_policy_fault or crc32(fault.name.encode()) % POLICY_SAMPLE_INTERVAL == 0
         without = () if checks_policy else ("--without", POLICY_AREA)

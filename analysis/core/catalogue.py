@@ -99,11 +99,6 @@ class Requirement:
     higher_layer_effects: frozenset[str] = frozenset()
     direct_effects: frozenset[str] = frozenset()
 
-    @property
-    def needs_all_outages(self) -> bool:
-        """Whether neither the power loss nor the partition of one region can show this requirement."""
-        return self.two_regions or (bool(self.outages) and not {"power", "isolation"}.intersection(self.outages))
-
     def with_remedy(self, verdict: Verdict) -> Verdict:
         """Return the verdict, with this entry's remedy if it is violated and its judge gave none."""
         if verdict.outcome is Outcome.VIOLATED and not verdict.remedy:

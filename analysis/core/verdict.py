@@ -8,9 +8,6 @@ from enum import Enum
 
 from analysis.core.layer import Layer
 
-NEEDS_ALL_OUTAGES = "needs --outages all"
-"""The one reason for which a requirement can stay untested in a run whose headline is PASSED."""
-
 UNOBSERVED = "could not observe: "
 """Precedes the error of a request that failed despite retries. Facts keep errors as text only."""
 
@@ -66,6 +63,7 @@ class Verdict:
         layer: the lowest layer among the violations; None if any of them has no layer.
         gaps: the findings of a violated verdict that are missing facts rather than violations.
         opt_in: not tested only because an optional feature is off; see `not_tested`.
+        needs_all_outages: that feature is `--outages all`, without which the headline can still be PASSED.
     """
 
     outcome: Outcome
@@ -79,6 +77,7 @@ class Verdict:
     layer: Layer | None = None
     gaps: tuple[Finding, ...] = ()
     opt_in: bool = False
+    needs_all_outages: bool = False
 
 
 def conclude(

@@ -5,6 +5,7 @@ All engines share these types. Fields that an engine does not support stay empty
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from enum import Enum
 
@@ -111,7 +112,7 @@ class Placement:
 
     Attributes:
         unit: "range 71" or "instance".
-        owner: a table ("bank.accounts"), "system", "meta" or "timeseries".
+        owner: a table (`bank.accounts`, or `"bank.eu".accounts`), "system", "meta" or "timeseries".
         replicas: voting and non-voting replicas.
         leader: the leaseholder or primary node; "" if not reported.
         moving: the range has learner replicas.
@@ -137,7 +138,13 @@ class Placement:
     @property
     def databases(self) -> frozenset[str]:
         """The SQL databases of its owners."""
-        return frozenset(owner.partition(".")[0] for owner in self.owners)
+        return frozenset(split_owner(owner)[0] for owner in self.owners)
+
+
+def split_owner(owner: str) -> tuple[str, str]:
+    """Return the database and the table of a `Placement.owner`. The database may be a quoted SQL identifier."""
+    quoted = re.fullmatch(r'"((?:[^"]|"")+)"\.?(.*)', owner, re.DOTALL)
+    return (quoted[1].replace('""', '"'), quoted[2]) if quoted else owner.partition(".")[::2]
 
 
 @dataclass(frozen=True)
@@ -237,6 +244,7 @@ class Database:
         accepts_region_goal: whether a temporary database accepted `SURVIVE REGION FAILURE`; None if unknown.
         pods: (region, name) of the database pods, if they were listed.
         licence_notices: the server's announcements that it will throttle transactions.
+        licence_expiry: seconds until the licence expires; 0 without one, negative if expired, None if not reported.
         gaps: `Gap.parts` names the incomplete fields.
     """
 
@@ -260,3 +268,4 @@ class Database:
     pods: tuple[tuple[str, str], ...] = ()
     gaps: tuple[Gap, ...] = ()
     licence_notices: tuple[str, ...] = ()
+    licence_expiry: float | None = None

@@ -197,3 +197,8 @@ class Outage:
     def at(self, milestone: Milestone) -> float | None:
         """Return the time of a milestone, or None if it was not reached."""
         return next((event.at for event in self.events if event.milestone is milestone), None)
+
+    def times(self, *milestones: Milestone) -> list[float]:
+        """Return the times of milestones that are known to be recorded. Raises KeyError."""
+        reached = {event.milestone: event.at for event in self.events}
+        return [reached[milestone] for milestone in milestones]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from analysis.core.formatting import format_megabytes
 from analysis.core.layer import Layer
@@ -15,6 +15,7 @@ from analysis.formation.members import database_of, database_region_gaps, host_o
 from analysis.formation.refusals import explain_refusal
 
 OK = 200
+LICENCE_WARNING_DAYS = 30
 
 _NO_ANSWER = "the Service has no Ready endpoint, or traffic to it is blocked"
 _NO_SESSION = "the server answered, but is starting, is draining or has lost quorum"
@@ -82,8 +83,18 @@ def judge_reads_and_writes(plan: Plan, database: Database) -> Verdict:
         ),
         violations=violations,
         gaps=gaps,
-        warnings=[f"the cluster announces licence throttling: {notice}" for notice in database.licence_notices],
+        warnings=list(_licence_warnings(database)),
     )
+
+
+def _licence_warnings(database: Database) -> Iterator[str]:
+    """Warn before throttling. The grace periods are those of the vendor's licensing FAQ."""
+    yield from (f"the cluster announces licence throttling: {notice}" for notice in database.licence_notices)
+    if database.licence_expiry == 0:
+        yield "no licence is set: releases since November 2024 throttle a new cluster after 7 days"
+    elif database.licence_expiry and (days := database.licence_expiry / 86400) < LICENCE_WARNING_DAYS:
+        when = f"expires in {days:.1f} days" if days > 0 else f"expired {-days:.1f} days ago"
+        yield f"the licence {when}: a Trial licence throttles 7 days after expiry, and a Free one after 30"
 
 
 def judge_read_after_write(plan: Plan, database: Database) -> Verdict:

@@ -7,7 +7,7 @@ acknowledged write, so one surviving voter is enough.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from analysis.core.formatting import check_file_first, format_list, pluralize
@@ -15,6 +15,7 @@ from analysis.core.measurements import format_counts, format_groups
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.facts import Database, Placement, SurvivalGoal, ZoneConfiguration
+from analysis.facts.database import split_owner
 from analysis.facts.findings import gap_findings
 from analysis.formation.members import (
     WORKLOADS_DATABASE,
@@ -68,20 +69,30 @@ def replica_layout(placement: Placement) -> ReplicaLayout:
     return ReplicaLayout(tuple(sorted(voters.items())), tuple(sorted(non_voting)))
 
 
-def keeps_quorum(layout: ReplicaLayout, lost_voters: int, *, primary: bool) -> bool:
-    """Return whether a unit stays available without that many voters, and without those of unknown region.
+def loses_quorum(
+    plan: Plan, database: Database, unit: Placement, regions: Collection[str], spared: Collection[str] | None = None
+) -> bool:
+    """Return whether a unit is unavailable without these regions. Every prediction and verdict rests on this.
 
-    With `primary`, one voter suffices instead of a majority.
+    Voters of unknown region count as lost. With `spared`, each region loses only one node, which is none of those.
     """
-    voters = dict(layout.voters)
-    needed = 1 if primary else sum(voters.values()) // 2 + 1
-    return sum(voters.values()) - voters.get("", 0) - lost_voters >= needed
+    hit = [x.region for x in unit.replicas if x.voter and x.region in regions and x.node not in (spared or ())]
+    if spared is None and has_primary(database) and 2 * len(regions) >= len(plan.regions):
+        return True  # Patroni's DCS has one member per region, and needs a majority
+    voters = [replica.region for replica in unit.replicas if replica.voter]
+    left = len(voters) - voters.count("") - len(hit if spared is None else set(hit))
+    return left < (1 if has_primary(database) else len(voters) // 2 + 1)
 
 
-def critical_regions(layout: ReplicaLayout, *, primary: bool) -> tuple[str, ...]:
-    """Return the regions, among those with a replica, whose loss makes a unit with this layout unavailable."""
-    voters, regions = dict(layout.voters), sorted(layout.regions) or [""]
-    return tuple(region for region in regions if not keeps_quorum(layout, voters.get(region, 0), primary=primary))
+def critical_regions(plan: Plan, database: Database, unit: Placement) -> tuple[str, ...]:
+    """Return the regions, among those with a replica, whose loss makes a unit unavailable."""
+    regions = sorted(replica_layout(unit).regions) or [""]
+    return tuple(region for region in regions if loses_quorum(plan, database, unit, {region} - {""}))
+
+
+def is_shared(unit: Placement) -> bool:
+    """Return whether every database may depend on a unit: it holds system data, or is known only by its start key."""
+    return unit.system or unit.owner.startswith("/")
 
 
 def by_actual_region(plan: Plan, database: Database) -> Database:
@@ -125,39 +136,21 @@ class Survival:
 
 def survival_table(plan: Plan, database: Database) -> list[Survival]:
     """Predict from the current voters whether each database survives the loss of each region."""
-    database = database if has_primary(database) else by_actual_region(plan, database)
-    gaps = placement_gaps(plan, database)
-    table: list[Survival] = []
-    groups = group_by_layout(unit for unit in database.placement if not unit.dropped)
-    for goal in database.goals:
-        needed = [
-            (layout, own)
-            for layout, units in groups
-            if (own := [x for x in units if x.system or x.dropped is None or goal.database in x.databases])
-        ]
-        table += (_survival(plan, database, goal, region.name, needed, gaps) for region in plan.regions)
-    return table
+    database = by_actual_region(plan, database)
+    gaps, units = placement_gaps(plan, database), [unit for unit in database.placement if not unit.dropped]
+    lost = {x.name: [unit for unit in units if loses_quorum(plan, database, unit, [x.name])] for x in plan.regions}
+    return [_survival(plan, database, goal, region, lost[region], gaps) for goal in database.goals for region in lost]
 
 
 def _survival(
-    plan: Plan,
-    database: Database,
-    goal: SurvivalGoal,
-    region: str,
-    groups: Sequence[tuple[ReplicaLayout, Sequence[Placement]]],
-    gaps: Sequence[Finding],
+    plan: Plan, database: Database, goal: SurvivalGoal, region: str, units: Sequence[Placement], gaps: Sequence[Finding]
 ) -> Survival:
-    """Decide one cell from `groups`: the database's own units and the system's, by layout."""
+    """Decide one cell from the `units` that lose quorum with the region."""
     name, setting = goal.database, f"survival goal {goal.goal}" if goal.goal else "no survival goal"
-    lost = [
-        (unit, layout)
-        for layout, units in groups
-        if not keeps_quorum(layout, dict(layout.voters).get(region, 0), primary=has_primary(database))
-        for unit in units
-    ]
-    if stable := [each for each in lost if not each[0].moving and each[0].dropped is False]:
-        unit, layout = min(stable, key=lambda each: _is_declared(plan, each[0], name))
-        declared = _is_declared(plan, unit, name)
+    lost = [unit for unit in units if is_shared(unit) or unit.dropped is None or name in unit.databases]
+    if stable := [unit for unit in lost if not unit.moving and unit.dropped is False]:
+        unit = min(stable, key=lambda unit: (_is_declared(plan, unit, name), not unit.system))
+        declared, layout = _is_declared(plan, unit, name), replica_layout(unit)
         reasons = (
             "declared in database.single_region" if declared else "",
             "all databases depend on the system ranges" if unit.system and not has_primary(database) else setting,
@@ -165,22 +158,20 @@ def _survival(
             f"{pluralize(len(stable), 'range')} without quorum, such as {unit.unit} of {unit.owner} ({layout})",
         )
         return Survival(name, region, False, "; ".join(filter(None, reasons)), declared)
-    if goal.goal == ZONE and goal.primary in (region, ""):
-        why = f"{setting}, with this primary region"
-        return Survival(name, region, False, why, name in database_of(plan).single_region)
     if gaps or lost:
         return Survival(name, region, None, gaps[0].observed if gaps else "a range is moving, or its table is hidden")
-    if not any(has_primary(database) or name in unit.databases for _, units in groups for unit in units):
+    if not any(has_primary(database) or name in unit.databases for unit in database.placement):
         # A database without tables has no range. Its goal decides where the first one is placed.
-        return Survival(name, region, True if goal.goal else None, f"{setting}; no range is listed for it")
-    return Survival(name, region, True, f"{setting}; a quorum of its voters is in other regions")
+        placed_safely = goal.goal and not (goal.goal == ZONE and goal.primary in (region, ""))
+        return Survival(name, region, True if placed_safely else None, f"{setting}; no range is listed for it")
+    return Survival(name, region, True, f"{setting}; at present, a quorum of its voters is in other regions")
 
 
 def _is_declared(plan: Plan, unit: Placement, only: str = "") -> bool:
     """Return whether `database.single_region` covers all data of a unit, or all that belongs to the database `only`."""
     declared = set(database_of(plan).single_region)
-    owners = [(owner, owner.partition(".")[0]) for owner in unit.owners]
-    return not unit.system and all(declared & {owner, name} for owner, name in owners if only in ("", name))
+    owners = [(name, f"{name}.{table}") for name, table in map(split_owner, unit.owners) if only in ("", name)]
+    return not is_shared(unit) and all(map(declared.intersection, owners))
 
 
 def judge_range_health(database: Database) -> Verdict:
@@ -225,12 +216,14 @@ def judge_replica_placement(plan: Plan, database: Database) -> Verdict:
     judged = [unit for unit in database.placement if not unit.dropped and not _is_declared(plan, unit)]
     stable = [unit for unit in judged if not unit.moving]
     violations: list[Finding] = []
-    gaps = [*gap_findings(database.gaps, "placement", "synchronous"), *_rebalancing_gaps(judged)]
+    gaps = gap_findings(database.gaps, "placement", "synchronous")
+    if moving := [unit for unit in judged if unit.moving]:
+        gaps.append(Finding(_subject(moving, ()), "stable replica placement", "rebalancing in progress"))
     goals_unknown = gap_findings(database.gaps, "goals")
     for layout, group in group_by_layout(stable):
         units = [unit for unit in group if unit.dropped is False]
         must_survive = [unit for unit in units if unit.system or not (goals_unknown or unit.databases <= zonal)]
-        critical = critical_regions(layout, primary=has_primary(database))
+        critical = critical_regions(plan, database, group[0])
         if not units:
             observed = f"{layout}; only an admin can tell a dropped table from a hidden one"
             gaps += [Finding(_subject(group, critical), "a known table", observed)] if critical else []
@@ -288,12 +281,15 @@ def judge_zone_goals(plan: Plan, database: Database) -> Verdict:
         if name in needed and undeclared:
             observed = f'its goal is "{goal.goal}": {impact}' if goal.goal else f"it has no goal, and {impact}"
             violations.append(Finding(subject, "to survive the loss of any region", observed, undeclared[0].why))
+        elif name in needed and goal.goal == ZONE:
+            observed = 'its goal is "zone", so nothing keeps a quorum of its voters outside its primary region'
+            violations.append(Finding(subject, "a goal that covers the loss of any region", observed))
         elif name in needed and (unknown := [cell for cell in cells if cell.survives is None]):
             gaps.append(Finding(subject, "its ranges to be observed", unknown[0].why))
         elif lost:
             warnings.append(f"{subject} cannot survive the loss of a region: {impact} ({(undeclared or lost)[0].why})")
-        elif name in needed and goal.goal is None:
-            warnings.append(f"{subject} has no survival goal; only its current placement tolerates a region failure")
+        elif goal.goal == ZONE or (name in needed and goal.goal is None):
+            warnings.append(f"{subject} has no survival goal that covers a region; that depends on its current voters")
     return conclude(
         expected=expected,
         examined=len(goals),
@@ -343,10 +339,3 @@ def _subject(units: Sequence[Placement], regions: Iterable[str]) -> str:
     return (
         f"{owners} ({format_list(unit.unit for unit in units)}) in {format_list(sorted(regions)) or 'no known region'}"
     )
-
-
-def _rebalancing_gaps(placements: Iterable[Placement]) -> list[Finding]:
-    moving = [placement for placement in placements if placement.moving]
-    if not moving:
-        return []
-    return [Finding(_subject(moving, ()), "stable replica placement", "rebalancing in progress")]

@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterable
 
 from analysis.facts import ZoneConfiguration
+from analysis.facts.database import split_owner
 
 _NUM_REPLICAS = re.compile(r"\bnum_replicas = (\d+)")
 _CONSTRAINTS = re.compile(r"\bconstraints = '([^']*)'")
@@ -22,8 +23,8 @@ def find_restricting_zone(owner: str, min_regions: int, zones: Iterable[ZoneConf
     `owner` is a `Placement.owner`, such as "shop.orders". A table inherits each unset variable from its database, then
     from the default range.
     """
-    statements = {zone.target: zone.statement for zone in zones}
-    database, _, table = owner.partition(".")
+    statements = {zone.target.replace('"', ""): zone.statement for zone in zones}
+    database, table = split_owner(owner)
     targets = (f"TABLE {database}.public.{table}", f"DATABASE {database}", "RANGE default")
 
     def resolve(setting: re.Pattern[str], default: str) -> tuple[str, str]:

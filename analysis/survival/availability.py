@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_left
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
-from itertools import pairwise
+from itertools import pairwise, zip_longest
 
 from analysis.core.formatting import format_list, pluralize
 from analysis.facts.outage import Milestone, Outage
+from analysis.formation.refusals import explain_refusal, with_sqlstate
 from analysis.history.operation import READS, Operation, OperationResult
 from analysis.survival.stalls import longest_stall
 
@@ -63,6 +64,10 @@ class Availability:
     def downtime(self) -> float:
         """The measured RTO (s); a lower bound unless service resumed."""
         return self.until - self.since
+
+    def exceeds(self, budget: float, operations: Iterable[Operation]) -> bool:
+        """Return whether the downtime exceeds a budget (s) even without the `refused_time` of these operations."""
+        return self.downtime - refused_time(operations, self.region, self.since, self.until) > budget
 
     @property
     def subject(self) -> str:
@@ -124,14 +129,14 @@ def measure_availability(
     return replace(worst, rejoin_downtime=max(whole.rejoin_downtime, stall))
 
 
-def measure_data(outage: Outage, regions: Iterable[str]) -> list[Availability]:
-    """Measure each table and canary separately, for reads and writes in each region."""
+def measure_data(outage: Outage, operations: Sequence[Operation], regions: Iterable[str]) -> list[Availability]:
+    """Measure each table or canary in `operations` separately, for reads and writes in each region."""
     return [
         replace(part, data=name)
         for region in regions
-        for name, operations in by_data((*outage.operations, *outage.canaries), region).items()
+        for name, own in by_data(operations, region).items()
         for work in AccessType
-        if (selected := select_operations(operations, region, work))
+        if (selected := select_operations(own, region, work))
         and (part := _measure(outage, selected, region, work, Milestone.HEALING))
     ]
 
@@ -218,6 +223,22 @@ def format_context(outages: Sequence[Outage]) -> str:
 def is_error(operation: Operation) -> bool:
     """Return whether an operation is indeterminate, or failed other than on its precondition."""
     return operation.result is not OperationResult.OK and not operation.declined
+
+
+def refusal_of(operation: Operation) -> str:
+    """Return why the server refused an operation, as when it is throttled, or "". The fault did not cause that."""
+    return operation.code and explain_refusal(with_sqlstate(operation.message, operation.code))
+
+
+def refused_time(operations: Iterable[Operation], region: str, since: float, until: float) -> float:
+    """Return the longest total time (s) in a window for which a region's latest result on one table was a refusal."""
+    totals: defaultdict[str, float] = defaultdict(float)
+    for name, table in by_data(operations, region).items():
+        for op, later in zip_longest(table, table[1:]):
+            if refusal_of(op):
+                end = until if later is None else later.completed if refusal_of(later) else later.invoked
+                totals[name] += max(0.0, min(end, until) - max(op.completed, since))
+    return max(totals.values(), default=0.0)
 
 
 def _length(pause: tuple[float, float]) -> float:

@@ -19,6 +19,7 @@ from analysis.survival.availability import (
     format_errors,
     is_error,
     measure_regions,
+    refused_time,
     select_operations,
     worst_stall,
 )
@@ -99,7 +100,10 @@ def _judge(plan: Plan, relevant: Sequence[Outage], expected: str, regions: dict[
         for availability in measure_regions(outage, regions[outage.name]):
             stall, new_gaps = _measure_stall(outage, availability, limit)
             stalls.append(stall)
-            violations += [] if new_gaps or stall <= limit else [_stall_finding(outage, availability, limit, stall)]
+            window = outage.times(Milestone.INJECTING, Milestone.HEALING)
+            if not new_gaps and stall - refused_time(outage.operations, availability.region, *window) > limit:
+                subject = f"{outage.name}: {availability.subject}"
+                violations.append(Finding(subject, f"no stall above {limit:g} s", f"stalled for {stall:.1f} s"))
             gaps += new_gaps or ([] if stall > limit else sample_size_gaps(outage, availability))
         broken, new_gaps = _check_sessions(outage, regions[outage.name])
         violations += broken + _check_paths(outage, limit)
@@ -118,7 +122,7 @@ def _judge(plan: Plan, relevant: Sequence[Outage], expected: str, regions: dict[
 
 def _check_sessions(outage: Outage, regions: Sequence[str]) -> tuple[list[Finding], list[Finding]]:
     """Return (violations, gaps) for sessions that broke during the fault; gaps if some also broke before it."""
-    injected, healing = outage.at(Milestone.INJECTING), outage.at(Milestone.HEALING)
+    injected, healing = outage.times(Milestone.INJECTING, Milestone.HEALING)
     violations: list[Finding] = []
     gaps: list[Finding] = []
     for region in regions:
@@ -128,12 +132,8 @@ def _check_sessions(outage: Outage, regions: Sequence[str]) -> tuple[list[Findin
             for operation in select_operations(outage.operations, region, work)
             if _is_broken(operation)
         ]
-        before = [operation for operation in broken if injected is None or operation.completed < injected]
-        during = [
-            operation
-            for operation in broken
-            if injected is not None and healing is not None and injected <= operation.completed < healing
-        ]
+        before = [operation for operation in broken if operation.completed < injected]
+        during = [operation for operation in broken if injected <= operation.completed < healing]
         if during:
             observed = f"{pluralize(len(during), 'operation')} disconnected or timed out ({format_errors(during)})"
             finding = Finding(f"{outage.name}: sessions in {region}", "no broken session", observed)
@@ -150,9 +150,7 @@ def _is_broken(operation: Operation) -> bool:
 
 def _check_paths(outage: Outage, limit: float) -> list[Finding]:
     """Report region pairs that were reachable before the fault and then unreachable for over `limit` seconds."""
-    injected, healing = outage.at(Milestone.INJECTING), outage.at(Milestone.HEALING)
-    if injected is None or healing is None:
-        return []
+    injected, healing = outage.times(Milestone.INJECTING, Milestone.HEALING)
     successes: defaultdict[tuple[str, str], list[float]] = defaultdict(list)
     missed: defaultdict[tuple[str, str], int] = defaultdict(int)
     for sample in sorted(outage.paths, key=lambda sample: sample.at):
@@ -191,12 +189,7 @@ def _describe_restart(before: DatabasePod, after: DatabasePod | None) -> str:
 
 def _measure_stall(outage: Outage, availability: Availability, limit: float) -> tuple[float, list[Finding]]:
     """Return the longest stall during the fault (s), and the gaps that invalidate the measurement."""
-    steady, injected, healing = (
-        outage.at(milestone) for milestone in (Milestone.STEADY, Milestone.INJECTING, Milestone.HEALING)
-    )
-    assert steady is not None
-    assert injected is not None
-    assert healing is not None
+    steady, injected, healing = outage.times(Milestone.STEADY, Milestone.INJECTING, Milestone.HEALING)
     operations = select_operations(outage.operations, availability.region, availability.work)
     stall = worst_stall(outage, availability.region, availability.work, injected, healing)
     subject, expected = f"{outage.name}: {availability.subject}", f"no stall above {limit:g} s"
@@ -208,8 +201,3 @@ def _measure_stall(outage: Outage, availability: Availability, limit: float) -> 
         observed = f"clients were idle for {idle:.1f} s, which could hide a stall; the runner was overloaded"
         return stall, [Finding(subject, "a continuous workload", observed)]
     return stall, []
-
-
-def _stall_finding(outage: Outage, availability: Availability, limit: float, stall: float) -> Finding:
-    expected = f"no stall above {limit:g} s"
-    return Finding(f"{outage.name}: {availability.subject}", expected, f"stalled for {stall:.1f} s")

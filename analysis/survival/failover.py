@@ -19,11 +19,12 @@ from analysis.survival.availability import (
     Availability,
     format_errors,
     measure_regions,
+    refused_time,
     select_operations,
 )
 from analysis.survival.outages import (
+    complete_outages,
     conclude_outages,
-    outage_gaps,
     sample_size_gaps,
     select_outages,
     surviving_regions,
@@ -70,12 +71,8 @@ def judge_client_failover(plan: Plan, outages: Sequence[Outage]) -> Verdict:
     violations: list[Finding] = []
     gaps: list[Finding] = []
     examined = 0
-    for outage in relevant:
-        unknown = outage_gaps(outage, "operations")
-        gaps += unknown
-        effective, healing = outage.at(Milestone.EFFECTIVE), outage.at(Milestone.HEALING)
-        if unknown or effective is None or healing is None:
-            continue
+    for outage in complete_outages(relevant, gaps, "operations"):
+        effective, healing = outage.times(Milestone.EFFECTIVE, Milestone.HEALING)
         for region, work in ((region, work) for region in outage.regions for work in AccessType):
             operations = select_operations(outage.operations, region, work)
             attempted = [op for op in operations if effective < op.invoked < healing]
@@ -85,10 +82,11 @@ def judge_client_failover(plan: Plan, outages: Sequence[Outage]) -> Verdict:
             examined += 1
             if len(acknowledged) >= MIN_ACKS:
                 continue
+            refused = refused_time(outage.operations, region, effective, healing)
             if len(before) < MIN_ACKS or len(attempted) < MIN_ACKS:
                 observed = f"{len(before)} acknowledged before the fault, {len(attempted)} attempted during it"
                 gaps.append(Finding(subject, expected, f"too few operations: {observed}"))
-            elif acknowledged or healing - effective < plan.budgets.rto.total_seconds():
+            elif acknowledged or healing - effective - refused < plan.budgets.rto.total_seconds():
                 observed = (
                     f"too few acknowledgements: {len(acknowledged)}/{len(attempted)} in {healing - effective:.1f} s"
                 )
@@ -125,29 +123,26 @@ def _judge(
     budget = plan.budgets.rto.total_seconds()
     all_gaps, all_violations = list(gaps), list(violations)
     measurements: list[Availability] = []
-    for outage in relevant:
-        unknown = outage_gaps(outage, "operations")
-        all_gaps += unknown
-        if unknown:
-            continue
+    complete = list(complete_outages(relevant, all_gaps, "operations"))
+    for outage in complete:
         for availability in measure_regions(outage, surviving_regions(plan, outage)):
             measurements.append(availability)
             subject, expected = f"{outage.name}: {availability.subject}", f"an RTO of at most {budget:g} s"
             if not availability.baseline_acks or not availability.attempted:
                 all_gaps += sample_size_gaps(outage, availability)
-            elif availability.downtime > budget:
+            elif availability.exceeds(budget, outage.operations):
                 suffix = "" if availability.resumed else ", until the fault was healed"
                 all_violations.append(
                     Finding(subject, expected, f"unavailable for {availability.downtime:.1f} s{suffix}", _SLOW_FAILOVER)
                 )
-            elif not availability.resumed:
+            elif not availability.resumed and availability.downtime <= budget:
                 observed = (
                     f"unavailable for {availability.downtime:.1f} s; the fault was healed before the RTO budget expired"
                 )
                 all_gaps.append(Finding(subject, expected, observed))
             else:
                 all_gaps += sample_size_gaps(outage, availability)
-    user_data = check_user_data(plan, (outage for outage in relevant if not outage_gaps(outage, "operations")))
+    user_data = check_user_data(plan, complete)
     summary = ""
     if measurements:
         slowest = max(measurements, key=lambda availability: availability.downtime)

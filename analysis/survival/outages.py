@@ -11,8 +11,7 @@ from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Outcome, Verdict, conclude
 from analysis.facts.findings import gap_findings
 from analysis.facts.outage import Milestone, Outage
-from analysis.formation.refusals import explain_refusal, with_sqlstate
-from analysis.survival.availability import MIN_ACKS, Availability, format_context
+from analysis.survival.availability import MIN_ACKS, Availability, format_context, refusal_of
 
 REQUIRED_MILESTONES = (
     Milestone.STEADY,
@@ -72,22 +71,13 @@ def conclude_outages(
 
 
 def outage_gaps(outage: Outage, *parts: str) -> list[Finding]:
-    """Return gaps for missing milestones, the fields named in `parts`, a leaking partition and refusals."""
+    """Return gaps for missing milestones, the fields named in `parts` and a leaking partition."""
     absent = [
         Finding(outage.name, "a complete timeline", _MISSING.get(milestone, f"no {milestone.value!r} event recorded"))
         for milestone in REQUIRED_MILESTONES
         if outage.at(milestone) is None
     ]
-    refused = _refusals(outage) if "operations" in parts else []
-    return absent + gap_findings(outage.gaps, "events", *parts) + _leaks(outage) + refused
-
-
-def _refusals(outage: Outage) -> list[Finding]:
-    """Report operations that the server refused, as when it is throttled. The fault did not cause those errors."""
-    errors = {op.code: with_sqlstate(op.message, op.code) for op in outage.operations if op.code}
-    return [
-        Finding(outage.name, "an unrestricted workload", why) for why in map(explain_refusal, errors.values()) if why
-    ]
+    return absent + gap_findings(outage.gaps, "events", *parts) + _leaks(outage)
 
 
 def _leaks(outage: Outage) -> list[Finding]:
@@ -106,10 +96,14 @@ def _leaks(outage: Outage) -> list[Finding]:
 
 
 def complete_outages(outages: Iterable[Outage], gaps: list[Finding], *parts: str) -> Iterator[Outage]:
-    """Yield the outages without `outage_gaps`, and append the gaps of the others to `gaps`."""
+    """Yield the outages without `outage_gaps`, and append the gaps of the others to `gaps`.
+
+    A refused operation is a gap too, but its outage is still judged: it excuses only its `refused_time`.
+    """
     for outage in outages:
         unknown = outage_gaps(outage, *parts)
-        gaps += unknown
+        refusals = {op.code: why for op in outage.operations if "operations" in parts and (why := refusal_of(op))}
+        gaps += (*unknown, *(Finding(outage.name, "an unrestricted workload", why) for why in refusals.values()))
         if not unknown:
             yield outage
 

@@ -9,11 +9,11 @@ from analysis.core.fleet import OutageMode
 from analysis.core.formatting import format_list, pluralize
 from analysis.core.plan import Plan
 from analysis.core.verdict import Finding, Verdict, not_applicable, not_tested
-from analysis.facts.database import Database, Placement
+from analysis.facts.database import Database
 from analysis.facts.findings import gap_findings
 from analysis.facts.outage import Milestone, Outage
 from analysis.formation.members import WORKLOADS_DATABASE, has_primary
-from analysis.formation.placement import keeps_quorum, replica_layout
+from analysis.formation.placement import loses_quorum
 from analysis.history.operation import OperationResult
 from analysis.survival.availability import (
     MIN_ACKS,
@@ -21,10 +21,11 @@ from analysis.survival.availability import (
     Availability,
     format_errors,
     measure_regions,
+    refused_time,
     select_operations,
 )
 from analysis.survival.impact import SYSTEM, describe_impact, predict_impact
-from analysis.survival.outages import complete_outages, conclude_outages, outage_gaps, sample_size_gaps, select_outages
+from analysis.survival.outages import complete_outages, conclude_outages, sample_size_gaps, select_outages
 from analysis.survival.recovery import history_findings
 
 MIN_WRITE_ATTEMPTS = 3
@@ -42,9 +43,8 @@ def judge_no_split_brain(plan: Plan, outages: Sequence[Outage]) -> Verdict:
     violations: list[Finding] = []
     gaps: list[Finding] = []
     examined = 0
-    for outage in complete_outages(isolations, gaps, "readiness"):
+    for outage in complete_outages(isolations, gaps, "readiness", "operations"):
         examined += 1
-        gaps += outage_gaps(outage, "operations")  # a refused operation does not excuse an acknowledged one
         for region in outage.regions:
             acknowledged, missing = _check_minority_writes(outage, region)
             violations += acknowledged
@@ -60,7 +60,7 @@ def judge_no_split_brain(plan: Plan, outages: Sequence[Outage]) -> Verdict:
         gaps=gaps,
         what="isolated regions",
         summary="no write was acknowledged in "
-        f"{format_list(region for outage in isolations for region in outage.regions)} "
+        f"{format_list(sorted({region for outage in isolations for region in outage.regions}))} "
         "while isolated, and its database pods were not ready",
     )
 
@@ -84,7 +84,7 @@ def judge_two_regions(plan: Plan, outages: Sequence[Outage], database: Database)
             return conclude_outages(
                 expected=expected, outages=relevant, examined=0, gaps=gaps, what="two-region outages"
             )
-        if quorate := sum(any(_keeps_quorum(group, outage.regions) for outage in relevant) for group in ranges):
+        if quorate := sum(any(not loses_quorum(plan, database, x, each.regions) for each in relevant) for x in ranges):
             reason = f"the two surviving regions keep a quorum for {quorate} of {len(ranges)} system ranges"
             return not_tested(expected, f"needs a loss of quorum: {reason}", opt_in=True)
     for outage in complete_outages(relevant, gaps, "operations", "finals"):
@@ -138,7 +138,7 @@ def judge_pod_loss_per_region(plan: Plan, outages: Sequence[Outage], database: D
             )
             if not availability.resumed and availability.downtime < limit:
                 gaps.append(finding)
-            elif availability.downtime > limit:
+            elif availability.exceeds(limit, outage.operations):
                 may_be_met = undetermined and availability.downtime <= plan.budgets.rejoin.total_seconds()
                 (gaps if may_be_met else violations).append(finding)
             else:
@@ -168,11 +168,7 @@ def _check_minority_writes(outage: Outage, region: str) -> tuple[list[Finding], 
     A write that overlaps injection or healing may have committed with a quorum. One that reached no node of the region
     shows nothing about them, and is no attempt.
     """
-    injected, effective, healing = (
-        outage.at(milestone) for milestone in (Milestone.INJECTING, Milestone.EFFECTIVE, Milestone.HEALING)
-    )
-    if injected is None or effective is None or healing is None:
-        return [], []
+    injected, effective, healing = outage.times(Milestone.INJECTING, Milestone.EFFECTIVE, Milestone.HEALING)
     writes = select_operations(outage.operations, region, AccessType.WRITES)
     before = sum(write.result is OperationResult.OK and write.completed < injected for write in writes)
     attempted = [write for write in writes if effective < write.invoked < healing]
@@ -203,11 +199,7 @@ def _check_minority_writes(outage: Outage, region: str) -> tuple[list[Finding], 
 
 def _check_readiness(outage: Outage, region: str) -> tuple[list[Finding], list[Finding]]:
     """Return (violations, gaps) for pods whose last response during the isolation was "ready"."""
-    injected, effective, healing = (
-        outage.at(milestone) for milestone in (Milestone.INJECTING, Milestone.EFFECTIVE, Milestone.HEALING)
-    )
-    if injected is None or effective is None or healing is None:
-        return [], []
+    injected, effective, healing = outage.times(Milestone.INJECTING, Milestone.EFFECTIVE, Milestone.HEALING)
     samples = sorted((sample for sample in outage.readiness if sample.region == region), key=lambda sample: sample.at)
     ready_before = {sample.pod for sample in samples if sample.at < injected and sample.ready}
     last = {sample.pod: sample for sample in samples if effective < sample.at < healing and sample.ready is not None}
@@ -236,29 +228,21 @@ def _check_writes_resume(outage: Outage, region: str, limit: float) -> tuple[lis
     If one failed region is restored first, writes must resume before the other is.
     """
     remainder = outage.at(Milestone.HEALING_REMAINDER)
-    since, until = (
-        outage.at(Milestone.HEALING if remainder else Milestone.HEALED),
-        remainder or outage.at(Milestone.ENDED),
-    )
-    if since is None or until is None:
-        return [], []
+    since, until = outage.times(Milestone.HEALING if remainder else Milestone.HEALED, Milestone.ENDED)
+    until = remainder or until
     writes = select_operations(outage.operations, region, AccessType.WRITES)
     attempted = [write for write in writes if since <= write.completed < until]
     after = [write for write in attempted if write.result is OperationResult.OK]
     when = "restoring one region" if remainder else "healing"
     subject, expected = f"{outage.name}: writes in {region}", f"to resume within {limit:g} s of {when}"
+    refused = refused_time(outage.operations, region, since, after[0].completed if after else until)
     if not after:
         observed = f"unavailable for {until - since:.1f} s after {when}"
         finding = Finding(subject, expected, f"{observed} ({format_errors(attempted)})")
-        return ([finding], []) if until - since >= limit else ([], [finding])
+        return ([finding], []) if until - since - refused >= limit else ([], [finding])
     delay = after[0].completed - since
-    if delay > limit:
+    if delay - refused > limit:
         return [Finding(subject, expected, f"resumed after {delay:.1f} s")], []
     if len(after) < MIN_ACKS:
         return [], [Finding(subject, expected, f"only {pluralize(len(after), 'acknowledgement')} after {when}")]
     return [], []
-
-
-def _keeps_quorum(group: Placement, regions: Sequence[str]) -> bool:
-    lost = sum(replica.voter and replica.region in regions for replica in group.replicas)
-    return keeps_quorum(replica_layout(group), lost, primary=False)

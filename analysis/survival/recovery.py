@@ -15,7 +15,7 @@ from analysis.facts.outage import Milestone, Outage
 from analysis.history.anomaly import Anomaly, AnomalyKind
 from analysis.history.check import check_history
 from analysis.history.operation import READS, Operation, OperationResult, OperationType
-from analysis.survival.availability import MIN_ACKS, AccessType, measure_availability, select_operations
+from analysis.survival.availability import MIN_ACKS, AccessType, measure_regions, refused_time, select_operations
 from analysis.survival.outages import complete_outages, conclude_outages, outage_gaps, select_outages, surviving_regions
 
 REGION_LOSS_MODES = (OutageMode.PODS, OutageMode.ISOLATION, OutageMode.POWER, OutageMode.ONE_WAY, OutageMode.HANG)
@@ -32,12 +32,8 @@ def judge_rejoin(plan: Plan, outages: Sequence[Outage]) -> Verdict:
     gaps: list[Finding] = []
     warnings: list[str] = []
     times: list[float] = []
-    for outage in complete_outages(relevant, gaps):
-        healed, recovered, ended = (
-            outage.at(milestone) for milestone in (Milestone.HEALED, Milestone.RECOVERED, Milestone.ENDED)
-        )
-        assert healed is not None
-        assert ended is not None
+    for outage in complete_outages(relevant, gaps, "operations"):
+        (healed, ended), recovered = outage.times(Milestone.HEALED, Milestone.ENDED), outage.at(Milestone.RECOVERED)
         read_gaps = gap_findings(outage.gaps, "finals")
         gaps += read_gaps
         subject = f"{outage.name}: {format_list(outage.regions)}"
@@ -222,11 +218,11 @@ def _check_rejoin_downtime(plan: Plan, outage: Outage) -> tuple[list[Finding], l
     if 2 * len(outage.regions) >= len(plan.regions):
         return [], []
     rto, stall_budget = plan.budgets.rto.total_seconds(), plan.budgets.stall.total_seconds()
-    measurements = [
-        measure_availability(outage, region, work) for region in surviving_regions(plan, outage) for work in AccessType
-    ]
+    healing, ended = outage.times(Milestone.HEALING, Milestone.ENDED)
     stalled = [
-        availability for availability in measurements if availability and availability.rejoin_downtime > stall_budget
+        availability
+        for availability in measure_regions(outage, surviving_regions(plan, outage))
+        if availability.rejoin_downtime > stall_budget
     ]
     violations = [
         Finding(
@@ -236,7 +232,7 @@ def _check_rejoin_downtime(plan: Plan, outage: Outage) -> tuple[list[Finding], l
             "the rejoining region triggers an election, or takes over leadership before it has caught up",
         )
         for availability in stalled
-        if availability.rejoin_downtime > rto
+        if availability.rejoin_downtime - refused_time(outage.operations, availability.region, healing, ended) > rto
     ]
     remarks = [
         f"{outage.name}: {availability.subject} stalled for {availability.rejoin_downtime:.1f} s during the rejoin"

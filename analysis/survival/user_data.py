@@ -11,8 +11,8 @@ from analysis.core.verdict import Finding
 from analysis.facts import COCKROACHDB, Impact, Milestone, Outage, RangeSample
 from analysis.formation.members import database_of
 from analysis.history.operation import CANARY
-from analysis.survival.availability import format_errors, is_error, measure_data
-from analysis.survival.impact import SYSTEM, describe_impact
+from analysis.survival.availability import format_errors, measure_data
+from analysis.survival.impact import SYSTEM, describe_impact, option_name
 from analysis.survival.outages import surviving_regions
 
 MAX_SAMPLE_AGE_S = 20.0
@@ -54,7 +54,7 @@ def longest_excess(totals: Iterable[tuple[float, int]], predicted: int) -> float
 def spared_canaries(plan: Plan, impact: Impact) -> set[str]:
     """Return the keys of the canaries whose databases are predicted to keep their quorum."""
     lost = set(impact.databases)
-    return {CANARY + each.name for each in database_of(plan).canaries if not lost & {each.database, SYSTEM}}
+    return {CANARY + x.name for x in database_of(plan).canaries if not lost & {option_name(x.database), SYSTEM}}
 
 
 def check_user_data(plan: Plan, outages: Iterable[Outage]) -> UserDataFindings:
@@ -72,7 +72,7 @@ def check_user_data(plan: Plan, outages: Iterable[Outage]) -> UserDataFindings:
 
 def _check_ranges(plan: Plan, outage: Outage, impact: Impact, found: UserDataFindings) -> None:
     survivors, budget = surviving_regions(plan, outage), plan.budgets.rto.total_seconds()
-    since, until = outage.at(Milestone.EFFECTIVE) or 0.0, outage.at(Milestone.HEALING) or 0.0
+    since, until = outage.times(Milestone.EFFECTIVE, Milestone.HEALING)
     totals = unavailable_ranges(outage.ranges, survivors, since, until)
     subject, expected = f"{outage.name}: ranges_unavailable", f"at most {impact.ranges} after {budget:g} s"
     excess, most = longest_excess(totals, impact.ranges), max((total for _, total in totals), default=0)
@@ -91,16 +91,10 @@ def _check_ranges(plan: Plan, outage: Outage, impact: Impact, found: UserDataFin
 
 def _check_canaries(plan: Plan, outage: Outage, impact: Impact, found: UserDataFindings) -> None:
     budget, spared = plan.budgets.rto.total_seconds(), spared_canaries(plan, impact)
-    for canary in measure_data(outage, surviving_regions(plan, outage)) if outage.canaries else ():
-        if not canary.data.startswith(CANARY):
-            continue
-        subject, expected = f"{outage.name}: {canary.subject}", f"an RTO of at most {budget:g} s"
-        queries = [op for op in outage.canaries if (op.key, op.region) == (canary.data, canary.region)]
-        errors, injected = format_errors(queries), outage.at(Milestone.INJECTING) or 0.0
-        if all(is_error(op) for op in queries if op.completed < injected):
-            found.gaps.append(Finding(subject, expected, f"failed before the fault ({errors}): see database.canaries"))
-            continue
+    for canary in measure_data(outage, outage.canaries, surviving_regions(plan, outage)):
         found.canaries[canary.data] = max(canary.downtime, found.canaries.get(canary.data, 0.0))
         if canary.data in spared and (canary.downtime > budget or not canary.resumed):
-            finding = Finding(subject, expected, f"unavailable for {canary.downtime:.1f} s (errors: {errors})")
-            (found.violations if canary.downtime > budget else found.gaps).append(finding)
+            queries = [op for op in outage.canaries if (op.key, op.region) == (canary.data, canary.region)]
+            observed = f"unavailable for {canary.downtime:.1f} s (errors: {format_errors(queries)})"
+            finding = Finding(f"{outage.name}: {canary.subject}", f"an RTO of at most {budget:g} s", observed)
+            (found.violations if canary.exceeds(budget, queries) else found.gaps).append(finding)

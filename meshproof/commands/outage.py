@@ -1,6 +1,6 @@
 """`meshproof outage plan`: describe the outages of a run for a change request, without injecting any."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, closing
 from datetime import UTC, datetime
 from pathlib import Path
@@ -10,7 +10,7 @@ import click
 
 from analysis.core.fleet import Fleet, OutageMode
 from analysis.core.formatting import format_list, pluralize
-from analysis.facts import Database, Gap
+from analysis.facts import Database, Gap, Impact
 from analysis.formation.members import database_of
 from analysis.survival.impact import describe_impact, missing_acceptance, predict_impact
 from gathering.live import journal_probes
@@ -30,7 +30,6 @@ from reporting.html.outages import TITLES
 from scenarios.survival.durations import FaultDurations
 from scenarios.survival.experiments import Experiment, OutageSelection, TargetRegions
 
-_REFUSED = "REFUSED without"
 _ROLLBACKS = {
     OutageMode.PODS: "the StatefulSets, and any operator, are scaled back",
     OutageMode.POWER: "the nodes are started",
@@ -65,8 +64,12 @@ def plan(
         experiments, database = selection.experiments(fleet), read_placement(fleet)
     now = datetime.now(UTC).strftime("%Y-%m-%d %H:%M UTC")
     lines = [f"{fleet.plan.name}: {pluralize(len(experiments), 'outage')}, predicted from the placement at {now}"]
-    for number, experiment in enumerate(experiments, 1):
-        lines += ["", f"{number}. {experiment.name}", *describe(fleet, database, experiment, accept_quorum_loss)]
+    refused = False
+    for number, each in enumerate(experiments, 1):
+        candidates = (each.regions(fleet.plan, primary.name) for primary in fleet.plan.regions)
+        impacts = {regions: predict_impact(fleet.plan, database, each.mode, regions) for regions in candidates}
+        refused |= any(missing_acceptance(impact, accept_quorum_loss) for impact in impacts.values())
+        lines += ["", f"{number}. {each.name}", *describe(fleet, database, each, impacts, accept_quorum_loss)]
     lines += [
         "",
         "Each outage starts when the database is fully replicated, and is predicted again just before it starts.",
@@ -77,23 +80,27 @@ def plan(
             "Unless --requirement DB-SURV is given, MESH-CP-010, 011, NET-DNS-015 and NET-ROUTE-017 disrupt too."
         )
     click.echo(redact("\n".join(lines)))
-    return int(any(_REFUSED in line for line in lines))
+    return int(refused)
 
 
-def describe(fleet: Fleet, database: Database, experiment: Experiment, accepted: Collection[str]) -> Iterator[str]:
+def describe(
+    fleet: Fleet,
+    database: Database,
+    experiment: Experiment,
+    impacts: Mapping[tuple[str, ...], Impact],
+    accepted: Collection[str],
+) -> Iterator[str]:
     """Yield the lines about one outage. The primary region is known only at run time, so each candidate is listed."""
     plan, mode, durations = fleet.plan, experiment.mode, FaultDurations.of(fleet.plan, experiment)
-    candidates = list(dict.fromkeys(experiment.regions(plan, region.name) for region in plan.regions))
     relative = {TargetRegions.PRIMARY: "the primary region", TargetRegions.OTHERS: "two non-primary regions"}
-    yield f"   Fault:     {TITLES[mode].format(relative.get(experiment.targets) or format_list(candidates[0]))}"
+    yield f"   Fault:     {TITLES[mode].format(relative.get(experiment.targets) or format_list(min(impacts)))}"
     longest = f"at most {durations.longest.total_seconds():g} s once in effect"
     held = f"{durations.hold.total_seconds():g} s, " if durations.hold else ""
     yield f"   Duration:  {held}{longest}; then up to {plan.budgets.rejoin.total_seconds():g} s to rejoin"
-    for regions in candidates:
+    for regions, impact in impacts.items():
         if mode is OutageMode.PODS and (pods := ["/".join(pod) for pod in database.pods if pod[0] in regions]):
             yield f"   Targets:   {', '.join(pods)}"
-        impact = predict_impact(plan, database, mode, regions)
-        refusal = f"; {_REFUSED} {options}" if (options := missing_acceptance(impact, accepted)) else ""
+        refusal = f"; REFUSED without {options}" if (options := missing_acceptance(impact, accepted)) else ""
         yield f"   Impact:    {format_list(regions)}: {describe_impact(impact)}{refusal}"
     timers = {OutageMode.PODS: fleet.outage_timer, **dict.fromkeys(PARTITION_MODES, bool(fleet.partition_image))}
     if mode not in _ROLLBACKS:

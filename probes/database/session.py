@@ -15,10 +15,10 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import psycopg
-from psycopg import waiting
+from psycopg import generators, waiting
 from psycopg.abc import PQGen, PQGenConn
 from psycopg.conninfo import make_conninfo
-from psycopg.pq import ConnStatus, PGconn, PollingStatus, TransactionStatus, abc
+from psycopg.pq import ConnStatus, DiagnosticField, ExecStatus, PGconn, PollingStatus, TransactionStatus, abc
 
 from analysis.core.fleet import DatabaseAccess
 from analysis.formation.refusals import THROTTLED
@@ -36,6 +36,7 @@ INTERRUPT_INTERVAL_S = 0.5
 MAX_MESSAGE_LENGTH = 300
 ADDRESS_PREFIX = re.compile(r"connection to server at .*?, port \d+ failed: ")
 APPLICATION_NAME = "meshproof"
+MAX_CANARY_KIB = 64
 
 _LOGIN_ERRORS = {
     "28P01": r"password authentication failed|no password supplied|password is expired",
@@ -175,6 +176,28 @@ class SqlSession:
         except psycopg.Error as error:
             raise self._database_error(error) from error
 
+    def discard(self, text: str, *, within: timedelta) -> OperationResponse:
+        """Run a query and drop each row undecoded. Keep only the SQLSTATE of an error, whose text may hold data."""
+        connection, code, size = self._connection, "", 0
+        connection.deadline = time.monotonic() + within.total_seconds()
+        self.notices.clear()
+        try:
+            connection.pgconn.send_query_params(text.encode(), None)
+            connection.pgconn.set_single_row_mode()
+            connection.wait(generators.send(connection.pgconn))
+            while (row := connection.wait(generators.fetch(connection.pgconn))) is not None:
+                size += 8 + sum(len(row.get_value(0, column) or b"") for column in range(row.nfields * row.ntuples))
+                if size > MAX_CANARY_KIB << 10:
+                    raise psycopg.DataError(f"result exceeds {MAX_CANARY_KIB} KiB")
+                if row.status == ExecStatus.FATAL_ERROR and not code:
+                    code = (row.error_field(DiagnosticField.SQLSTATE) or b"08006").decode()
+        except psycopg.Error as error:
+            message = "" if code else self._classify_error(error).message
+            self.close()
+            return OperationResponse(OperationResult.FAILED, (), code, message, self.node, broken=True)
+        result = OperationResult.FAILED if code else OperationResult.OK
+        return OperationResponse(result, (), code, "", self.node, connection.closed)
+
     def close(self) -> None:
         """Close the connection."""
         self._connection.close()
@@ -264,7 +287,7 @@ class SqlSession:
 
 
 class CanarySession:
-    """A `DatabaseSession` that runs one query of the user's. Neither rows nor error texts are kept: both hold data.
+    """A `DatabaseSession` that runs one query of the user's.
 
     Raises:
         SessionError: the session could not be made read-only.
@@ -284,12 +307,7 @@ class CanarySession:
 
     def run(self, act: OperationType, key: str, value: tuple[int, ...], *, within: timedelta) -> OperationResponse:
         """Run the query, whatever the operation."""
-        try:
-            self._session.query(self._query, within=within)
-        except DatabaseError as error:
-            message = "" if error.code else str(error)
-            return OperationResponse(OperationResult.FAILED, (), error.code, message, self.node, broken=not error.code)
-        return OperationResponse(OperationResult.OK, node=self.node)
+        return self._session.discard(self._query, within=within)
 
     def close(self) -> None:
         """Close the connection."""

@@ -12,7 +12,7 @@ from enum import Enum
 from analysis.core.catalogue import load_catalogue
 from analysis.core.fleet import Fleet, OutageMode
 from analysis.core.plan import Plan
-from analysis.core.verdict import NEEDS_ALL_OUTAGES, Verdict, not_tested
+from analysis.core.verdict import Outcome, Verdict, not_tested
 from analysis.facts import Gap, Outage
 from provision.errors import ProvisionError
 from provision.outages import PARTITION_MODES
@@ -155,7 +155,7 @@ def missing_outage_verdict(requirement: str, fleet: Fleet, *, all_outages: bool)
     if covered(fleet.outage_modes, all_outages=all_outages):
         return None
     if covered(fleet.outage_modes, all_outages=True):
-        return not_tested("", NEEDS_ALL_OUTAGES, opt_in=True)
+        return Verdict(Outcome.NOT_TESTED, "", "needs --outages all", opt_in=True, needs_all_outages=True)
     partitions = covered(PARTITION_MODES, all_outages=True)
     step = "outages.partition_image" if partitions else "an outage mode that this environment lacks"
     return not_tested("", f"needs {step} (docs/guides/outages.md)", opt_in=True)

@@ -299,9 +299,7 @@ class _ExperimentRun:
         canaries = len(database_of(self._context.plan).canaries)
 
         def is_available(region: str) -> bool:
-            tables = [op for op in history.last_acks([region]) if not op.is_canary]
-            tried = {op.key for op in history.completed_since(started) if op.is_canary and op.region == region}
-            complete = len(tables) == len(AccessType) * len(TABLE_OPERATIONS) and len(tried) == canaries
+            complete = len(history.last_acks([region])) == len(AccessType) * len(TABLE_OPERATIONS) + canaries
             return complete and history.min_acknowledged([region], since) >= timing.min_acks
 
         if history.wait(lambda: history.min_acknowledged(self._regions, since) > 0, within):
@@ -315,7 +313,7 @@ class _ExperimentRun:
                 return since
         unavailable = [name for name in self._regions if not is_available(name)]
         failed = (op for op in history.completed_since(started) if is_error(op) and op.region in unavailable)
-        error = next((with_sqlstate(op.message, op.code) for op in failed if not op.is_canary), "none")
+        error = next((with_sqlstate(f"{op.data}: {op.message or 'failed'}", op.code) for op in failed), "none")
         raise PreconditionError(
             f"clients in {format_list(unavailable)} reached no steady state within {within.total_seconds():g} s; "
             f"no fault was injected (last error: {explain_refusal(error) or error})"

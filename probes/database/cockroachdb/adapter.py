@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -26,7 +26,7 @@ from analysis.facts import (
 )
 from analysis.facts import Database as DatabaseFacts
 from analysis.formation.members import WORKLOADS_DATABASE
-from analysis.formation.placement import critical_regions, replica_layout
+from analysis.formation.placement import critical_regions
 from analysis.formation.refusals import THROTTLED, explain_refusal
 from analysis.history.operation import TABLE_OPERATIONS
 from probes.database import large_rows, small_rows, temporary
@@ -89,6 +89,7 @@ class CockroachDB:
         assert fleet.plan.database is not None
         assert fleet.database is not None
         self._plan: DatabasePlan = fleet.plan.database
+        self._mesh_plan = fleet.plan
         self._access: DatabaseAccess = fleet.database
         self._regions = tuple(region.name for region in fleet.plan.regions)
         self._service_hosts = {
@@ -160,7 +161,7 @@ class CockroachDB:
             return bool(ranges) and not any(
                 is_rebalancing(unit)
                 or sum(replica.voter for replica in unit.replicas) < voters
-                or critical_regions(replica_layout(unit), primary=False)
+                or critical_regions(self._mesh_plan, DatabaseFacts(COCKROACHDB), unit)
                 for unit in ranges
             )
 
@@ -262,9 +263,12 @@ class CockroachDB:
         """Collect the database facts."""
         self._members.refresh()
         health = self._console.health(self._members, console.HEALTH, console.READY)
-        counts, offsets, gaps = self._console.metrics(self._members)
+        counts, metrics, gaps = self._console.metrics(self._members)
+        offsets = {node: x[console.CLOCK_OFFSET] / 1e9 for node, x in metrics.items() if console.CLOCK_OFFSET in x}
+        expiry = min((x[console.LICENCE] for x in metrics.values() if console.LICENCE in x), default=None)
         gateways = tuple(map(self._gateway, self._regions))
         facts = DatabaseFacts(COCKROACHDB, gateways=gateways, counts=counts, health=health, pods=self._members.pods)
+        facts = replace(facts, licence_expiry=expiry)
         with ExitStack() as stack:
             try:
                 query, cluster = stack.enter_context(self._status())
@@ -298,7 +302,7 @@ class CockroachDB:
                 version=version,
                 counts=counts,
                 regions=collect("regions", lambda: statements.read_regions(query), empty),
-                nodes=_with_offsets(nodes, {**status.offsets, **offsets}),
+                nodes=tuple(replace(x, clock_offset=offsets.get(x.name, status.offsets.get(x.name))) for x in nodes),
                 links=status.links,
                 placement=placement,
                 goals=tuple(
@@ -511,10 +515,6 @@ def _query_scalar(query: QueryFunction, statement: str) -> str:
     [row] = query(statement)
     [value] = row.values()
     return str(value)
-
-
-def _with_offsets(nodes: tuple[DatabaseNode, ...], offsets: Mapping[str, float]) -> tuple[DatabaseNode, ...]:
-    return tuple(replace(node, clock_offset=offsets.get(node.name)) for node in nodes)
 
 
 def _now() -> datetime:

@@ -23,6 +23,7 @@ HEALTH, READY, METRICS = "/health", "/health?ready=1", "/_status/vars"
 
 UNDERREPLICATED, UNAVAILABLE = "ranges_underreplicated", "ranges_unavailable"
 CLOCK_OFFSET = "clock_offset_meannanos"
+LICENCE = "seconds_until_enterprise_license_expiry"
 NODE_ID = "node_id"
 
 OK = 200
@@ -34,11 +35,11 @@ POLL_TIMEOUT = timedelta(seconds=5)
 
 
 def parse_metrics(text: str) -> Mapping[str, float]:
-    """Parse the Prometheus text format into values by metric name, summed over all label sets (stores)."""
+    """Parse the Prometheus text format into values by metric name, with ranges summed over the stores."""
     totals: dict[str, float] = {}
     for line in text.splitlines():
         match = _SAMPLE.match(line)
-        if match:
+        if match and (match["name"] not in totals or match["name"] in (UNDERREPLICATED, UNAVAILABLE)):
             totals[match["name"]] = totals.get(match["name"], 0.0) + float(match["value"])
     return totals
 
@@ -72,20 +73,19 @@ class ConsoleClient:
 
     def metrics(
         self, members: Iterable[PlannedMember], within: timedelta = TIMEOUT
-    ) -> tuple[tuple[ReplicationCount, ...], dict[str, float], list[Gap]]:
-        """Scrape the pods. Return range counts, clock offsets in seconds by node ID, and gaps."""
-        counts, offsets, gaps = [], {}, []
+    ) -> tuple[tuple[ReplicationCount, ...], dict[str, Mapping[str, float]], list[Gap]]:
+        """Scrape the pods. Return range counts, all metrics by node ID, and gaps."""
+        counts, metrics, gaps = [], {}, []
         for member, reply in map_concurrently(lambda member: self._get(member, METRICS, within), list(members)):
             if reply.status != OK:
                 gaps.append(Gap(member.region, f"metrics of {member.pod}", f"{member}: {_error(reply)}", ("counts",)))
                 continue
             text = reply.body.decode("utf-8", "replace")
             values, node = parse_metrics(text), parse_node_id(text) or f"{member.pod} of {member.region}"
-            if CLOCK_OFFSET in values:
-                offsets[node] = values[CLOCK_OFFSET] / 1e9
+            metrics[node] = values
             ranges = (int(values[name]) if name in values else None for name in (UNDERREPLICATED, UNAVAILABLE))
             counts.append(ReplicationCount(node, *ranges))
-        return tuple(counts), offsets, gaps
+        return tuple(counts), metrics, gaps
 
     def _get(self, member: PlannedMember, path: str, within: timedelta) -> HttpsResponse:
         port = self._plan.console_port

@@ -278,6 +278,7 @@ def _owner(row: Mapping[str, Any]) -> str:
     if start.startswith("/Meta"):
         return "meta"
     if database:
+        database = '"{}"'.format(database.replace('"', '""')) if re.search(r'[."/]', database) else database
         return f"{database}.{row['table_name']}" if row.get("table_name") else str(database)
     return "system" if start.startswith(_SYSTEM_KEYS) else start
 

@@ -9,21 +9,23 @@ from analysis.core.plan import GateScope
 from analysis.core.verdict import Outcome
 from reporting.aggregation import RequirementResult, RunResults
 from reporting.gate import Gate
+from reporting.results import CheckResult
 
 TWO_REGIONS = "DB-SURV-006"
 
 
-def headline(requirement, outcome, reason):
+def headline(requirement, outcome, reason, **fields):
+    check = CheckResult("test", requirement, "setup", outcome, reason, 0.0, **fields)
     rows = (
         RequirementResult(load_catalogue().get("NET-ADDR-001"), Outcome.MET, ""),
-        RequirementResult(load_catalogue().get(requirement), outcome, reason, opt_in=True),
+        RequirementResult(load_catalogue().get(requirement), outcome, reason, (check,), opt_in=True),
     )
     gate = Gate(RunResults(rows), "must", GateScope(exclude=("DB-SURV",)), (), date.min)
     return f"{gate.result(gate.exit_code)}: {gate.coverage}"
 
 
 def test_passes_without_the_optional_outages_and_says_so():
-    assert headline(TWO_REGIONS, Outcome.NOT_TESTED, "needs --outages all") == (
+    assert headline(TWO_REGIONS, Outcome.NOT_TESTED, "needs --outages all", needs_all_outages=True) == (
         "PASSED: 1 of 2 verified. Not tested: 1 (needs --outages all)."
     )
 

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from analysis.core.verdict import Outcome
-from analysis.facts import COCKROACHDB, Gap, Placement, Replica, ReplicationCount
+from analysis.facts import COCKROACHDB, POSTGRESQL, Database, Gap, Placement, Replica, ReplicationCount
 from analysis.formation.placement import (
     critical_regions,
     judge_range_health,
@@ -20,6 +20,7 @@ from tests.unit.analysis.formation.database_world import change, cockroachdb, po
 
 MET, VIOLATED, INCONCLUSIVE = Outcome.MET, Outcome.VIOLATED, Outcome.INCONCLUSIVE
 A, B, C = "us-east-1", "us-east-2", "us-west-1"
+PLAN = aws_calico("demo").plan
 
 
 @pytest.fixture
@@ -36,6 +37,10 @@ def unit(*voters, others=(), owner="meshproof.ledger", name="range 99", **fields
     replicas = [Replica(f"n{number}", region, voter=True) for number, region in enumerate(voters)]
     replicas += [Replica(f"o{number}", region, voter=False) for number, region in enumerate(others)]
     return Placement(name, owner, tuple(replicas), **fields)
+
+
+def critical_of(placement, *, primary):
+    return critical_regions(PLAN, Database(POSTGRESQL if primary else COCKROACHDB), placement)
 
 
 def with_units(database, *more):
@@ -64,14 +69,14 @@ def observed(verdict):
     ],
 )
 def test_raft_needs_surviving_majority(voters, critical):
-    assert critical_regions(replica_layout(unit(*voters)), primary=False) == critical
+    assert critical_of(unit(*voters), primary=False) == critical
 
 
 @pytest.mark.parametrize(
     ("voters", "critical"), [((A, B), ()), ((A, A), (A,)), ((A,), (A,)), ((A, ""), (A,)), ((), (C,))]
 )
 def test_primary_standby_needs_one_surviving_voter(voters, critical):
-    assert critical_regions(replica_layout(unit(*voters, others=(C,))), primary=True) == critical
+    assert critical_of(unit(*voters, others=(C,)), primary=True) == critical
 
 
 REGIONS = st.sampled_from([A, B, C, "eu", "ap"])
@@ -86,7 +91,7 @@ def test_matches_brute_force_model(voters, others, primary):
         serves = bool(left) if primary else 2 * len(left) > len(voters)
         if not serves:
             naive.append(lost)
-    found = critical_regions(replica_layout(placement), primary=primary)
+    found = critical_of(placement, primary=primary)
     assert list(found) == (naive if placement.replicas else [""])
 
 
@@ -95,8 +100,8 @@ def test_a_voter_of_unknown_region_never_makes_a_unit_safer(voters, data):
     index = data.draw(st.integers(0, len(voters) - 1))
     unknown = [*voters[:index], "", *voters[index + 1 :]]
     known = {region for region in voters if region in unknown}
-    before = set(critical_regions(replica_layout(unit(*voters)), primary=False))
-    assert before & known <= set(critical_regions(replica_layout(unit(*unknown)), primary=False))
+    before = set(critical_of(unit(*voters), primary=False))
+    assert before & known <= set(critical_of(unit(*unknown), primary=False))
 
 
 @given(st.permutations([A, A, B, B, C]))

@@ -158,3 +158,32 @@ def test_table_and_verdicts_locate_replicas_as_the_prediction_does():
     assert [cell.survives for cell in survival_table(plan, database)] == [False, True, True]
     assert judge_replica_placement(plan, database).outcome is judge_zone_goals(plan, database).outcome
     assert judge_zone_goals(plan, database).outcome is Outcome.VIOLATED
+
+
+def test_zone_goal_with_surviving_voters():
+    plan, database = planned(must_survive=("shop",)), facts(goal="zone")
+    assert predict_impact(plan, database, OutageMode.POWER, [A]) == Impact()
+    assert [cell.survives for cell in survival_table(plan, database)] == [True] * 3
+    assert 'its goal is "zone", so nothing keeps' in judge_zone_goals(plan, database).observed
+    assert "shop has no survival goal that covers a region" in judge_zone_goals(planned(), database).warnings[0]
+
+
+def test_stand_in_in_two_regions_survives_neither():
+    plan = aws_calico("demo", regions=2).plan
+    database = postgresql(aws_calico("demo").plan)
+    (instance,) = database.placement
+    database = replace(
+        database, nodes=database.nodes[:2], placement=(replace(instance, replicas=instance.replicas[:2]),)
+    )
+    assert predict_impact(plan, database, OutageMode.POWER, [B]).databases == ("system",)
+    assert {cell.survives for cell in survival_table(plan, database)} == {False}
+    assert judge_replica_placement(plan, database).outcome is Outcome.VIOLATED
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "survives"), [("timeseries", "timeseries", True), ('/Table/4/1/"a.b"', "system", False)]
+)
+def test_table_and_prediction_agree_on_ranges_without_a_database(owner, name, survives):
+    database = replace(facts(), placement=(*facts().placement, unit(5, owner, IN_A)))
+    assert predict_impact(PLAN, database, OutageMode.POWER, [A]).databases == (name,)
+    assert survival_table(PLAN, database)[0].survives is survives

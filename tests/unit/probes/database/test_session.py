@@ -11,7 +11,7 @@ import pytest
 
 from analysis.history.operation import OperationResult, OperationType
 from probes.database.interface import SessionError
-from probes.database.session import SqlSession, login_parameters, open_connection
+from probes.database.session import CanarySession, SqlSession, login_parameters, open_connection
 from probes.database.workload import TABLES, seed_statements
 
 HOST = "cockroachdb-0.cockroachdb.us-east-1.svc.cluster.local"
@@ -147,3 +147,38 @@ def test_connect_times_out(server, access):
         pytest.raises(SessionError, match="no connection within"),
     ):
         connect(server, access, endpoint=silent.getsockname(), timeout=0.5)
+
+
+@pytest.mark.parametrize(
+    ("query", "code", "message"),
+    [
+        ("SELECT * FROM bank WHERE name LIKE 'b%'", "", ""),
+        ("SELECT 'infinity'::timestamp, '10000-01-01'::date", "", ""),  # psycopg cannot decode these
+        ("SELECT name::int FROM bank", "22P02", ""),
+        ("SELECT 1 / (3 - n) FROM generate_series(1, 5) n", "22012", ""),
+        ("WITH gone AS (DELETE FROM bank RETURNING 1) SELECT * FROM gone", "25006", ""),
+        ("SELECT 1; SELECT 2", "42601", ""),
+        ("SELECT generate_series(1, 10000000000)", "", "result exceeds 64 KiB"),
+        ("SELECT FROM generate_series(1, 10000)", "", "result exceeds 64 KiB"),
+        ("SELECT repeat('x', 100000)", "", "result exceeds 64 KiB"),
+    ],
+)
+def test_canary_keeps_no_data_and_limits_its_size(session, query, code, message):
+    canary = CanarySession(session, query, TIMEOUT)
+    for _ in range(1 if message else 2):
+        response = run(canary, OperationType.READ, "")
+        assert (response.values, response.code, response.message, response.broken) == ((), code, message, bool(message))
+        assert (response.result is OperationResult.OK) is not bool(code or message)
+
+
+def test_canary_reports_a_lost_session(session):
+    response = run(
+        CanarySession(session, "SELECT pg_terminate_backend(pg_backend_pid())", TIMEOUT), OperationType.READ, ""
+    )
+    assert (response.result, response.code, response.broken) == (OperationResult.FAILED, "57P01", True)
+
+
+def test_canary_times_out(session):
+    canary = CanarySession(session, "SELECT pg_sleep(5)", TIMEOUT)
+    response = run(canary, OperationType.READ, "", within=timedelta(seconds=0.1))
+    assert (response.message, response.broken) == ("timed out; the connection was closed", True)

@@ -253,15 +253,23 @@ class Session:
             raise DatabaseError("server closed the connection unexpectedly")
         if f"{owner} fails" in model.defects and model.lost_for(0):
             raise DatabaseError("replica unavailable", "XXUUU")
-        if "throttled" in model.defects and model.lost_for(0):
+        if {"throttled", f"{owner} throttled"} & model.defects and model.lost_for(0):
+            raise DatabaseError(THROTTLED, "XXC02")
+        if "throttled later" in model.defects and model.failovers and not model.lost_for(0):
             raise DatabaseError(THROTTLED, "XXC02")
         model.clock.sleep(round_trip(self._region, self.node_region) + round_trip(self.node_region, EAST))
 
     def query(self, text, *, within):
-        if "typo" in text:
-            raise DatabaseError('relation "typo" does not exist', "42P01")
-        if not text.startswith("SET"):
+        assert text.startswith("SET")
+
+    def discard(self, text, *, within):
+        try:
+            if "typo" in text:
+                raise DatabaseError("", "42P01")
             self._reach("shop.orders", within)
+        except DatabaseError as error:
+            return OperationResponse(OperationResult.FAILED, code=error.code, node=self.node, broken=not error.code)
+        return OperationResponse(OperationResult.OK, node=self.node)
 
     def run(self, op_type, key, value, *, within):
         model = self._model

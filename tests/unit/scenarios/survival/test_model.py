@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from itertools import permutations
 
 import pytest
@@ -18,7 +19,7 @@ from analysis.survival.failover import judge_client_failover, judge_isolation, j
 from analysis.survival.quorum import judge_no_split_brain, judge_pod_loss_per_region, judge_two_regions
 from analysis.survival.recovery import judge_durability, judge_rejoin
 from scenarios.survival.experiments import Experiment, TargetRegions, plan_experiments
-from scenarios.survival.runner import QuorumLossError
+from scenarios.survival.runner import PreconditionError, QuorumLossError
 from scenarios.survival.workload import WorkloadRate
 from tests.unit.scenarios.survival.model import CENTRE, EAST, PLAN, WEST, Model, modelled, record, run_series
 from tests.unit.scenarios.survival.virtual_time import Clock
@@ -182,7 +183,7 @@ def test_pod_loss_is_judged_by_the_workloads_own_ranges(tmp_path, voters, outcom
     [
         (with_canary(), (), MET, "canary orders 6."),
         (with_canary(), ("shop.orders blocks",), VIOLATED, "canary orders"),
-        (with_canary("SELECT typo"), (), INCONCLUSIVE, "failed before the fault (42P01"),
+        (with_canary(), ("shop.orders throttled",), INCONCLUSIVE, "XXC02"),
     ],
 )
 def test_canaries(tmp_path, plan, defects, outcome, text):
@@ -191,7 +192,13 @@ def test_canaries(tmp_path, plan, defects, outcome, text):
     assert verdict.outcome is outcome
     assert text in verdict.observed.replace("orders 7.", "orders 6.")
     assert "measured on a temporary database and canary orders" in verdict.observed
-    assert not any(op.output or "typo" in op.message for op in outage.canaries)
+
+
+def test_no_outage_is_injected_for_a_canary_that_cannot_run(tmp_path):
+    with modelled(tmp_path, plan=with_canary("SELECT typo")) as context:
+        with pytest.raises(PreconditionError, match=r"canary orders: failed \(SQLSTATE 42P01"):
+            run_series(context, PODS_EAST)
+        assert context.outages.log == []
 
 
 @pytest.mark.parametrize(("defects", "durability"), [((), MET), (("lost write",), VIOLATED)])
@@ -235,3 +242,48 @@ def test_a_write_acknowledged_by_the_majority_is_no_split_brain(tmp_path):
     (outage,) = record(tmp_path, [ISOLATION], "split brain")
     operations = tuple(replace(op, node_region=CENTRE) for op in outage.operations)
     assert judge_no_split_brain(PLAN, [replace(outage, operations=operations)]).outcome is INCONCLUSIVE
+
+
+def with_refusal(outage, at):
+    """Add one refused operation per region."""
+    template = replace(outage.operations[-1], result=OperationResult.FAILED, output=(), code="53300", message="full")
+    refused = (
+        replace(template, number=10**6 + number, region=region, invoked=at, completed=at + 0.01)
+        for number, region in enumerate((EAST, CENTRE, WEST))
+    )
+    return replace(outage, operations=(*outage.operations, *refused))
+
+
+@pytest.mark.parametrize(
+    ("experiment", "defect", "judge"),
+    [
+        (PODS_WEST, "stall after 6 s", judge_pods_lost),
+        (PODS_WEST, "meshproof.bank blocks", judge_pods_lost),
+        (PODS_WEST, "shop.orders blocks", judge_pods_lost),
+        (PODS_WEST, "replicas moved", judge_pods_lost),
+        (ISOLATION, "stall after 6 s", judge_isolation),
+        (TWO, "lost write", partial(judge_two_regions, database=FACTS)),
+        (POD_EACH, "lost write", partial(judge_pod_loss_per_region, database=FACTS)),
+    ],
+)
+def test_one_refusal_hides_no_violation(tmp_path, experiment, defect, judge):
+    plan = replace(with_canary(), outage_hold=timedelta(seconds=24))
+    (outage,) = record(tmp_path, [experiment], defect, plan=plan, accepted=["all"])
+    injected, healing = outage.at(Milestone.INJECTING), outage.at(Milestone.HEALING)
+    for at in (injected - 1, (injected + healing) / 2, healing - 5, healing + 1):
+        assert judge(plan, [with_refusal(outage, at)]).outcome is VIOLATED
+
+
+@pytest.mark.parametrize(
+    ("experiment", "defect", "judge"),
+    [
+        (PODS_WEST, "throttled", judge_client_failover),
+        (PODS_WEST, "meshproof.bank throttled", judge_pods_lost),
+        (PODS_WEST, "throttled later", judge_rejoin),
+        (TWO, "throttled later", partial(judge_two_regions, database=FACTS)),
+        (POD_EACH, "throttled later", partial(judge_pod_loss_per_region, database=FACTS)),
+    ],
+)
+def test_lasting_refusals_violate_nothing(tmp_path, experiment, defect, judge):
+    verdict = judge(PLAN, record(tmp_path, [experiment], defect, accepted=["all"]))
+    assert verdict.outcome is INCONCLUSIVE, verdict.observed

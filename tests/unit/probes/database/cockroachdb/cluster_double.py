@@ -108,6 +108,7 @@ class ClusterDouble:
         self.follower_reads = False
         self.login_error: tuple[str, str] | None = None
         self.notice = ""
+        self.licence_s = 200 * 86400
         self.virtual = False
         self.system_login = True
         self.out_of_gossip: set[int] = set()
@@ -403,6 +404,8 @@ class ClusterDouble:
                 f"ranges_underreplicated{labels} {node.underreplicated}\n"
                 f"node_id {node.number}\n"
                 f"clock_offset_meannanos {node.offset_ns:.6g}\n"
+                f'seconds_until_enterprise_license_expiry{{tenant="system"}} {self.licence_s:g}\n'
+                f'seconds_until_enterprise_license_expiry{{tenant="main"}} {self.licence_s:g}\n'
                 "sys_uptime 3600\n"
             )
         return 401, "unauthorized"

@@ -1,5 +1,6 @@
 """Test the CockroachDB adapter and the judges together against a fake cluster of each release."""
 
+import shlex
 import socket
 from dataclasses import replace
 from datetime import timedelta
@@ -13,7 +14,7 @@ from analysis.core.verdict import Outcome
 from analysis.facts import COCKROACHDB
 from analysis.formation import client_access, membership, placement
 from analysis.history.operation import OperationResult, OperationType
-from analysis.survival.impact import predict_impact
+from analysis.survival.impact import missing_acceptance, predict_impact
 from probes.database import temporary
 from probes.database.cockroachdb import adapter as cockroachdb
 from probes.database.cockroachdb import rebalancing
@@ -452,6 +453,14 @@ class TestAnswersOfTheServer:
         verdict = JUDGES["DB-FORM-012"](plan, database.observe())
         assert (verdict.outcome, [cluster.notice in each for each in verdict.warnings]) == (Outcome.MET, [True])
 
+    @pytest.mark.parametrize(
+        ("days", "text"), [(0, "no licence is set"), (20, "expires in 20.0 days"), (-3, "expired 3.0 days ago")]
+    )
+    def test_reads_the_expiry_of_the_licence(self, cluster, database, plan, days, text):
+        cluster.licence_s = days * 86400
+        verdict = JUDGES["DB-FORM-012"](plan, database.observe())
+        assert (verdict.outcome, [text in each for each in verdict.warnings]) == (Outcome.MET, [True])
+
     def test_refused_split_is_a_remark(self, cluster, database):
         cluster.errors["ALTER TABLE"] = ("42501", "operation is disabled within a virtual cluster")
         assert "may share a range" in database.prepare(())
@@ -471,6 +480,21 @@ class TestRangeListings:
         assert outcomes(plan, database.observe())["DB-FORM-014"] is Outcome.MET
         impact = lost_with(plan, database, "us-east-1")
         assert (impact.lost, impact.ranges) == ((), 1), "ranges_unavailable will count it"
+
+    @pytest.mark.parametrize(
+        ("name", "option"),
+        [("shop.eu", "shop.eu"), ('a"."b', """'a"."b'"""), ("/x", "/x"), ("all", """'"all"'"""), ("meta", "meta")],
+    )
+    def test_unusual_database_names(self, cluster, database, plan, name, option):
+        cluster.databases[name] = (None, (), None)
+        cluster.ranges.insert(0, Range(90, "/Table/131", name, "orders.old", (1, 2, 3), (4, 7)))
+        impact, facts = lost_with(plan, database, "us-east-1"), database.observe()
+        assert missing_acceptance(impact, {"shop"}) == f"--accept-quorum-loss {option}"
+        assert missing_acceptance(impact, shlex.split(option)) == ""
+        assert [x.database for x in placement.survival_table(plan, facts) if x.survives is False] == [name]
+        for declared in (name, f"{name}.orders.old"):
+            single = replace(plan, database=replace(plan.database, single_region=(declared,)))
+            assert placement.judge_replica_placement(single, facts).outcome is Outcome.MET
 
     def test_only_an_admin_knows_that_a_table_is_dropped(self, cluster, servers, certificates, plan):
         cluster.ranges.insert(0, Range(90, "/Table/131", None, None, (1, 2, 3), (4, 7)))
