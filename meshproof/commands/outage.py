@@ -12,7 +12,7 @@ from analysis.core.fleet import Fleet, OutageMode
 from analysis.core.formatting import format_list, pluralize
 from analysis.facts import Database, Gap, Impact
 from analysis.formation.members import database_of
-from analysis.survival.impact import describe_impact, missing_acceptance, predict_impact
+from analysis.survival.impact import SINGLE_POD_MODES, describe_impact, missing_acceptance, predict_impact
 from gathering.live import journal_probes
 from kube.errors import ProbeError
 from kube.redaction import redact
@@ -72,13 +72,12 @@ def plan(
         lines += ["", f"{number}. {each.name}", *describe(fleet, database, each, impacts, accept_quorum_loss)]
     lines += [
         "",
+        "The primary region is the one that leads the temporary test database when an outage starts.",
         "Each outage starts when the database is fully replicated, and is predicted again just before it starts.",
         f"If the run is killed, `meshproof heal {fleet.plan.name}` rolls back.",
     ]
     if not selection.is_narrow:
-        lines.append(
-            "Unless --requirement DB-SURV is given, MESH-CP-010, 011, NET-DNS-015 and NET-ROUTE-017 disrupt too."
-        )
+        lines.append("Without --outage or --region, MESH-CP-010, 011, NET-DNS-015 and NET-ROUTE-017 disrupt too.")
     click.echo(redact("\n".join(lines)))
     return int(refused)
 
@@ -98,10 +97,11 @@ def describe(
     held = f"{durations.hold.total_seconds():g} s, " if durations.hold else ""
     yield f"   Duration:  {held}{longest}; then up to {plan.budgets.rejoin.total_seconds():g} s to rejoin"
     for regions, impact in impacts.items():
-        if mode is OutageMode.PODS and (pods := ["/".join(pod) for pod in database.pods if pod[0] in regions]):
-            yield f"   Targets:   {', '.join(pods)}"
+        limit = {OutageMode.PODS: None, **dict.fromkeys(SINGLE_POD_MODES, 1)}.get(mode, 0)
+        if pods := [pod for at in regions for pod in sorted(x for x in database.pods if x[0] == at)[:limit]]:
+            yield f"   Targets:   {', '.join(map('/'.join, pods))}"
         refusal = f"; REFUSED without {options}" if (options := missing_acceptance(impact, accepted)) else ""
-        yield f"   Impact:    {format_list(regions)}: {describe_impact(impact)}{refusal}"
+        yield f"   Impact:    {'if in ' * (len(impacts) > 1)}{format_list(regions)}: {describe_impact(impact)}{refusal}"
     timers = {OutageMode.PODS: fleet.outage_timer, **dict.fromkeys(PARTITION_MODES, bool(fleet.partition_image))}
     if mode not in _ROLLBACKS:
         yield "   Rollback:  none is needed: the pods' controllers recreate them"

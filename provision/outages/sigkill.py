@@ -60,7 +60,7 @@ def _confirm_death(shell: ExecStream, deadline: float, handle: ClusterHandle, po
     """
     try:
         result = shell.wait(deadline)
-        code, output = result.exit_code, "; ".join(result.stderr.decode("utf-8", "replace").strip().splitlines())
+        code, output = result.exit_code, " ".join(result.stderr.decode("utf-8", "replace").split())
     except ProbeError as error:  # the stream may end with its container, without a status
         code, output = None, str(error)
     if code == KILLED or (code != REFUSED and _has_died(handle, pod, container)):

@@ -53,6 +53,7 @@ def test_lists_order_duration_impact_and_rollback(plan):
         (("--region", WEST), 0, f"2. pods-{WEST}"),
         (("--outage", f"pods-{WEST}"), 0, "1 outage,"),
         (("--outages", "all"), 1, "pods-two-regions"),
+        (("--outage", "pod-each"), 1, f"Targets:   {EAST}/db-0, {WEST}/db-0\n"),
         (("--outage", "pods-mars"), 4, "no such outage"),
         (("--outage", ""), 4, "no such outage"),
         (("--region", ""), 4, "no such region"),
