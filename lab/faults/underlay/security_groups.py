@@ -59,7 +59,12 @@ _REQUIRED_TRAFFIC = (
     # Path tracing, the peering independence check and cilium-health all use ping.
     ("ping", "ICMP echo requests", "NET-UNDR-006", ids("NET-UNDR", 7, 8) | {"MESH-CP-015"}),
     ("tunnel", "tunnel traffic from one region", "NET-UNDR-010", OVERLAY_DOWN),
-    ("control-plane", "the mesh control plane port", "NET-UNDR-011", ids("MESH-CP", 3, 4, 5, 6, 9, 12, 18)),
+    (
+        "control-plane",
+        "the mesh control plane port",
+        "NET-UNDR-011",
+        ids("MESH-CP", 2, 3, 4, 5, 6, 9, 12, 18) | {"NET-ROUTE-006"},
+    ),
     ("kubelet", "the kubelet port, except for the API server", "NET-UNDR-018", frozenset[str]()),
     ("pmtud", "ICMP Fragmentation Needed", "NET-MTU-002", frozenset[str]()),
 )
