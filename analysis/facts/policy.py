@@ -25,6 +25,7 @@ class PolicyObject:
         api_version: group and version; both Kubernetes and Calico define a kind NetworkPolicy.
         namespace: "" for cluster-scoped kinds.
         document: the object as JSON, without status and managed fields.
+        rejection: the message with which the status says that the engine did not accept it; "" if there is none.
     """
 
     region: str
@@ -33,6 +34,7 @@ class PolicyObject:
     namespace: str
     name: str
     document: str
+    rejection: str = ""
 
 
 @dataclass(frozen=True)
@@ -43,6 +45,7 @@ class PolicyEndpoint:
         ports: (name, protocol, number) of each container port.
         template_labels: labels of its StatefulSet's pod template; None if no template was read.
         database_controller: for a database pod, the kind of its controller.
+        other_networks: the networks that Multus attaches besides, or instead of, the cluster's pod network.
     """
 
     region: str
@@ -57,6 +60,7 @@ class PolicyEndpoint:
     template_labels: LabelPairs | None = None
     ipv6_address: IPv6Address | None = None
     database_controller: str = ""
+    other_networks: tuple[str, ...] = ()
 
     def has_role(self, role: PolicyRole) -> bool:
         """Return whether the pod belongs to a role of the policy intent."""
@@ -145,7 +149,9 @@ class Policies:
     """The policy objects of all clusters and the objects that they select.
 
     Attributes:
-        settings: (region, key, value) of CNI settings that affect evaluation, such as "enable-policy".
+        settings: (region, key, value) of CNI settings that affect evaluation, such as "enable-policy". See
+            `analysis.policy.settings`.
+        audited: (region, address) of the Cilium endpoints that were seen in policy audit mode.
         transient: addresses of the terminating pods and test pods, which `endpoints` omits.
     """
 
@@ -159,6 +165,7 @@ class Policies:
     services: tuple[PolicyService, ...] = ()
     gaps: tuple[Gap, ...] = ()
     transient: tuple[IpAddress, ...] = ()
+    audited: tuple[tuple[str, IPv4Address], ...] = ()
 
 
 class ProbeMode(str, Enum):

@@ -179,7 +179,7 @@ class RuleMatcher:
         for rule in rules:
             if rule.ports is not None and not _covers(rule.ports, flow):
                 continue
-            if rule.peers is None or self._matches_peer(rule.peers, flow, peer, labels):
+            if rule.peers is None or self._matches_peer(rule.peers, flow, peer, subject, labels):
                 return rule
         return None
 
@@ -191,15 +191,14 @@ class RuleMatcher:
         unresolved = (rule for rule in rules if rule.peers is not None and rule.peers.unresolved)
         return next((rule for rule in unresolved if rule.ports is None or _covers(rule.ports, flow)), None)
 
-    def _matches_peer(self, peers: RulePeers, flow: Flow, peer: Endpoint, labels: Mapping[str, str]) -> bool:
+    def _matches_peer(
+        self, peers: RulePeers, flow: Flow, peer: Endpoint, subject: Endpoint, labels: Mapping[str, str]
+    ) -> bool:
         if any(matches(selector, labels) for selector in peers.selectors):
             return True
-        return self._cidrs_apply(peer) and any(block.contains(flow.address_of(peer)) for block in peers.blocks)
-
-    def _cidrs_apply(self, peer: Endpoint) -> bool:
-        if peer.kind is EndpointKind.POD:
-            return self.cidrs_match_pods
-        return peer.kind is EndpointKind.EXTERNAL or self.cidrs_match_nodes
+        by_kind = self.cidrs_match_pods if peer.kind is EndpointKind.POD else self.cidrs_match_nodes
+        by_address = by_kind or self.identities.is_external(peer, subject)
+        return by_address and any(block.contains(flow.address_of(peer)) for block in peers.blocks)
 
 
 InvalidPolicies: TypeAlias = tuple[tuple[Policy, str], ...]

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from analysis.policy.calico.effects import DNS_LABEL, DNS_PORT
 from analysis.policy.model import Endpoint, World
+
+DNS_PORT = 53
+DNS_LABEL = ("k8s-app", "kube-dns")
+_CACHE_KEYS = ("k8s-app", "app", "app.kubernetes.io/name")
+_CACHE_NAMES = ("node-local-dns", "nodelocaldns")
 
 
 def dns_labels(world: World, cluster: str, namespace: str) -> Mapping[str, str]:
@@ -20,6 +24,12 @@ def dns_labels(world: World, cluster: str, namespace: str) -> Mapping[str, str]:
             if marked and service.selector and any(port == DNS_PORT for *_, port in service.backends):
                 return {key: service.selector[key]} if key in service.selector else service.selector
     return {key: value}
+
+
+def dns_caches(world: World, cluster: str, namespace: str) -> dict[tuple[str, str], Endpoint]:
+    """Return a pod of NodeLocal DNSCache for each label that identifies it, given the namespace of the DNS Service."""
+    pods = (pod for pod in world.endpoints if (pod.cluster, pod.namespace) == (cluster, namespace))
+    return {(key, pod.labels[key]): pod for pod in pods for key in _CACHE_KEYS if pod.labels.get(key) in _CACHE_NAMES}
 
 
 def dns_pods(world: World, namespace: str) -> dict[str, Endpoint]:

@@ -37,7 +37,8 @@ class _DeadRuleFinder:
         identities = Identities(world)
         self._pods = PodIndex(world.endpoints, identities)
         self._clusters_with_pods = {endpoint.cluster for endpoint in world.endpoints}
-        self._managed = ipv4_set(world.options.pod_cidrs) if world.engine is Engine.CILIUM else IntervalSet()
+        by_identity = world.engine is Engine.CILIUM and world.options.meshed
+        self._world, self._managed = world, ipv4_set(world.options.pod_cidrs if by_identity else ())
         self._tiered: list[ParsedSpec] = []
         if world.engine is Engine.KUBERNETES:
             engine = KubernetesEngine(world)
@@ -80,7 +81,8 @@ class _DeadRuleFinder:
         if peers is not None and not peers.unresolved:
             if dead := self._contradiction(rule, peers):
                 return dead
-            if peers.blocks and not peers.selectors and self._managed and _union(peers.blocks) <= self._managed:
+            only_pods = peers.blocks and not peers.selectors and self._managed and _union(peers.blocks) <= self._managed
+            if only_pods and not self._world.options_of(spec.policy.cluster).cidrs_match("pods"):
                 return DeadRule(
                     rule.path,
                     "cidr-covers-only-managed-endpoints",

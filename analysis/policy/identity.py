@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from analysis.policy.cilium.label_filter import is_identity_label
 from analysis.policy.model import Endpoint, EndpointKind, Engine, World
 from analysis.policy.selectors.label_selector import LabelOperator, Selector, exists, parse_label_selector
 
@@ -33,12 +34,6 @@ ENTITIES = (
     *(*SPECIAL_ENTITIES, "kube-apiserver", "none"),
 )
 
-_NOT_IDENTITY_RELEVANT = (
-    *("statefulset.kubernetes.io/pod-name", "apps.kubernetes.io/pod-index", "controller-revision-hash"),
-    *("pod-template-hash", "pod-template-generation"),
-)
-"""Labels of workload controllers that Cilium leaves out of identities by default, so that no selector sees them."""
-
 _HOST_LABELS = {HOST: ""}
 _REMOTE_NODE_LABELS = {REMOTE_NODE: ""}
 _WORLD_LABELS = {family: {WORLD: "", f"{WORLD}-ipv{family}": ""} for family in (4, 6)}
@@ -53,12 +48,22 @@ class Identities:
 
     def peer_labels(self, endpoint: Endpoint, subject: Endpoint, family: int = 4) -> Mapping[str, str]:
         """Return the labels of an endpoint as seen from the node of `subject`."""
-        if endpoint.kind is EndpointKind.POD:
-            return self.pod_labels(endpoint)
         reserved = _WORLD_LABELS[family]
-        if endpoint.kind is not EndpointKind.EXTERNAL:
+        if endpoint.kind is EndpointKind.POD and not self.is_external(endpoint, subject):
+            return self.pod_labels(endpoint)
+        if not self.is_external(endpoint, subject):
             reserved = _HOST_LABELS if same_node(endpoint, subject) else _REMOTE_NODE_LABELS
         return {**reserved, API_SERVER: ""} if API_SERVER in endpoint.labels else reserved
+
+    def is_external(self, endpoint: Endpoint, subject: Endpoint) -> bool:
+        """Return whether the node of `subject` knows an endpoint only by its address."""
+        unmeshed = self._world.engine is Engine.CILIUM and not self._world.options.meshed
+        return endpoint.kind is EndpointKind.EXTERNAL or (unmeshed and endpoint.cluster != subject.cluster)
+
+    def is_visible(self, key: str, cluster: str) -> bool:
+        """Return whether selectors can see a label of a cluster's pods."""
+        world = self._world
+        return world.engine is not Engine.CILIUM or is_identity_label(key, world.options_of(cluster).label_filter)
 
     def pod_labels(self, pod: Endpoint) -> Mapping[str, str]:
         """Return the labels of a pod, which are the same on every node."""
@@ -73,14 +78,14 @@ class Identities:
 
     def _labels(self, pod: Endpoint) -> Mapping[str, str]:
         namespace = self._world.namespaces.get((pod.cluster, pod.namespace), {})
-        hidden = _NOT_IDENTITY_RELEVANT if self._world.engine is Engine.CILIUM else ()
-        return {
-            **{key: value for key, value in pod.labels.items() if key not in hidden},
+        labels = {
+            **pod.labels,
             **{NAMESPACE_LABELS + key: value for key, value in namespace.items()},
             NAMESPACE: pod.namespace,
             CLUSTER: self.cluster_name(pod.cluster),
             **({SERVICE_ACCOUNT: pod.service_account} if pod.service_account else {}),
         }
+        return {key: value for key, value in labels.items() if self.is_visible(key, pod.cluster)}
 
 
 def same_node(first: Endpoint, second: Endpoint) -> bool:

@@ -106,6 +106,8 @@ class Endpoint:
     Attributes:
         cluster: "" for an external endpoint.
         ports: (name, protocol, number) of each container port.
+        other_networks: networks of the pod to which policy does not apply.
+        audited: Cilium only logs the traffic that it would deny.
     """
 
     name: str
@@ -118,6 +120,8 @@ class Endpoint:
     labels: Mapping[str, str] = field(default_factory=dict)
     ports: tuple[tuple[str, Protocol, int], ...] = ()
     ipv6_address: IPv6Address | None = None
+    other_networks: tuple[str, ...] = ()
+    audited: bool = False
 
     @property
     def addresses(self) -> tuple[IpAddress, ...]:
@@ -133,6 +137,7 @@ class Policy:
         namespace: "" for cluster-scoped kinds.
         specs: the raw `spec` and the entries of `specs`.
         source: file and line, such as "policies.yaml:12"; "" if read from an API server.
+        rejection: why the engine did not accept it, if its status says so.
     """
 
     cluster: str
@@ -141,6 +146,7 @@ class Policy:
     specs: tuple[Mapping[str, Any], ...]
     namespace: str = ""
     source: str = ""
+    rejection: str = ""
 
     @property
     def path(self) -> str:
@@ -240,9 +246,11 @@ class EngineOptions:
         default_local_cluster: Cilium's `policy-default-local-cluster`: selectors default to the local cluster.
         enforcement_mode: Cilium's `enable-policy`: default, always or never.
         allow_localhost: Cilium's `allow-localhost`: auto, always or policy.
-        cidr_match_mode: Cilium's `policy-cidr-match-mode`: "" or nodes.
+        cidr_match_mode: Cilium's `policy-cidr-match-mode`: "", or nodes and pods with commas.
         cluster_names: Cluster Mesh names by `Endpoint.cluster`, where they differ.
-        cluster_network_policy: Cilium's `enable-k8s-cluster-network-policy`.
+        label_filter: Cilium's `labels`.
+        meshed: Cilium knows the identities of remote pods. Otherwise they are external hosts to it.
+        settings: all observed settings, with lowercase values; empty for manifests.
     """
 
     federation: bool = False
@@ -253,7 +261,13 @@ class EngineOptions:
     cidr_match_mode: str = ""
     pod_cidrs: tuple[str, ...] = ()
     cluster_names: Mapping[str, str] = field(default_factory=dict)
-    cluster_network_policy: bool = False
+    label_filter: str = ""
+    meshed: bool = True
+    settings: Mapping[str, str] = field(default_factory=dict)
+
+    def cidrs_match(self, kind: str) -> bool:
+        """Return whether Cilium's CIDR rules also match "nodes" or "pods"."""
+        return kind in self.cidr_match_mode.split(",")
 
 
 @dataclass(frozen=True)
@@ -266,6 +280,7 @@ class World:
         options: the default engine settings.
         options_by_cluster: overrides; clusters can differ during an upgrade.
         ignored: the policies that their cluster's CNI does not enforce. They are not in `policies`.
+        rejected: those of them that the engine did not accept.
     """
 
     engine: Engine
@@ -282,6 +297,7 @@ class World:
     options_by_cluster: Mapping[str, EngineOptions] = field(default_factory=dict)
     unmodelled: tuple[UnmodelledPolicy, ...] = ()
     ignored: tuple[DeadRule, ...] = ()
+    rejected: tuple[Policy, ...] = ()
 
     def options_of(self, cluster: str) -> EngineOptions:
         """Return the engine settings of a cluster."""

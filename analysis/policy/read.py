@@ -14,8 +14,8 @@ from typing import Any
 
 from analysis.core.plan import Cni, Plan
 from analysis.facts import Policies, PolicyEndpoint, PolicyService
-from analysis.policy.calico.effects import DNS_LABEL, DNS_PORT
-from analysis.policy.kubernetes.support import CILIUM_FLAG, unsupported_by_calico, why_ignored
+from analysis.policy.cluster_dns import DNS_LABEL, DNS_PORT
+from analysis.policy.kubernetes.support import unsupported_by_calico, why_ignored
 from analysis.policy.model import (
     TIERED_KINDS,
     CidrGroup,
@@ -34,6 +34,7 @@ from analysis.policy.model import (
     UnmodelledPolicy,
     World,
 )
+from analysis.policy.settings import read_options
 
 CALICO_GROUPS = ("projectcalico.org", "crd.projectcalico.org")
 KUBERNETES_GROUP = "networking.k8s.io"
@@ -78,13 +79,12 @@ ENFORCED: Mapping[Engine, frozenset[PolicyKind]] = {
 }
 """The kinds that are read for each engine. `why_ignored` has the exceptions among the `TIERED_KINDS`."""
 
-_ENGINES = {Cni.CALICO_BGP: Engine.CALICO, Cni.CILIUM_CLUSTERMESH: Engine.CILIUM, Cni.NATIVE: Engine.KUBERNETES}
+_ENGINES = {Cni.CALICO_BGP: Engine.CALICO, Cni.CILIUM_CLUSTERMESH: Engine.CILIUM}
+AGENTS = {"calico-node": Engine.CALICO, "canal": Engine.CALICO, "cilium": Engine.CILIUM}
+"""The engine of a hostNetwork pod, by its label `k8s-app`."""
 
 _SERVICE_KEYS = ('"services"', '"toServices"')
 """The JSON keys with which Calico and Cilium rules refer to a Service."""
-
-_LOCAL_CLUSTER_DEFAULT_SINCE = (1, 19)
-"""The Cilium release in which `policy-default-local-cluster` became true by default."""
 
 
 @dataclass(frozen=True)
@@ -94,6 +94,7 @@ class ApiObject:
     cluster: str
     document: Mapping[str, Any]
     source: str = ""
+    rejection: str = ""
 
     @property
     def group(self) -> str:
@@ -137,27 +138,50 @@ def _as_mapping(value: Any) -> Mapping[str, Any]:
 
 
 def world_of(policies: Policies, plan: Plan) -> World:
-    """Build a `World` from observed facts. The plan's CNI selects the engine; clusters are named after regions."""
-    engine = _ENGINES[plan.cni]
-    objects = [ApiObject(each.region, json.loads(each.document)) for each in policies.objects]
+    """Build a `World` from observed facts. Clusters are named after regions."""
+    engine = _ENGINES.get(plan.cni) or _running_engine(policies, plan)
+    objects = [ApiObject(each.region, json.loads(each.document), rejection=each.rejection) for each in policies.objects]
     options = _options(policies, plan)
     world = world_from(
         engine,
         objects,
-        endpoints=tuple(_endpoint(each, each.address) for each in policies.endpoints if each.address is not None),
+        endpoints=tuple(
+            _endpoint(each, each.address, policies) for each in policies.endpoints if each.address is not None
+        ),
         namespaces={(each.region, each.name): dict(each.labels) for each in policies.namespaces},
         service_accounts={(each.region, each.namespace, each.name): dict(each.labels) for each in policies.accounts},
         services=tuple(_services(policies)),
         options=options,
         options_by_cluster=_options_by_cluster(policies, options),
     )
-    return _without_ignored(world)
+    others = (each for each in objects if each.policy_kind and each.policy_kind not in ENFORCED[engine])
+    return _without_ignored(replace(world, unmodelled=(*world.unmodelled, *_of_other_engines(others))))
+
+
+def _running_engine(policies: Policies, plan: Plan) -> Engine:
+    """Return the only engine with agents, if every cluster has them. Otherwise assume the API's semantics."""
+    agents = {
+        (pod.region, AGENTS[value])
+        for pod in policies.endpoints
+        for key, value in pod.labels
+        if pod.host_network and key == "k8s-app" and value in AGENTS
+    }
+    return next(
+        (each for each in Engine if agents == {(region.name, each) for region in plan.regions}), Engine.KUBERNETES
+    )
+
+
+def _of_other_engines(objects: Iterable[ApiObject]) -> Iterator[UnmodelledPolicy]:
+    reason = "belongs to a policy engine that does not run alone in every cluster; delete it if it is not in use"
+    for each in objects:
+        if each.policy_kind is not PolicyKind.STAGED_GLOBAL_NETWORK_POLICY:
+            yield UnmodelledPolicy(each.cluster, each.kind, each.name, each.spec, _policy(each).namespace, reason)
 
 
 def _without_ignored(world: World) -> World:
     """Move the policies that their cluster's CNI does not enforce to `World.ignored`."""
     reasons = [(policy, why_ignored(world, policy)) for policy in world.policies]
-    kinds = {(policy.cluster, policy.kind) for policy, reason in reasons if reason}
+    kinds = {(policy.cluster, policy.kind) for policy, reason in reasons if reason and not policy.rejection}
     return replace(
         world,
         policies=tuple(policy for policy, reason in reasons if not reason),
@@ -171,6 +195,7 @@ def _without_ignored(world: World) -> World:
             for policy, reason in reasons
             if reason
         ),
+        rejected=tuple(policy for policy in world.policies if policy.rejection),
     )
 
 
@@ -228,7 +253,7 @@ def _policy(resource: ApiObject) -> Policy:
     kind = POLICY_KINDS[resource.group, resource.kind]
     namespace = "" if kind in _CLUSTERWIDE else str(resource.metadata.get("namespace") or "default")
     specs = (*([resource.spec] if resource.spec else []), *(resource.document.get("specs") or ()))
-    return Policy(resource.cluster, kind, resource.name, specs or ({},), namespace, resource.source)
+    return Policy(resource.cluster, kind, resource.name, specs or ({},), namespace, resource.source, resource.rejection)
 
 
 def _network_set(resource: ApiObject) -> NetworkSet:
@@ -295,7 +320,7 @@ def _host_endpoint(resource: ApiObject) -> HostEndpoint:
     )
 
 
-def _endpoint(pod: PolicyEndpoint, address: IPv4Address) -> Endpoint:
+def _endpoint(pod: PolicyEndpoint, address: IPv4Address, policies: Policies) -> Endpoint:
     return Endpoint(
         name=pod.name,
         kind=EndpointKind.HOST_POD if pod.host_network else EndpointKind.POD,
@@ -307,6 +332,8 @@ def _endpoint(pod: PolicyEndpoint, address: IPv4Address) -> Endpoint:
         labels=dict(pod.labels),
         ports=_ports(pod.ports),
         ipv6_address=pod.ipv6_address,
+        other_networks=pod.other_networks,
+        audited=(pod.region, address) in policies.audited,
     )
 
 
@@ -323,6 +350,7 @@ def _options(policies: Policies, plan: Plan) -> EngineOptions:
     """Return the mesh-wide settings."""
     return EngineOptions(
         federation=any(each.source == "federation" for each in policies.remotes),
+        meshed=plan.cni is not Cni.NATIVE,
         pod_cidrs=tuple(map(str, plan.pod_cidrs)),
         cluster_names={region.name: region.cluster_name for region in plan.regions if region.cluster_name},
     )
@@ -332,25 +360,4 @@ def _options_by_cluster(policies: Policies, common: EngineOptions) -> dict[str, 
     by_cluster: defaultdict[str, dict[str, str]] = defaultdict(dict)
     for cluster, key, value in policies.settings:
         by_cluster[cluster][key] = value
-    return {
-        cluster: replace(
-            common,
-            default_endpoint_to_host_action=(
-                settings.get("defaultEndpointToHostAction") or common.default_endpoint_to_host_action
-            ),
-            default_local_cluster=_defaults_to_local_cluster(settings),
-            enforcement_mode=settings.get("enable-policy") or common.enforcement_mode,
-            allow_localhost=settings.get("allow-localhost") or common.allow_localhost,
-            cidr_match_mode=settings.get("policy-cidr-match-mode", ""),
-            cluster_network_policy=settings.get(CILIUM_FLAG, "").lower() == "true",
-        )
-        for cluster, settings in by_cluster.items()
-    }
-
-
-def _defaults_to_local_cluster(settings: Mapping[str, str]) -> bool:
-    configured = settings.get("policy-default-local-cluster")
-    if configured:
-        return configured.lower() == "true"
-    major, minor, *_ = [*settings.get("version", "").lstrip("v").split("."), "", ""]
-    return not (major.isdecimal() and minor.isdecimal()) or (int(major), int(minor)) >= _LOCAL_CLUSTER_DEFAULT_SINCE
+    return {cluster: read_options(settings, common) for cluster, settings in by_cluster.items()}

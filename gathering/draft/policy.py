@@ -59,7 +59,10 @@ def _flow(source: str, target: str, ports: list[int], **options: bool) -> Entry:
 
 def _subjects(survey: Survey) -> Iterator[set[str]]:
     """Yield the words in the subject selector of each policy that is cluster-wide or in the database's namespace."""
-    for path in _POLICIES:
+    served: set[str] = set()
+    with survey.reading("network policies"):  # RBAC also denies reading a kind that is not served
+        served = {group["name"] for group in survey.cluster.get("/apis").get("groups") or ()}
+    for path in (each for each in _POLICIES if each.partition("/")[0] in {*served, "networking.k8s.io"}):
         with survey.reading("network policies"), suppress_status(HTTPStatus.NOT_FOUND):
             for policy in survey.cluster.items(f"/apis/{path.format(survey.members[0]['metadata']['namespace'])}"):
                 for spec in (policy.get("spec") or {}, *(policy.get("specs") or ())):

@@ -63,7 +63,7 @@ CILIUM_CONFIG = "cilium-config"
 CILIUM_DAEMON_SET = "cilium"
 CILIUM_DEPLOYMENTS = ("cilium-operator", "clustermesh-apiserver")
 
-CNI_GROUPS = {Cni.CALICO_BGP: CALICO_GROUPS, Cni.CILIUM_CLUSTERMESH: (CILIUM_GROUP,), Cni.NATIVE: ()}
+CNI_GROUPS = {Cni.CALICO_BGP: CALICO_GROUPS, Cni.CILIUM_CLUSTERMESH: (CILIUM_GROUP,)}
 
 CONTROL_PLANES = {Cni.CALICO_BGP: "calico-typha", Cni.CILIUM_CLUSTERMESH: "clustermesh-apiserver"}
 """The Deployment that connects a cluster's CNI control plane to the mesh."""
@@ -76,19 +76,22 @@ BUILT_IN_POLICIES = (
 )
 """The Kubernetes policy resources. All but the first are CRDs, which a cluster may lack."""
 
+OTHER_POLICIES = (
+    ("crd.antrea.io/v1beta1", "clusternetworkpolicies", "ClusterNetworkPolicy"),
+    ("crd.antrea.io/v1beta1", "networkpolicies", "NetworkPolicy"),
+    ("networking.gke.io/v1alpha1", "fqdnnetworkpolicies", "FQDNNetworkPolicy"),
+    ("networking.k8s.aws/v1alpha1", "applicationnetworkpolicies", "ApplicationNetworkPolicy"),
+    ("networking.k8s.aws/v1alpha1", "clusternetworkpolicies", "ClusterNetworkPolicy"),
+)
+"""API version, resource and kind of the policies of other engines. They can allow traffic, and are not evaluated."""
+
 POLICIES = {
-    Cni.CALICO_BGP: ("globalnetworkpolicies", "globalnetworksets", "networkpolicies"),
+    Cni.CALICO_BGP: tuple(
+        each for each in CALICO_POLICY_RESOURCES if each not in ("hostendpoints", "networksets", "tiers")
+    ),
     Cni.CILIUM_CLUSTERMESH: ("ciliumclusterwidenetworkpolicies", "ciliumnetworkpolicies"),
-    Cni.NATIVE: (),
 }
 """The CNI's policy resources that are resubmitted as a server-side dry run."""
-
-STAGED_POLICIES = {
-    Cni.CALICO_BGP: ("stagedglobalnetworkpolicies", "stagednetworkpolicies"),
-    Cni.CILIUM_CLUSTERMESH: (),
-    Cni.NATIVE: (),
-}
-"""Staged (unenforced) policy resources, which the dry run includes."""
 
 POD_SELECTING = (
     ("", "services"),
@@ -335,13 +338,23 @@ def operator_rules(namespace: str, name: str) -> tuple[RbacRule, ...]:
 def policy_rules(cni: Cni, namespace: str) -> tuple[RbacRule, ...]:
     """Return the permissions to read all network policies and to relabel the test pods in `namespace`."""
     purpose = "to read network policy"
-    calico = cni is Cni.CALICO_BGP
-    cni_resources = product(CNI_GROUPS[cni], CALICO_POLICY_RESOURCES if calico else CILIUM_POLICY_RESOURCES)
+    resources = (
+        *BUILT_IN_POLICIES,
+        *product(CALICO_GROUPS, CALICO_POLICY_RESOURCES),
+        *product([CILIUM_GROUP], CILIUM_POLICY_RESOURCES),
+        *((version.partition("/")[0], resource) for version, resource, _ in OTHER_POLICIES),
+    )
+    settings = "to read the settings of the policy engine"
+    of_any_engine = (
+        *(RbacRule("list", group, "felixconfigurations", None, settings) for group in CALICO_GROUPS),
+        RbacRule("get", "", "configmaps", None, settings, CILIUM_CONFIG),
+    )
     return (
-        *(RbacRule("list", group, resource, None, purpose) for group, resource in BUILT_IN_POLICIES),
-        *(RbacRule("list", group, resource, None, purpose) for group, resource in cni_resources),
-        *(_tier_rules(CALICO_POLICY_RESOURCES, "list", purpose) if calico else ()),
-        *((RbacRule("get", CALICO_GROUPS[1], "tiers", None, purpose),) if calico else ()),
+        *(RbacRule("list", group, resource, None, purpose) for group, resource in resources),
+        *_tier_rules(CALICO_POLICY_RESOURCES, "list", purpose),
+        RbacRule("get", CALICO_GROUPS[1], "tiers", None, purpose),
+        *(() if cni is Cni.CALICO_BGP else (RbacRule("list", CILIUM_GROUP, "ciliumnodeconfigs", None, settings),)),
+        *(of_any_engine if cni is Cni.NATIVE else ()),
         *(
             RbacRule("list", "", resource, None, "to read the Namespace and ServiceAccount labels that policies select")
             for resource in ("namespaces", "serviceaccounts")
@@ -357,8 +370,11 @@ def node_port_rules(namespace: str) -> tuple[RbacRule, ...]:
 
 def policy_admission_rules(cni: Cni) -> tuple[RbacRule, ...]:
     """Return the permissions for a dry run of policy updates, which also allow real updates."""
-    kinds = (*POLICIES[cni], *STAGED_POLICIES[cni])
-    return _policy_resource_rules(cni, kinds, ("update",), "to validate policies with a server-side dry run")
+    purpose = "to validate policies with a server-side dry run"
+    engines = [each for each in POLICIES if cni in (each, Cni.NATIVE)]
+    kinds = [*BUILT_IN_POLICIES, *(pair for each in engines for pair in product(CNI_GROUPS[each], POLICIES[each]))]
+    tiered = _tier_rules(POLICIES[Cni.CALICO_BGP], "update", purpose) if Cni.CALICO_BGP in engines else ()
+    return (*(RbacRule("update", group, kind, None, purpose) for group, kind in kinds), *tiered)
 
 
 def policy_disruption_rules(namespace: str) -> tuple[RbacRule, ...]:
@@ -373,16 +389,6 @@ def selector_rules(namespace: str) -> tuple[RbacRule, ...]:
     """Return the permissions to find objects that would select a test pod."""
     purpose = "to make sure that nothing selects a test pod by its labels"
     return tuple(RbacRule("list", group, resource, namespace, purpose) for group, resource in POD_SELECTING)
-
-
-def _policy_resource_rules(
-    cni: Cni, cni_resources: tuple[str, ...], verbs: tuple[str, ...], purpose: str
-) -> tuple[RbacRule, ...]:
-    kinds = [*BUILT_IN_POLICIES, *((group, kind) for group in CNI_GROUPS[cni] for kind in cni_resources)]
-    rules = [RbacRule(verb, group, kind, None, purpose) for group, kind in kinds for verb in verbs]
-    if cni is Cni.CALICO_BGP:
-        rules += (rule for verb in verbs for rule in _tier_rules(cni_resources, verb, purpose))
-    return tuple(rules)
 
 
 def _tier_rules(kinds: tuple[str, ...], verb: str, purpose: str) -> tuple[RbacRule, ...]:

@@ -290,10 +290,11 @@ requirements:
       observation: >-
         Evaluates each cluster's policies for a pod with the planned namespace, service account and labels of its
         database. Staged policies and the engine's enforcement mode are ignored. A policy of the Admin or Baseline tier
-        counts in the directions in which it has a Deny rule, unless the CNI is known to ignore it.
+        counts in the directions in which it has a Deny rule, unless the CNI is known to ignore it. A policy that the
+        engine rejected does not count.
       met: In every cluster, the pod is selected for both ingress and egress.
       violated: No policy selects the pod in one of the directions.
-      inconclusive: Policies or namespaces could not be read, or only a policy of an unmodelled kind may select the pod.
+      inconclusive: Policies or namespaces could not be read, or only an invalid or unmodelled policy may select the pod.
     remedy: >-
       Apply each region's policy in its own cluster. Its selector must match that region's database pods, and its peers
       those of all regions.
@@ -366,22 +367,8 @@ requirements:
     layer: policy
     symptom_of: [pod-traffic-loss]
 
-  NET-POL-018:
-    title: The analysis recognises that the published sample policy denies all traffic.
-    severity: minor
-    cni: [calico]
-    method:
-      observation: >-
-        Evaluates a built-in model of the sample policy published for multi-region CockroachDB on Calico, whose peer
-        selectors are contradictory. This self-test reads no cluster.
-      met: The analysis finds every rule dead and all ingress and egress denied, including DNS.
-      violated: The analysis gives any other result.
-      inconclusive: Does not occur.
-    remedy: Report this as a defect of meshproof.
-    layer: hygiene  # a self-test of the analysis
-
   NET-POL-019:
-    title: Peer selectors in the database's Cilium policies state their cluster scope explicitly.
+    title: Cilium selectors for the database pods of other clusters include those clusters.
     severity: normal
     confirm: policies
     needs: [policy]
@@ -391,16 +378,17 @@ requirements:
         Reads the `fromEndpoints` and `toEndpoints` selectors of the Cilium policies that select database pods.
         Selectors for reserved identities are ignored.
       met: >-
-        Every selector tests `io.cilium.k8s.policy.cluster`, and all clusters that it selects by name are in the mesh.
-      violated: A selector omits the label or selects an unknown cluster.
-      inconclusive: Policies could not be read, or there is no such selector.
+        Selectors that allow remote database pods test `io.cilium.k8s.policy.cluster`, and all named clusters are in the
+        mesh. Relying on `policy-default-local-cluster=false` instead produces a remark.
+      violated: Such a selector defaults to the local cluster, or any selector names an unknown cluster.
+      inconclusive: There are no policies, or they or the settings that decide could not be read.
     remedy: Add `io.cilium.k8s.policy.cluster` with the intended clusters to the selector's `matchExpressions`.
     layer: policy
     causes: [database-outage]
     explains: [cross-region-flows-denied, undeclared-ingress-allowed, NET-POL-004, NET-POL-009]
 
   NET-POL-020:
-    title: Peer selectors in the database's Cilium policies state their namespace scope explicitly.
+    title: Peer selectors in the database's Cilium policies are limited to known namespaces.
     severity: normal
     confirm: policies
     needs: [policy]
@@ -410,10 +398,10 @@ requirements:
         Reads the `fromEndpoints` and `toEndpoints` selectors of the Cilium policies that select database pods.
         Selectors for reserved identities are ignored.
       met: >-
-        Every selector tests `io.kubernetes.pod.namespace` or a namespace label, and each namespace that it selects by
-        name exists in some cluster.
-      violated: A selector tests neither, or selects a namespace that exists in no cluster.
-      inconclusive: Policies or namespaces could not be read, or there is no such selector.
+        Every selector of an allow rule is in a namespaced policy, or tests `io.kubernetes.pod.namespace` or a namespace
+        label. Each named namespace exists in some cluster or belongs to a role.
+      violated: A clusterwide policy allows pods of every namespace, or a selector names an unknown namespace.
+      inconclusive: There are no policies, or policies or namespaces could not be read.
     remedy: Add `k8s:io.kubernetes.pod.namespace` with the peers' namespaces to the selector.
     layer: policy
     causes: [database-outage]

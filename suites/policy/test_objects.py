@@ -8,7 +8,6 @@ from analysis.policy.judges.labels import judge_labels
 from analysis.policy.judges.remote_endpoints import judge_remote_endpoints
 from analysis.policy.judges.rules import judge_matching, judge_satisfiable
 from analysis.policy.judges.scopes import judge_cluster_scope, judge_namespace_scope
-from analysis.policy.judges.self_test import judge_sample
 
 
 @pytest.mark.requirement("NET-POL-002")
@@ -38,11 +37,6 @@ def test_every_cluster_has_its_policy(plan, facts, require):
 @pytest.mark.needs("policy")
 def test_remote_endpoints_are_known(plan, facts, require):
     require(judge_remote_endpoints(plan, facts.policies))
-
-
-@pytest.mark.requirement("NET-POL-018")
-def test_the_published_sample_is_recognised(require):
-    require(judge_sample())
 
 
 @pytest.mark.requirement("NET-POL-019")

@@ -7,11 +7,11 @@ traffic from a pod to its node is subject to `defaultEndpointToHostAction`.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 
 from analysis.policy.calico.cluster_view import ClusterView, EnforcementStage
-from analysis.policy.calico.rules import CalicoAction
+from analysis.policy.calico.rules import CalicoAction, CalicoPolicy, CalicoRule
 from analysis.policy.identity import same_node
 from analysis.policy.model import (
     Direction,
@@ -135,29 +135,40 @@ class CalicoEngine:
     def _evaluate_tiers(
         self, view: ClusterView, member: int, flow: Flow, direction: Direction, stage: EnforcementStage
     ) -> DirectionDecision | None:
-        """Return the first Allow or Deny decision, or None if the flow passes all tiers."""
+        """Return the first Allow or Deny decision, or None if the flow passes all tiers without a tie."""
+        tie = ""
         for tier, policies in view.applicable_policies(member, direction, stage):
-            rule = next(
-                (
-                    rule
-                    for policy in policies
-                    for rule in policy.rules[direction]
-                    if rule.action is not CalicoAction.LOG and view.matches(rule, flow)
-                ),
-                None,
-            )
-            if rule is None:
+            first = next(_first_matches(view, policies, flow, direction), None)
+            if first is None:
                 if tier.default_deny and stage in (EnforcementStage.NORMAL, EnforcementStage.FORWARDED):
-                    return DirectionDecision(False, f"tier/{tier.name}/end")
-            elif rule.action is not CalicoAction.PASS:
+                    return DirectionDecision(False, f"tier/{tier.name}/end", unresolved=tie)
+                continue
+            policy, rule = first
+            tied = (each for each in policies if each.precedence == policy.precedence and each is not policy)
+            rivals = (each for _, each in _first_matches(view, tied, flow, direction) if each.action is not rule.action)
+            tie = next((f"{each.name}, with the same order as {rule.name}" for each in rivals), tie)
+            if rule.action is not CalicoAction.PASS:
                 allowed = rule.action is CalicoAction.ALLOW
-                return DirectionDecision(allowed, rule.name, layer_7=allowed and rule.layer_7)
+                return DirectionDecision(allowed, rule.name, layer_7=allowed and rule.layer_7, unresolved=tie)
+        if tie and isinstance(pod := view.resources[member], Endpoint):
+            return DirectionDecision(True, f"profile/kns.{pod.namespace}", unresolved=tie)
         return None
 
     def _host_endpoint(self, endpoint: Endpoint) -> HostEndpoint | None:
         """Return the host endpoint that carries the traffic of a node or of one of its pods."""
         hosts = self._host_endpoints.get((endpoint.cluster, endpoint.node), ())
         return next((each for each in hosts if endpoint.address in each.addresses), hosts[0] if hosts else None)
+
+
+def _first_matches(
+    view: ClusterView, policies: Iterable[CalicoPolicy], flow: Flow, direction: Direction
+) -> Iterator[tuple[CalicoPolicy, CalicoRule]]:
+    """Yield each policy that matches a flow, with its first matching rule other than Log."""
+    for policy in policies:
+        for rule in policy.rules[direction]:
+            if rule.action is not CalicoAction.LOG and view.matches(rule, flow):
+                yield policy, rule
+                break
 
 
 def _is_host_network(endpoint: Endpoint) -> bool:

@@ -9,7 +9,7 @@ from math import inf
 from typing import Any
 
 from analysis.policy.calico.composition import EntitySelector, entity_selector, policy_selector
-from analysis.policy.model import Direction, Policy, PolicyKind, Protocol
+from analysis.policy.model import TIERED_KINDS, Direction, Policy, PolicyKind, Protocol
 from analysis.policy.selectors.terms import Selector
 from analysis.policy.sets.cidrs import ALL_IPV4, ALL_IPV6, dual_stack_set, ipv4_set, parse_cidr
 from analysis.policy.sets.intervals import IntervalSet
@@ -129,8 +129,13 @@ class CalicoPolicy:
 
     @property
     def sort_key(self) -> tuple[float, str, str, str]:
-        """The evaluation order within a tier."""
+        """The evaluation order within a tier. Calico 3.32 breaks ties like this, and earlier releases otherwise."""
         return self.order, self.policy.name, self.policy.namespace, self.policy.kind.value
+
+    @property
+    def precedence(self) -> tuple[float, str]:
+        """The part of `sort_key` on which all releases agree. The admin tiers have one kind each, sorted by name."""
+        return self.order, self.policy.name if self.policy.kind in TIERED_KINDS else ""
 
 
 def parse_calico_policy(policy: Policy) -> CalicoPolicy:

@@ -1,6 +1,6 @@
 """Evaluate a flow as Cilium does: deny rules, then allow rules, then default deny.
 
-Pods match by security identity, never by CIDR. So do nodes, unless `policy-cidr-match-mode` includes them.
+Pods and nodes match by security identity and not by CIDR, unless `policy-cidr-match-mode` includes them.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from analysis.policy.model import (
     PolicyKind,
     World,
 )
+from analysis.policy.settings import why_unenforced
 
 _CILIUM_KINDS = (PolicyKind.CILIUM_NETWORK_POLICY, PolicyKind.CILIUM_CLUSTERWIDE_NETWORK_POLICY)
 
@@ -37,21 +38,17 @@ class CiliumEngine:
         self._world = world
         specs, self.invalid_policies = parse_cilium_policies(world, identities)
         self.index = SpecIndex(specs, identities)
-        self._matchers = {
-            match_nodes: RuleMatcher(identities, cidrs_match_pods=False, cidrs_match_nodes=match_nodes)
-            for match_nodes in (False, True)
-        }
 
     def decide_direction(self, flow: Flow, direction: Direction) -> DirectionDecision:
         """Evaluate egress at the source or ingress at the target."""
         pod, peer = (flow.target, flow.source) if direction is Direction.INGRESS else (flow.source, flow.target)
         options = self._world.options_of(pod.cluster)
-        if pod.kind is not EndpointKind.POD or options.enforcement_mode == "never":
+        if pod.kind is not EndpointKind.POD or why_unenforced(self._world, pod):
             return DirectionDecision(True, "not-policed")
         if peer is pod:
             return DirectionDecision(True, "itself")
         rules = self.index.effective_rules(pod, direction)
-        matcher = self._matchers["nodes" in options.cidr_match_mode.split(",")]
+        matcher = RuleMatcher(self.index.identities, options.cidrs_match("pods"), options.cidrs_match("nodes"))
         if rule := matcher.first_match(rules.deny_rules, flow, direction):
             return DirectionDecision(False, rule.path)
         decision = self._evaluate_allow(rules, matcher, options, flow, direction)

@@ -94,6 +94,9 @@ class _SpecParser:
     def __init__(self, policy: Policy, cluster: str, world: World) -> None:
         self._namespace = policy.namespace if policy.kind is PolicyKind.CILIUM_NETWORK_POLICY else ""
         self._policy, self._local, self._world = policy, equals(CLUSTER, cluster), world
+        settings = world.options_of(policy.cluster).settings
+        without_sctp = settings and settings.get("enable-sctp") != "true"  # the datapath then drops all SCTP
+        self._any_protocol = (Protocol.TCP, Protocol.UDP) if without_sctp else PORT_PROTOCOLS
 
     def parse(self, spec: Mapping[str, Any], prefix: str) -> ParsedSpec:
         default_deny = spec.get("enableDefaultDeny") or {}
@@ -128,7 +131,7 @@ class _SpecParser:
 
     def _rule(self, rule: Mapping[str, Any], direction: Direction, deny: bool, path: str) -> AdditiveRule:
         peers, empty_reason = self._peers(rule, _PEER_PREFIXES[direction])
-        ports = _ports(rule)
+        ports = _ports(rule, self._any_protocol)
         if peers is None and ports is None:
             peers, empty_reason = RulePeers(), "empty-rule"
         return AdditiveRule(
@@ -244,13 +247,13 @@ def _strip_sources(selector: Selector) -> Selector:
     )
 
 
-def _ports(rule: Mapping[str, Any]) -> tuple[PortMatch, ...] | None:
+def _ports(rule: Mapping[str, Any], any_protocol: tuple[Protocol, ...]) -> tuple[PortMatch, ...] | None:
     ports: list[PortMatch] = []
     for item in rule.get("toPorts") or ():
         for port in item.get("ports") or ({"port": "0"},):
-            ports += (
-                parse_port(each, port.get("port"), port.get("endPort")) for each in _protocols(port.get("protocol"))
-            )
+            name = (port.get("protocol") or "ANY").upper()
+            protocols = any_protocol if name == "ANY" else (Protocol(name),)
+            ports += (parse_port(each, port.get("port"), port.get("endPort")) for each in protocols)
     for item in rule.get("icmps") or ():
         for entry in item.get("fields") or ():
             if entry.get("family", "IPv4") == "IPv4":
@@ -260,12 +263,6 @@ def _ports(rule: Mapping[str, Any]) -> tuple[PortMatch, ...] | None:
                 number = _ICMPV6_TYPES.get(str(entry["type"]), entry["type"])
                 ports.append(PortMatch(Protocol.ICMPV6, int(number), int(number)))
     return tuple(ports) if rule.get("toPorts") or rule.get("icmps") else None
-
-
-def _protocols(name: str | None) -> tuple[Protocol, ...]:
-    if not name or name.upper() == "ANY":
-        return PORT_PROTOCOLS
-    return (Protocol(name.upper()),)
 
 
 def _is_layer_7(rule: Mapping[str, Any]) -> bool:

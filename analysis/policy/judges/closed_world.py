@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
+from itertools import islice
 
 from analysis.core.cache import cached_on_facts
 from analysis.core.cidr import IpAddress
@@ -21,6 +22,7 @@ from analysis.policy.model import Direction, EndpointKind, Engine, World
 from analysis.policy.read import CLUSTER_POLICY_GROUP, world_of
 from analysis.policy.remainder.flows import DEFAULT_ALLOW
 from analysis.policy.remainder.search import ExcessFlows, Remainder, compute_remainder
+from analysis.policy.settings import why_unenforced
 
 _INPUTS = ("objects", "endpoints", "namespaces", "accounts", "services", "settings")
 _EXPECTED = "the policy objects to allow only what policy.allow declares"
@@ -55,9 +57,9 @@ def remainder_findings(
             plan, excess, unread, enforcement
         )
         if certain or (probe and probe.arrived):
-            violations.append(_finding(excess, probe))
+            violations.append(_finding(world, excess, probe))
         elif not any(gap.region == excess.pod.cluster and gap.concerns("objects") for gap in unread):
-            gaps.append(_finding(excess, probe))
+            gaps.append(_finding(world, excess, probe))
     if world.engine is Engine.KUBERNETES and not violations:
         gaps += _unconfirmed_tiers(plan, policies, enforcement, direction)
     return violations, gaps
@@ -72,10 +74,11 @@ def _unconfirmed_tiers(
         return
     without = replace(policies, objects=objects)
     enforcing = set(_denying_clusters(plan, policies, without, enforcement))
-    for excess in evaluate_remainder(without, plan, probe_addresses(enforcement.participants))[1].excess:
+    world, remainder = evaluate_remainder(without, plan, probe_addresses(enforcement.participants))
+    for excess in remainder.excess:
         if direction is (None if excess.internal else excess.direction) and excess.pod.cluster not in enforcing:
             observed = "only the Admin or Baseline tier denies it, and no probe shows that the CNI enforces these tiers"
-            yield Finding(_finding(excess, None).subject, _EXPECTED, observed)
+            yield Finding(_finding(world, excess, None).subject, _EXPECTED, observed)
 
 
 def _denying_clusters(plan: Plan, policies: Policies, without: Policies, enforcement: Enforcement) -> Iterator[str]:
@@ -133,13 +136,17 @@ def _subject(cluster: str, direction: Direction) -> str:
     return f"{direction.value} of the database pods of {cluster}"
 
 
-def _finding(excess: ExcessFlows, probe: WitnessProbe | None) -> Finding:
+def _finding(world: World, excess: ExcessFlows, probe: WitnessProbe | None) -> Finding:
     pod, witness = excess.pod, excess.witness
     ends = [excess.peer, f"{pod.namespace}/{pod.name}"]
     source, target = ends if excess.direction is Direction.INGRESS else ends[::-1]
     allows, cause = f"rule {excess.rule} allows", "the rule is wider than the intent, or policy.allow lacks an entry"
     if excess.rule == DEFAULT_ALLOW:
         allows, cause = "no policy denies", "no enforced policy isolates the pod in this direction, or a Pass skips it"
+        ignored = (
+            f"{each.rule} has no effect: {each.explanation}" for each in world.ignored if each.cluster == pod.cluster
+        )
+        cause = why_unenforced(world, pod) or "; ".join((cause, *islice(ignored, 1)))
     if pod.kind is EndpointKind.HOST_POD:
         cause = "the pod uses hostNetwork, and network policy does not apply to it"
     # Waivers match the subject: without rule and ports, accepting one flow would accept every later one.

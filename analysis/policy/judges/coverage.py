@@ -29,6 +29,7 @@ from analysis.policy.model import (
     World,
 )
 from analysis.policy.read import world_of
+from analysis.policy.remainder.allowed import find_validation_error
 from analysis.policy.unmodelled import subject_may_select, unmodelled_policies
 
 STAGED = frozenset({PolicyKind.STAGED_GLOBAL_NETWORK_POLICY})
@@ -50,11 +51,15 @@ def judge_policy_coverage(plan: Plan, policies: Policies) -> Verdict:
         if region.name in unread:
             continue
         local = [policy for policy in world.policies if policy.cluster == region.name and policy.kind not in STAGED]
-        covered = {
-            direction
-            for policy in local
-            for direction in selected_directions(world, policy, planned_pod(plan, region.name))
-        }
+        selecting = [(policy, selected_directions(world, policy, planned_pod(plan, region.name))) for policy in local]
+        covered = {direction for _, directions in selecting for direction in directions}
+        errors = [(policy, each, find_validation_error(world, policy)) for policy, each in selecting if each]
+        valid = {direction for _, directions, error in errors if not error for direction in directions}
+        gaps += (
+            Finding(f"cluster {region.name}: {policy.path}", "a valid policy", error)
+            for policy, directions, error in errors
+            if directions - valid
+        )
         missing = [direction for direction in Direction if direction not in covered]
         unmodelled = [next(unmodelled_policies(world, planned_pod(plan, region.name), each), None) for each in missing]
         if missing and all(unmodelled):
@@ -67,7 +72,7 @@ def judge_policy_coverage(plan: Plan, policies: Policies) -> Verdict:
                     f"ingress and egress policy that selects the database pods of {region.name}",
                     _describe_mismatch(plan, world, local, region.name)
                     or f"none of {len(local)} policies selects them for {uncovered}",
-                    "policies are not replicated between clusters" if not local else None,
+                    "policies are not replicated between clusters" if not local and not world.ignored else None,
                 )
             )
     return conclude(
@@ -87,7 +92,7 @@ def selected_directions(world: World, policy: Policy, pod: Endpoint) -> frozense
         selected = world.engine is not Engine.CILIUM and subject_may_select(spec, world, pod)
         rules = ((each, rule) for each in Direction for rule in spec.get(each.value) or ())
         return frozenset(direction for direction, rule in rules if selected and rule.get("action") == "Deny")
-    options = replace(world.options_of(pod.cluster), enforcement_mode="default")
+    options = replace(world.options_of(pod.cluster), enforcement_mode="default", settings={})
     world = replace(world, policies=(policy,), endpoints=(pod, _EXTERNAL_PEER), host_endpoints=())
     evaluator = Evaluator(replace(world, options=options, options_by_cluster={}))
     egress = evaluator.decide(Flow(pod, _EXTERNAL_PEER, Protocol.TCP, _PORT)).egress
@@ -102,6 +107,8 @@ def _decided_by_default(end: DirectionDecision) -> bool:
 
 def _describe_mismatch(plan: Plan, world: World, local: list[Policy], region: str) -> str:
     """Describe a cluster that has no policies or those of another region; otherwise return ""."""
+    if ignored := [f"{each.rule}: {each.explanation}" for each in world.ignored if each.cluster == region]:
+        return f"no enforced policy selects them; not enforced: {format_list(ignored, limit=3)}"
     if not local:
         return "the cluster has no enforced policy"
     misplaced = sorted(set(_misplaced_policies(plan, world, local, region)))

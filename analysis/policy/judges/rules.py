@@ -55,7 +55,9 @@ def judge_satisfiable(plan: Plan, policies: Policies) -> Verdict:
 def judge_matching(plan: Plan, policies: Policies) -> Verdict:
     """Verify that every selector matches an endpoint, a network set or a declared role (NET-POL-004)."""
     world = world_of(policies, plan)
-    world = replace(world, endpoints=(*world.endpoints, *_placeholder_pods(plan, policies)))
+    pods = tuple(_placeholder_pods(plan, policies))
+    planned = {(pod.cluster, pod.namespace): {"kubernetes.io/metadata.name": pod.namespace} for pod in pods}
+    world = replace(world, endpoints=(*world.endpoints, *pods), namespaces={**planned, **world.namespaces})
     dead = dead_rules(world) if policies.endpoints else ()
     unmatched = _without_test_copies(plan, world, [each for each in dead if each.reason in _UNMATCHED])
     inputs = ("objects", "endpoints", "namespaces", "accounts", "services", "settings", "remotes")

@@ -1,6 +1,7 @@
-"""Verify that peer selectors in Cilium policies state their cluster and namespace (NET-POL-019, 020).
+"""Verify the cluster and namespace scope of the peer selectors in Cilium policies (NET-POL-019, 020).
 
-The default scope of a selector depends on the Cilium version and the policy kind. An explicit scope does not.
+A selector that names no cluster selects the local one from Cilium 1.19, and every cluster before. One that names no
+namespace selects that of its policy, or every namespace if the policy is clusterwide.
 """
 
 from __future__ import annotations
@@ -19,15 +20,16 @@ from analysis.facts import Policies, PolicyObject
 from analysis.facts.findings import gap_findings
 from analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED, Identities
 from analysis.policy.judges.coverage import planned_pod
+from analysis.policy.judges.intent import intent_of
 from analysis.policy.judges.labels import database_pods
-from analysis.policy.model import Endpoint
+from analysis.policy.model import Endpoint, World
 from analysis.policy.read import world_of
 from analysis.policy.selectors.label_selector import LabelOperator, Selector, matches, parse_label_selector
 
 _NOT_CILIUM = "only Cilium selectors have a default scope that varies by version and policy kind"
 LOCAL_BY_DEFAULT = "policy-default-local-cluster"
-_NAMESPACED_KIND = "CiliumNetworkPolicy"
-_KINDS = (_NAMESPACED_KIND, "CiliumClusterwideNetworkPolicy")
+_NO_SELECTORS = "no Cilium policy selects peers of the database by label"
+_KINDS = ("CiliumNetworkPolicy", "CiliumClusterwideNetworkPolicy")
 _SECTIONS = {
     section: side
     for direction, side in (("ingress", "fromEndpoints"), ("egress", "toEndpoints"))
@@ -40,12 +42,13 @@ class _PeerSelector:
     """A peer selector in a policy that selects database pods."""
 
     policy: PolicyObject
-    location: str
+    section: str
+    number: int
     selector: Selector
 
     @property
     def subject(self) -> str:
-        return f"{self.policy.region}: {self.policy.kind} {self.policy.name}, {self.location}"
+        return f"{self.policy.region}: {self.policy.kind} {self.policy.name}, {self.section} rule {self.number}"
 
     def values(self, key: str) -> frozenset[str] | None:
         """Return the values listed for a label: empty if it is tested without `In`, None if it is not tested."""
@@ -60,25 +63,28 @@ class _PeerSelector:
 
 
 def judge_cluster_scope(plan: Plan, policies: Policies) -> Verdict:
-    """Verify that every peer selector has an explicit, valid cluster scope (NET-POL-019)."""
-    expected = f"peer selectors in the database's policies name their clusters ({CLUSTER})"
+    """Verify that peer selectors name existing clusters, and name them wherever they need to (NET-POL-019)."""
+    expected = f"selectors for the database pods of other clusters name those clusters ({CLUSTER})"
     if plan.cni is not Cni.CILIUM_CLUSTERMESH:
         return not_applicable(expected, _NOT_CILIUM)
-    known = sorted(regions_by_mesh_name(plan))
-    settings = {(region, key): value for region, key, value in policies.settings}
-    violations = []
+    known, world = sorted(regions_by_mesh_name(plan)), world_of(policies, plan)
+    violations, warnings = [], []
+    gaps = gap_findings(policies.gaps, "objects")
     peers = list(_peers(plan, policies))
+    if policies.objects and not peers and not gaps:
+        return not_applicable(expected, _NO_SELECTORS)
     for peer in peers:
-        values = peer.values(CLUSTER)
-        if values is None:
-            local = settings.get((peer.policy.region, LOCAL_BY_DEFAULT))
-            version = settings.get((peer.policy.region, "version"), "unknown version")
-            scope = {
-                "true": f"the local cluster only ({version}, {LOCAL_BY_DEFAULT}=true)",
-                "false": f"every cluster ({version}, {LOCAL_BY_DEFAULT}=false)",
-            }.get(local or "", "every cluster up to Cilium 1.18, and the local cluster from 1.19")
-            violations.append(Finding(peer.subject, f"a match on {CLUSTER}", f"no cluster label; selects {scope}"))
-        elif unknown := sorted(values.difference(known)):
+        values, options = peer.values(CLUSTER), world.options_of(peer.policy.region)
+        if values is None and _relies_on_default(plan, world, peer, peers):
+            default = f"{options.settings.get('version', 'unknown version')}, {LOCAL_BY_DEFAULT}"
+            if not options.settings:
+                gaps.append(Finding(peer.subject, f"a match on {CLUSTER}", "no cluster label, and unknown settings"))
+            elif options.default_local_cluster:
+                observed = f"no cluster label; selects the local cluster only ({default}=true)"
+                violations.append(Finding(peer.subject, f"a match on {CLUSTER}", observed))
+            else:
+                warnings.append(f"{peer.subject} needs {default}=false, which is not the default from Cilium 1.19")
+        elif values and (unknown := sorted(values.difference(known))):
             guesses = format_list(f"{name}{did_you_mean(name, known)}" for name in unknown)
             violations.append(Finding(peer.subject, f"clusters of the mesh: {format_list(known)}", guesses))
     return conclude(
@@ -87,30 +93,42 @@ def judge_cluster_scope(plan: Plan, policies: Policies) -> Verdict:
         what="peer selectors",
         measured=format_values((name for peer in peers for name in peer.values(CLUSTER) or ()), "clusters"),
         violations=violations,
-        gaps=gap_findings(policies.gaps, "objects"),
+        gaps=gaps,
+        warnings=warnings,
         remedy=f"add {{key: {CLUSTER}, operator: In, values: [{', '.join(known)}]}} to matchExpressions, "
         "keeping only the intended clusters",
     )
 
 
+def _relies_on_default(plan: Plan, world: World, peer: _PeerSelector, peers: list[_PeerSelector]) -> bool:
+    """Return whether a selector allows the labels of remote database pods that no selector with a cluster allows."""
+    same_section = (each for each in peers if (each.policy.region, each.section) == (peer.policy.region, peer.section))
+    explicit = [each.selector for each in same_section if each.values(CLUSTER) is not None]
+    remote = (Identities(world).pod_labels(planned_pod(plan, each.name)) for each in plan.others(peer.policy.region))
+    return not peer.section.endswith("Deny") and any(
+        matches(peer.selector, labels) and not any(matches(each, labels) for each in explicit) for labels in remote
+    )
+
+
 def judge_namespace_scope(plan: Plan, policies: Policies) -> Verdict:
-    """Verify that every peer selector has an explicit, valid namespace scope (NET-POL-020)."""
-    expected = f"peer selectors in the database's policies name their namespaces ({NAMESPACE})"
+    """Verify that every peer selector is limited to namespaces, and that they exist (NET-POL-020)."""
+    expected = f"peer selectors in the database's policies are limited to namespaces ({NAMESPACE})"
     if plan.cni is not Cni.CILIUM_CLUSTERMESH:
         return not_applicable(expected, _NOT_CILIUM)
-    namespaces = sorted({namespace.name for namespace in policies.namespaces})
-    violations = []
+    declared = (name for role in intent_of(plan).roles for name in role.namespaces)
+    namespaces = (
+        sorted({*(namespace.name for namespace in policies.namespaces), *declared}) if policies.namespaces else []
+    )
+    violations, gaps = [], gap_findings(policies.gaps, "objects")
     peers = list(_peers(plan, policies))
+    if policies.objects and not peers and not gaps:
+        return not_applicable(expected, _NO_SELECTORS)
     for peer in peers:
         values = peer.values(NAMESPACE)
-        if values is None and not peer.has_prefix(NAMESPACE_LABELS):
-            namespaced = peer.policy.kind == _NAMESPACED_KIND
-            observed = (
-                f"no namespace label; selects {f'only {peer.policy.namespace}' if namespaced else 'every namespace'}"
-            )
-            cause = (
-                "the regions' namespaces differ" if namespaced else "a pod in any namespace can set the selected labels"
-            )
+        implied = peer.policy.namespace or peer.has_prefix(NAMESPACE_LABELS)
+        if values is None and not implied and not peer.section.endswith("Deny"):
+            cause = "a pod in any namespace can set the selected labels"
+            observed = "no namespace label; selects every namespace"
             violations.append(Finding(peer.subject, f"a match on {NAMESPACE}", observed, cause))
         elif values and namespaces and (unknown := sorted(values.difference(namespaces))):
             guesses = format_list(f"{name}{did_you_mean(name, namespaces)}" for name in unknown)
@@ -121,7 +139,7 @@ def judge_namespace_scope(plan: Plan, policies: Policies) -> Verdict:
         what="peer selectors",
         measured=format_values((name for peer in peers for name in peer.values(NAMESPACE) or ()), "named namespaces:"),
         violations=violations,
-        gaps=gap_findings(policies.gaps, "objects"),
+        gaps=gaps,
         reference_gaps=gap_findings(policies.gaps, "namespaces"),
     )
 
@@ -145,7 +163,7 @@ def _peers_of(item: PolicyObject, spec: Mapping[str, Any]) -> Iterator[_PeerSele
     for section, side in _SECTIONS.items():
         for number, rule in enumerate(spec.get(section) or ()):
             for selector in (rule or {}).get(side) or ():
-                peer = _PeerSelector(item, f"{section} rule {number + 1}", _parse_selector(selector))
+                peer = _PeerSelector(item, section, number + 1, _parse_selector(selector))
                 if not peer.has_prefix(RESERVED):
                     yield peer
 

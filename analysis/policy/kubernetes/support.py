@@ -1,6 +1,6 @@
-"""Determine which kinds and fields of policy.networking.k8s.io a CNI enforces.
+"""Determine which policy kinds, and which fields of policy.networking.k8s.io, a CNI enforces.
 
-These kinds are CRDs, so the API server stores their objects whether or not anything enforces them. The sources are
+The API server stores the objects whether or not anything enforces them. The sources are
 libcalico-go's `conversion` package in Calico 3.29 to 3.32, and Cilium 1.20's manual.
 """
 
@@ -20,7 +20,14 @@ CALICO_TIERS = {
 }
 """The tier that Calico creates for each kind and API tier that it enforces."""
 
-CILIUM_FLAG = "enable-k8s-cluster-network-policy"
+CILIUM_SWITCHES = {
+    PolicyKind.KUBERNETES_NETWORK_POLICY: "enable-k8s-networkpolicy",
+    PolicyKind.CILIUM_NETWORK_POLICY: "enable-cilium-network-policy",
+    PolicyKind.CILIUM_CLUSTERWIDE_NETWORK_POLICY: "enable-cilium-clusterwide-network-policy",
+    PolicyKind.CLUSTER_NETWORK_POLICY: "enable-k8s-cluster-network-policy",
+}
+"""The setting that turns each kind on. Only the last is off by default."""
+
 NOT_IN_CILIUM = "Cilium enforces neither AdminNetworkPolicy nor BaselineAdminNetworkPolicy"
 
 _CALICO_RELEASES = {
@@ -32,17 +39,19 @@ _CALICO_RELEASES = {
 
 def why_ignored(world: World, policy: Policy) -> str:
     """Return the reason why the CNI of an observed cluster ignores a policy, or ""."""
-    if policy.kind not in TIERED_KINDS or world.engine is Engine.KUBERNETES:
-        return ""
-    if world.engine is Engine.CALICO:
-        if policy.kind in _calico_kinds(world, policy.cluster):
-            return ""
+    if policy.rejection:
+        return f"it was rejected: {policy.rejection}"
+    if world.engine is Engine.CILIUM:
+        if policy.kind not in CILIUM_SWITCHES:
+            return NOT_IN_CILIUM
+        switch, default = CILIUM_SWITCHES[policy.kind], "false" if policy.kind in TIERED_KINDS else "true"
+        enabled = world.options_of(policy.cluster).settings.get(switch) or default
+        return "" if enabled == "true" else f"Cilium runs without {switch}"
+    if world.engine is Engine.CALICO and policy.kind in TIERED_KINDS - _calico_kinds(world, policy.cluster):
         return (
             f"only Calico {_CALICO_RELEASES[policy.kind]} enforce this kind; the cluster's tiers show another release"
         )
-    if policy.kind is not PolicyKind.CLUSTER_NETWORK_POLICY:
-        return NOT_IN_CILIUM
-    return "" if world.options_of(policy.cluster).cluster_network_policy else f"Cilium runs without {CILIUM_FLAG}"
+    return ""
 
 
 def _calico_kinds(world: World, cluster: str) -> set[PolicyKind]:

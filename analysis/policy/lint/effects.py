@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from analysis.policy.additive import AdditiveRule, ParsedSpec, PortMatch, RulePeers
 from analysis.policy.calico import rules as calico_rules
 from analysis.policy.calico.cluster_view import DEFAULT_TIER_ORDER, TIER_ORDERS, get_tier_settings
-from analysis.policy.calico.effects import DNS_PORT
 from analysis.policy.cilium.rules import parse_cilium_specs
+from analysis.policy.cluster_dns import DNS_PORT
 from analysis.policy.identity import CLUSTER, NAMESPACE, NAMESPACE_LABELS, RESERVED
 from analysis.policy.kubernetes import network_policy
 from analysis.policy.kubernetes.cluster_network_policy import parse_cluster_policy

@@ -36,13 +36,8 @@ _ATTRIBUTES = {
     identity.SERVICE_ACCOUNT: flows.ACCOUNT,
 }
 _WORLD = Equal(KIND, flows.WORLD)
+_PODS = Equal(KIND, flows.POD)
 _NODES = In(KIND, frozenset({flows.HOST, flows.NODE}))
-_RESERVED = {
-    "world-ipv4": all_of(_WORLD, flows.IPV4),
-    "world-ipv6": all_of(_WORLD, flows.IPV6),
-    "kube-apiserver": all_of(any_of(_NODES, _WORLD), Has(flows.API_SERVER)),
-}
-"""Reserved labels that are not simply the peer's kind."""
 
 
 def kubernetes_chains(
@@ -63,10 +58,12 @@ def kubernetes_chains(
 def cilium_chains(world: World, engine: CiliumEngine, pod: Endpoint, direction: Direction) -> Iterator[RuleChain]:
     """Yield a pod's chain of deny rules, then its chain of allow rules."""
     options = world.options_of(pod.cluster)
-    if options.enforcement_mode == "never":
-        return
-    by_cidr = any_of(_WORLD, _NODES) if "nodes" in options.cidr_match_mode.split(",") else _WORLD
-    translator, applied = _Translator(world, pod, by_cidr), engine.index.effective_rules(pod, direction)
+    local = Equal(flows.CLUSTER, engine.index.identities.cluster_name(pod.cluster))
+    external = _WORLD if options.meshed else any_of(_WORLD, all_of(_PODS, none_of(local)))
+    by_cidr = any_of(
+        external, *(peers for kind, peers in (("nodes", _NODES), ("pods", _PODS)) if options.cidrs_match(kind))
+    )
+    translator, applied = _Translator(world, pod, by_cidr, external), engine.index.effective_rules(pod, direction)
     yield RuleChain(tuple(map(translator.rule, applied.deny_rules)), drops=False)
     isolated = applied.isolated or options.enforcement_mode == "always"
     yield RuleChain(tuple(map(translator.rule, applied.allow_rules)), isolated)
@@ -74,11 +71,12 @@ def cilium_chains(world: World, engine: CiliumEngine, pod: Endpoint, direction: 
 
 @dataclass(frozen=True)
 class _Translator:
-    """`by_cidr` is the set of peers that a CIDR can match."""
+    """`by_cidr` is the set of peers that a CIDR can match, and `external` that of the peers without an identity."""
 
     world: World
     pod: Endpoint
     by_cidr: Selector
+    external: Selector = _WORLD
 
     def rule(self, rule: AdditiveRule) -> RuleMatch:
         action = CalicoAction.DENY if rule.deny else CalicoAction.PASS if rule.passes else CalicoAction.ALLOW
@@ -87,7 +85,7 @@ class _Translator:
         return RuleMatch(rule.path, action, all_of(peers, ports))
 
     def _peers(self, peers: RulePeers, action: CalicoAction) -> Iterator[Selector]:
-        yield from (all_of(*map(_requirement, selector)) for selector in peers.selectors)
+        yield from (all_of(*map(self._requirement, selector)) for selector in peers.selectors)
         blocks = (dual_stack_set([each.cidr]) - dual_stack_set(each.exceptions) for each in peers.blocks)
         addresses = IntervalSet.of(interval for each in blocks for interval in each.intervals)
         yield all_of(self.by_cidr, within(flows.ADDRESS, addresses))
@@ -111,16 +109,37 @@ class _Translator:
             ports = within(flows.PORT, IntervalSet.of([(span.first, span.last)]))
         return all_of(with_protocol(span.protocol), ports)
 
+    def _requirement(self, requirement: LabelRequirement) -> Selector:
+        key = requirement.key
+        if requirement.operator in (LabelOperator.NOT_IN, LabelOperator.DOES_NOT_EXIST):
+            return none_of(self._requirement(requirement.negation))
+        if key.startswith(identity.RESERVED):
+            return all_of(self._reserved(key.removeprefix(identity.RESERVED)), constant(requirement.matches({key: ""})))
+        visible = self._with_visible_label(key)
+        if key.startswith(identity.NAMESPACE_LABELS):
+            key = flows.namespace_label(key.removeprefix(identity.NAMESPACE_LABELS))
+        else:
+            key = _ATTRIBUTES.get(key, flows.LABEL + key)
+        return all_of(
+            visible, Has(key) if requirement.operator is LabelOperator.EXISTS else In(key, requirement.values)
+        )
 
-def _requirement(requirement: LabelRequirement) -> Selector:
-    key = requirement.key
-    if requirement.operator in (LabelOperator.NOT_IN, LabelOperator.DOES_NOT_EXIST):
-        return none_of(_requirement(requirement.negation))
-    if key.startswith(identity.RESERVED):
-        name = key.removeprefix(identity.RESERVED)
-        return all_of(_RESERVED.get(name, Equal(KIND, name)), constant(requirement.matches({key: ""})))
-    if key.startswith(identity.NAMESPACE_LABELS):
-        key = flows.namespace_label(key.removeprefix(identity.NAMESPACE_LABELS))
-    else:
-        key = _ATTRIBUTES.get(key, flows.LABEL + key)
-    return Has(key) if requirement.operator is LabelOperator.EXISTS else In(key, requirement.values)
+    def _reserved(self, name: str) -> Selector:
+        return {
+            flows.WORLD: self.external,
+            "world-ipv4": all_of(self.external, flows.IPV4),
+            "world-ipv6": all_of(self.external, flows.IPV6),
+            "kube-apiserver": all_of(any_of(_NODES, _WORLD), Has(flows.API_SERVER)),
+        }.get(name, Equal(KIND, name))
+
+    def _with_visible_label(self, key: str) -> Selector:
+        """Match the pods whose identity can have a label. A cluster without known settings is like the local one."""
+        identities = identity.Identities(self.world)
+        locally = identities.is_visible(key, self.pod.cluster)
+        differing = (
+            Equal(flows.CLUSTER, identities.cluster_name(cluster))
+            for cluster in self.world.options_by_cluster
+            if identities.is_visible(key, cluster) != locally
+        )
+        identified = ALL_FLOWS if self.external is _WORLD else none_of(self.external)
+        return all_of(identified, none_of(*differing) if locally else any_of(*differing))

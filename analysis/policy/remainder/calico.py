@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
+from itertools import groupby
 
 from analysis.policy.additive import PORT_PROTOCOLS
 from analysis.policy.calico.cluster_view import ClusterView, EnforcementStage
@@ -52,10 +53,25 @@ def calico_chains(world: World, view: ClusterView, pod: Endpoint, direction: Dir
         yield RuleChain((_VXLAN,), drops=False)
     translator = _Translator(world, view, pod)
     for tier, policies in view.applicable_policies(member, direction, EnforcementStage.NORMAL):
-        rules = (rule for policy in policies for rule in policy.rules[direction] if rule.action is not CalicoAction.LOG)
-        yield RuleChain(
-            tuple(RuleMatch(rule.name, rule.action, translator.rule(rule)) for rule in rules), tier.default_deny
-        )
+        matches: list[RuleMatch] = []
+        for _, tied in groupby(policies, key=lambda policy: policy.precedence):
+            matches += _in_any_order([translator.rules(policy.rules[direction]) for policy in tied])
+        yield RuleChain(tuple(matches), tier.default_deny)
+
+
+def _in_any_order(policies: list[list[RuleMatch]]) -> list[RuleMatch]:
+    """Merge the rules of tied policies: the most permissive result decides under `TIE`, and otherwise the least."""
+    matches = [match for rules in policies for match in rules]
+    if sum(map(bool, policies)) < 2 or len({match.action for match in matches}) < 2:
+        return matches
+    by_action: dict[CalicoAction, list[RuleMatch]] = {action: [] for action in CalicoAction}
+    for rules in policies:
+        for index, match in enumerate(rules):
+            earlier = (each.flows for each in rules[:index] if each.action is not match.action)
+            by_action[match.action].append(replace(match, flows=all_of(match.flows, none_of(*earlier))))
+    denying, passing = by_action[CalicoAction.DENY], by_action[CalicoAction.PASS]
+    strict = (replace(match, flows=all_of(match.flows, none_of(flows.TIE))) for match in (*denying, *passing))
+    return [*strict, *by_action[CalicoAction.ALLOW], *passing, *denying]
 
 
 @dataclass(frozen=True)
@@ -64,7 +80,12 @@ class _Translator:
     view: ClusterView
     pod: Endpoint
 
-    def rule(self, rule: CalicoRule) -> Selector:
+    def rules(self, rules: Iterable[CalicoRule]) -> list[RuleMatch]:
+        return [
+            RuleMatch(each.name, each.action, self._rule(each)) for each in rules if each.action is not CalicoAction.LOG
+        ]
+
+    def _rule(self, rule: CalicoRule) -> Selector:
         sides = [(rule.source, flows.SOURCE_PORT), (rule.destination, flows.PORT)]
         peer, local = sides if rule.direction is Direction.INGRESS else sides[::-1]
         return all_of(

@@ -41,6 +41,9 @@ API_SERVER = "kube-apiserver"
 UNRESOLVED = Has("unresolved")
 """True if unresolved references are assumed to allow the flow."""
 
+TIE = Has("tie")
+"""True if policies with the same order are assumed to be sorted so that the flow is allowed."""
+
 ALL_FLOWS: Selector = All()
 NO_FLOWS: Selector = Or(())
 IPV4, IPV6 = Within(ADDRESS, ALL_IPV4), Within(ADDRESS, ALL_IPV6)

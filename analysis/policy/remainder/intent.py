@@ -6,8 +6,7 @@ from collections.abc import Iterator
 from ipaddress import IPv4Address
 
 from analysis.core.plan import DATABASE, ExternalFlow, Plan, PolicyPlan, PolicyRole
-from analysis.policy.calico.effects import DNS_PORT
-from analysis.policy.cluster_dns import dns_labels
+from analysis.policy.cluster_dns import DNS_PORT, dns_caches, dns_labels
 from analysis.policy.identity import Identities, same_node
 from analysis.policy.model import Direction, Endpoint, EndpointKind, Protocol, World
 from analysis.policy.remainder import flows
@@ -78,7 +77,14 @@ def _own_node(world: World, pod: Endpoint) -> Selector:
 def _dns(plan: Plan, world: World, cluster: str) -> Selector:
     region = plan.region(cluster)
     addresses = region.dns_address, region.node_local_dns or NODE_LOCAL_DNS
-    servers = any_of(with_labels(dns_labels(world, cluster, plan.dns.namespace)), among(ADDRESS, addresses))
+    caches = dns_caches(world, cluster, plan.dns.namespace)
+    on_node = region.node_local_dns or any(pod.kind is EndpointKind.HOST_POD for pod in caches.values())
+    servers = any_of(
+        with_labels(dns_labels(world, cluster, plan.dns.namespace)),
+        *(with_labels({key: value}) for key, value in caches),
+        among(ADDRESS, addresses),
+        Equal(flows.KIND, flows.HOST) if on_node else flows.NO_FLOWS,
+    )
     return all_of(
         servers, any_of(all_of(with_protocol(Protocol.UDP, Protocol.TCP), among(PORT, [DNS_PORT])), _NAMED_PORT)
     )

@@ -10,13 +10,19 @@ from analysis.core.plan import DATABASE, Plan
 from analysis.formation.members import database_of
 from analysis.policy.decide import Evaluator
 from analysis.policy.model import Direction, Endpoint, World
-from analysis.policy.remainder.allowed import build_chains, describe_unmodelled
-from analysis.policy.remainder.flows import UNRESOLVED, all_of, allowed_by_rule, none_of, with_labels
+from analysis.policy.remainder.allowed import build_chains, describe_rejected, describe_unmodelled
+from analysis.policy.remainder.flows import TIE, UNRESOLVED, all_of, allowed_by_rule, none_of, with_labels
 from analysis.policy.remainder.intent import intended_flows
 from analysis.policy.remainder.peers import PeerClasses
 from analysis.policy.remainder.witness import PACKETS, Witness, find_witness
 from analysis.policy.selectors.satisfiable import UndecidedError, selector_keys, solve
 from analysis.policy.selectors.terms import Selector
+from analysis.policy.settings import describe_bypasses
+
+_UNKNOWNS = {
+    UNRESOLVED: "a Service, group or node selector is not resolved",
+    TIE: "another policy has the same `order`, and Calico's releases break ties differently",
+}
 
 
 @dataclass(frozen=True)
@@ -79,6 +85,8 @@ def compute_remainder(
             chains = build_chains(evaluator, pod, direction)
             for reason in describe_unmodelled(evaluator, pod, direction, chains):
                 search.unknown.append(RemainderGap(pod.cluster, direction, reason, may_deny=True))
+            for reason in (*describe_bypasses(world, pod, direction), *describe_rejected(world, pod, direction)):
+                search.unknown.append(RemainderGap(pod.cluster, direction, reason))
             undeclared = none_of(intended_flows(plan, plan.policy, world, pod, direction))
             for rule, allowed in allowed_by_rule(chains).items():
                 search.examine(pod, direction, rule, all_of(undeclared, allowed))
@@ -102,9 +110,11 @@ class _Search:
             return
         self._examined.add((*key, flows))
         try:
-            witnesses = list(self._witnesses(pod, all_of(none_of(UNRESOLVED), flows)))
-            if not witnesses and UNRESOLVED.key in selector_keys(flows) and any(self._witnesses(pod, flows)):
-                reason = f"{rule} depends on a Service, group or node selector that is not resolved"
+            unknowns = [each for each in _UNKNOWNS if each.key in selector_keys(flows)]
+            witnesses = list(self._witnesses(pod, all_of(*map(none_of, unknowns), flows)))
+            certain = {internal for internal, *_ in witnesses}
+            if unknowns and any(internal not in certain for internal, *_ in self._witnesses(pod, flows)):
+                reason = f"{rule} may allow undeclared flows: {'; '.join(map(_UNKNOWNS.__getitem__, unknowns))}"
                 self.unknown.append(RemainderGap(pod.cluster, direction, reason))
         except UndecidedError:
             self.unknown.append(

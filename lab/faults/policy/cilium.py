@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from lab.cilium.isolation import CLUSTER_KEY, NAMESPACE_KEY
 from lab.cilium.keys import NAMESPACE_ANNOTATION
 from lab.faults.expectations import DENIALS, ids
-from lab.faults.model import Create, Delete, Fault, Patch
+from lab.faults.model import Delete, Fault, Patch
 from lab.faults.policy.enforcement import (
     UNDECLARED_CIDR,
     UNDECLARED_PORT,
@@ -16,7 +16,6 @@ from lab.faults.policy.enforcement import (
     policy_fault,
     undeclared_allow_rules,
 )
-from lab.faults.steps.cilium import CILIUM
 from lab.faults.steps.cilium.components import reconfigure_agents
 from lab.faults.steps.cilium.policy import (
     FROM_CLIENTS,
@@ -28,6 +27,7 @@ from lab.faults.steps.cilium.policy import (
     deny_port,
     edit_policy,
     excluding,
+    including,
     keep_only_dns,
     misspell_field,
     peer_is_unknown,
@@ -44,7 +44,7 @@ from lab.faults.steps.cilium.policy import (
     without_rule,
 )
 from lab.faults.steps.objects import EditObject
-from lab.topology import LabRegion, LabTopology
+from lab.topology import LabTopology
 
 _STRAY_PORT = "26258"
 
@@ -149,18 +149,19 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
     yield policy_fault(
         "policy-peers-of-any-cluster",
         f"peer selectors in the policy of {second.name} omit the cluster",
-        "NET-POL-019",
+        "NET-POL-013",  # egress rules for local peers then match peers in every cluster
         edit_policy(second, ingress=remove_cluster_label, egress=remove_cluster_label),
-        # Egress rules for local peers then match peers in every cluster.
-        follows={"NET-POL-013"},
     )
-    yield policy_fault(
-        "policy-peer-namespace-implicit",
-        f"a client selector in {first.name} omits the namespace, so it defaults to the policy's own",
-        "NET-POL-020",
-        _allow_clients(first, second),
-        follows={"NET-POL-004"},
-    )
+    for scope, key, requirement in (
+        ("cluster", CLUSTER_KEY, "NET-POL-019"),
+        ("namespace", NAMESPACE_KEY, "NET-POL-020"),
+    ):
+        yield policy_fault(
+            f"policy-peer-{scope}-unknown",
+            f"a peer selector in {first.name} lists a {scope} that does not exist",
+            requirement,
+            edit_policy(first, ingress=including(FROM_DATABASE, key, "retired")),
+        )
     yield policy_fault(
         "policy-omits-local-region",
         f"the policy of {first.name} allows remote database pods but not local ones",
@@ -228,19 +229,3 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         confirm=rule_has(third, "ingress", FROM_CLIENTS, "saddr", present=False),
         follows={"NET-POL-011", "NET-POL-015"},
     )
-
-
-def _allow_clients(region: LabRegion, remote: LabRegion) -> Create:
-    """Create a namespaced policy that selects the clients of a remote cluster without naming their namespace."""
-    peer = {
-        "matchLabels": {"app": "cockroachdb-client"},
-        "matchExpressions": [{"key": CLUSTER_KEY, "operator": "In", "values": [str(remote.plan.cluster_name)]}],
-    }
-    rule = {"fromEndpoints": [peer], "toPorts": [{"ports": [{"port": "26257", "protocol": "TCP"}]}]}
-    manifest = {
-        "apiVersion": "cilium.io/v2",
-        "kind": "CiliumNetworkPolicy",
-        "metadata": {"name": "allow-clients"},
-        "spec": {"endpointSelector": _DATABASE_PODS, "ingress": [rule]},
-    }
-    return Create(region.name, f"{CILIUM}/namespaces/{region.name}/ciliumnetworkpolicies", manifest)

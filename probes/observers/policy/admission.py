@@ -14,6 +14,7 @@ from analysis.facts import Admission, Gap, Policies, PolicyObject
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ApiError
 from probes.runtime.mesh import Mesh
+from probes.runtime.permissions import OTHER_POLICIES
 
 LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 _RESOURCES = {
@@ -35,7 +36,8 @@ _VALIDATION_ERRORS = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.UNPROCESSABLE
 
 def dry_run_policies(mesh: Mesh, objects: Iterable[PolicyObject]) -> Policies:
     """Dry-run each policy in its cluster. An error other than a validation failure becomes a gap."""
-    submitted = [policy for policy in objects if policy.kind in _RESOURCES]
+    unmodelled = {version for version, *_ in OTHER_POLICIES}
+    submitted = [policy for policy in objects if policy.kind in _RESOURCES and policy.api_version not in unmodelled]
     results = mesh.each(submitted, lambda policy: policy.region, _dry_run)
     gaps = {}
     admissions = []

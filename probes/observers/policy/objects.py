@@ -7,6 +7,7 @@ not a gap.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from http import HTTPStatus
@@ -26,11 +27,13 @@ from analysis.facts import (
 )
 from analysis.formation.members import database_of
 from analysis.policy.judges.labels import database_pods
-from analysis.policy.kubernetes.support import CILIUM_FLAG
+from analysis.policy.model import Engine
+from analysis.policy.read import AGENTS
+from analysis.policy.settings import CILIUM_SETTINGS, DELEGATED_VERIFICATION, FELIX_SETTINGS
 from kube.cluster import Cluster, KubeObject
 from kube.database import is_member
 from kube.errors import ApiError, ProbeError, suppress_status
-from probes.observers.cilium.api import cilium_objects, cilium_pods, config_map
+from probes.observers.cilium.api import cilium_objects, config_map
 from probes.observers.observer import merge_facts
 from probes.observers.policy.admission import dry_run_policies
 from probes.observers.policy.pods import TEST_POD_ROLE
@@ -39,7 +42,7 @@ from probes.observers.policy.removal import is_temporary
 from probes.runtime.calico_api import VERSIONS, calico_group, calico_objects
 from probes.runtime.deploy import ROLE, ipv4_of, ipv6_of
 from probes.runtime.mesh import Mesh, concurrently
-from probes.runtime.permissions import CILIUM_CONFIG
+from probes.runtime.permissions import CALICO_GROUPS, CILIUM_CONFIG, CILIUM_GROUP, OTHER_POLICIES
 from probes.runtime.probe_pods import ProbeSet
 
 BUILT_IN_KINDS = (
@@ -63,17 +66,8 @@ CILIUM_KINDS = {
     "ciliumclusterwidenetworkpolicies": "CiliumClusterwideNetworkPolicy",
     "ciliumcidrgroups": "CiliumCIDRGroup",
 }
-KINDS = {Cni.CALICO_BGP: CALICO_KINDS, Cni.CILIUM_CLUSTERMESH: CILIUM_KINDS}
-SETTINGS = (
-    "policy-default-local-cluster",
-    "enable-policy",
-    "allow-localhost",
-    "policy-cidr-match-mode",
-    "enable-host-firewall",
-    CILIUM_FLAG,
-)
-"""Cilium settings that affect policy evaluation."""
 
+_NETWORKS, _NETWORK_STATUS = "k8s.v1.cni.cncf.io/networks", "k8s.v1.cni.cncf.io/network-status"
 _TERMINAL_PHASES = ("Succeeded", "Failed")
 
 
@@ -93,7 +87,7 @@ def read_policies(mesh: Mesh) -> Policies:
     readers: dict[str, Callable[[Cluster], Policies]] = {
         "objects": lambda cluster: Policies(objects=tuple(_read_objects(cluster, plan.cni)), endpoints=()),
         "endpoints": lambda cluster: _read_pods(cluster, database),
-        "namespaces": lambda cluster: Policies((), (), namespaces=tuple(_read_namespaces(cluster))),
+        "namespaces": _read_namespaces,
         "accounts": lambda cluster: Policies((), (), accounts=tuple(_read_accounts(cluster))),
         "services": lambda cluster: Policies((), (), services=tuple(_read_services(cluster))),
         "settings": lambda cluster: Policies((), (), settings=tuple(_read_settings(cluster, plan.cni))),
@@ -123,14 +117,23 @@ def _read_objects(cluster: Cluster, cni: Cni) -> Iterator[PolicyObject]:
         items = _list_if_served(partial(cluster.items, f"/apis/{version}/{plural}"))
         return [_read_object(cluster.region, item, kind, version) for item in items if not is_temporary(item)]
 
-    yield from chain.from_iterable(concurrently(read_built_in, BUILT_IN_KINDS))
-    if cni is Cni.NATIVE:
-        return
-    group = calico_group(cluster) if cni is Cni.CALICO_BGP else "cilium.io"
-    version = f"{group}/{VERSIONS[group] if cni is Cni.CALICO_BGP else 'v2'}"
-    list_kind = partial(calico_objects, cluster, group) if cni is Cni.CALICO_BGP else partial(cilium_objects, cluster)
-    lists = concurrently(lambda plural: _list_if_served(partial(list_kind, plural)), KINDS[cni])
-    for kind, items in zip(KINDS[cni].values(), lists, strict=True):
+    served = {group["name"] for group in cluster.get("/apis").get("groups") or ()}
+    others = (each for each in OTHER_POLICIES if each[0].partition("/")[0] in served)
+    yield from chain.from_iterable(concurrently(read_built_in, (*BUILT_IN_KINDS, *others)))
+    if cni is Cni.CALICO_BGP or served.intersection(CALICO_GROUPS):
+        group = calico_group(cluster)
+        yield from _read_kinds(
+            cluster, CALICO_KINDS, f"{group}/{VERSIONS[group]}", partial(calico_objects, cluster, group)
+        )
+    if cni is Cni.CILIUM_CLUSTERMESH or CILIUM_GROUP in served:
+        yield from _read_kinds(cluster, CILIUM_KINDS, f"{CILIUM_GROUP}/v2", partial(cilium_objects, cluster))
+
+
+def _read_kinds(
+    cluster: Cluster, kinds: Mapping[str, str], version: str, list_kind: Callable[[str], list[KubeObject]]
+) -> Iterator[PolicyObject]:
+    lists = concurrently(lambda plural: _list_if_served(partial(list_kind, plural)), kinds)
+    for kind, items in zip(kinds.values(), lists, strict=True):
         yield from (_read_object(cluster.region, item, kind, str(item.get("apiVersion") or version)) for item in items)
 
 
@@ -144,9 +147,19 @@ def _read_object(region: str, item: KubeObject, kind: str, version: str) -> Poli
     metadata = {key: value for key, value in item["metadata"].items() if key != "managedFields"}
     document = {key: value for key, value in item.items() if key != "status"}
     document |= {"apiVersion": version, "kind": kind, "metadata": metadata}
-    return PolicyObject(
-        region, kind, version, metadata.get("namespace", ""), metadata["name"], json.dumps(document, sort_keys=True)
+    text, rejection = json.dumps(document, sort_keys=True), _rejection(item.get("status") or {})
+    return PolicyObject(region, kind, version, metadata.get("namespace", ""), metadata["name"], text, rejection)
+
+
+def _rejection(status: Mapping[str, Any]) -> str:
+    """Return the error in a policy's conditions or, with Cilium before 1.15, in the status of a node."""
+    failed = (
+        each.get("message") or f"{each['type']} is False"
+        for each in status.get("conditions") or ()
+        if each.get("status") == "False" and each.get("type", "").startswith(("Valid", "Accepted", "Ready"))
     )
+    errors = (each["error"] for each in (status.get("nodes") or {}).values() if each.get("error"))
+    return str(next(chain(failed, errors), ""))
 
 
 def _read_pods(cluster: Cluster, database: DatabasePlan) -> Policies:
@@ -187,7 +200,19 @@ def _read_endpoints(cluster: Cluster, database: DatabasePlan, pods: list[KubeObj
             None if template is None else _pairs(template),
             ipv6_address=ipv6_of(pod),
             database_controller=owner.get("kind", "") if is_member(pod, database, cluster.region) else "",
+            other_networks=_other_networks(metadata.get("annotations") or {}),
         )
+
+
+def _other_networks(annotations: Mapping[str, str]) -> tuple[str, ...]:
+    """Return the networks that Multus reports for a pod or, without such a report, those that the pod requests."""
+    try:
+        status = sorted(json.loads(annotations[_NETWORK_STATUS]), key=lambda each: not each.get("default"))
+        attached = [str(each["name"]) for each in status if each["name"] != status[0]["name"]]
+    except (AttributeError, KeyError, TypeError, ValueError):
+        attached = []
+    replaced = annotations.get("v1.multus-cni.io/default-network")
+    return tuple(filter(None, (*(attached or [annotations.get(_NETWORKS)]), replaced)))
 
 
 def _list_if_permitted(cluster: Cluster, path: str) -> list[KubeObject]:
@@ -200,14 +225,18 @@ def _list_if_permitted(cluster: Cluster, path: str) -> list[KubeObject]:
 
 
 def _ports(spec: Mapping[str, Any]) -> Iterator[tuple[str, str, int]]:
-    for container in spec["containers"]:
+    for container in (*spec["containers"], *(spec.get("initContainers") or ())):
         for port in container.get("ports") or ():
             yield port.get("name") or "", port.get("protocol") or "TCP", int(port["containerPort"])
 
 
-def _read_namespaces(cluster: Cluster) -> Iterator[LabelledNamespace]:
-    for item in cluster.items("/api/v1/namespaces"):
-        yield LabelledNamespace(cluster.region, item["metadata"]["name"], _pairs(item["metadata"].get("labels")))
+def _read_namespaces(cluster: Cluster) -> Policies:
+    namespaces, settings = [], []
+    for metadata in (item["metadata"] for item in cluster.items("/api/v1/namespaces")):
+        namespaces.append(LabelledNamespace(cluster.region, metadata["name"], _pairs(metadata.get("labels"))))
+        if value := (metadata.get("annotations") or {}).get(DELEGATED_VERIFICATION):
+            settings.append((cluster.region, f"{DELEGATED_VERIFICATION}@namespace {metadata['name']}", value))
+    return Policies((), (), namespaces=tuple(namespaces), settings=tuple(settings))
 
 
 def _read_accounts(cluster: Cluster) -> Iterator[LabelledAccount]:
@@ -234,21 +263,48 @@ def _read_services(cluster: Cluster) -> Iterator[PolicyService]:
 
 
 def _read_settings(cluster: Cluster, cni: Cni) -> Iterator[tuple[str, str, str]]:
-    if cni is Cni.NATIVE:
-        return
-    if cni is Cni.CALICO_BGP:
-        for item in calico_objects(cluster, calico_group(cluster), "felixconfigurations"):
-            action = (item.get("spec") or {}).get("defaultEndpointToHostAction")
-            if item["metadata"]["name"] == "default" and action:
-                yield cluster.region, "defaultEndpointToHostAction", str(action)
-        return
-    values = config_map(cluster, CILIUM_CONFIG)
-    for key in SETTINGS:
-        if key in values:
-            yield cluster.region, key, values[key]
-    for pod in cilium_pods(cluster)[:1]:
-        tag = pod["spec"]["containers"][0]["image"].partition("@")[0].rpartition(":")[2]
-        yield cluster.region, "version", tag.removeprefix("v")
+    """Yield the settings of the planned CNI or, with native routing, of each engine that has agents."""
+    agents: dict[Engine, list[KubeObject]] = {engine: [] for engine in Engine}
+    for name, engine in AGENTS.items():
+        if cni is Cni.NATIVE or (cni is Cni.CALICO_BGP) == (engine is Engine.CALICO):
+            pods = cluster.items("/api/v1/pods", labelSelector=f"k8s-app={name}")
+            agents[engine] += (pod["spec"]["containers"][0] for pod in pods if pod["spec"].get("hostNetwork"))
+    settings: dict[str, str] = {}
+    if cni is Cni.CALICO_BGP or agents[Engine.CALICO]:
+        settings |= _felix_settings(cluster, agents[Engine.CALICO])
+    if cni is Cni.CILIUM_CLUSTERMESH or agents[Engine.CILIUM]:
+        settings |= _cilium_settings(cluster, agents[Engine.CILIUM])
+    yield from ((cluster.region, key, value) for key, value in settings.items())
+
+
+def _felix_settings(cluster: Cluster, containers: list[KubeObject]) -> Iterator[tuple[str, str]]:
+    for item in calico_objects(cluster, calico_group(cluster), "felixconfigurations"):
+        name, spec = item["metadata"]["name"], item.get("spec") or {}
+        scope = "" if name == "default" else f"@FelixConfiguration {name}"
+        yield from ((key + scope, str(spec[key])) for key in FELIX_SETTINGS if spec.get(key))
+    yield from _overrides(containers, "FELIX_", FELIX_SETTINGS)
+
+
+def _cilium_settings(cluster: Cluster, containers: list[KubeObject]) -> Iterator[tuple[str, str]]:
+    sources = {"": config_map(cluster, CILIUM_CONFIG)}
+    for item in _list_if_served(partial(cilium_objects, cluster, "ciliumnodeconfigs")):
+        sources[f"@CiliumNodeConfig {item['metadata']['name']}"] = item["spec"].get("defaults") or {}
+    for scope, values in sources.items():
+        yield from ((key + scope, values[key]) for key in CILIUM_SETTINGS if key in values)
+    yield from _overrides(containers, "CILIUM_", CILIUM_SETTINGS)
+    for container in containers[:1]:
+        yield "version", container["image"].partition("@")[0].rpartition(":")[2].removeprefix("v")
+
+
+def _overrides(containers: list[KubeObject], prefix: str, keys: tuple[str, ...]) -> Iterator[tuple[str, str]]:
+    """Yield the settings in the agents' environment variables and arguments, which take precedence."""
+    for container in containers:
+        variables = {each["name"].upper(): each.get("value") for each in container.get("env") or ()}
+        arguments = " ".join((*(container.get("command") or ()), *(container.get("args") or ())))
+        for key in keys:
+            flag = re.search(rf"--{key}(?:[= ]([^-\s]\S*)|(?!\S))", arguments)
+            if value := (flag[1] or "true") if flag else variables.get(prefix + key.upper().replace("-", "_")):
+                yield f"{key}@the agents' DaemonSet", value
 
 
 def _pairs(labels: Mapping[str, str] | None) -> tuple[tuple[str, str], ...]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
-from ipaddress import AddressValueError, IPv4Network, NetmaskValueError
+from ipaddress import AddressValueError, IPv4Address, IPv4Network, NetmaskValueError
 
 from analysis.core.cidr import overlaps
 from analysis.core.plan import DATABASE, Plan, PolicyPlan, RegionPlan, mesh_name
@@ -72,24 +72,32 @@ def _parse_cidrs(texts: Iterable[str]) -> Iterator[IPv4Network]:
 
 
 def read_identities(mesh: Mesh, pods: Collection[PolicyEndpoint]) -> Policies:
-    """Read which of the pods are in each Cilium agent's ipcache, and whether its remote clusters are ready."""
+    """Read which of the pods each Cilium agent has in its ipcache or in audit mode, and its remote clusters' status."""
     addresses = {pod.address: pod.region for pod in pods if pod.address is not None}
     commands = {"ipcache": ipcache_lookup_command(addresses), "status": '"$cilium" status -o json'}
+    commands["endpoints"] = '"$cilium" endpoint list'
 
-    def read(result: dict[str, CliOutput]) -> tuple[AgentStatus, list[IPv4Network]]:
-        return result["status"].read(parse_status), [entry.prefix for entry in result["ipcache"].read(parse_ipcache)]
+    def read(result: dict[str, CliOutput]) -> tuple[AgentStatus, list[IPv4Network], list[IPv4Address]]:
+        # The list is optional, because the probes also show an endpoint that enforces nothing.
+        rows = [row.split() for row in result["endpoints"].text.splitlines() if "(Audit)" in row]
+        in_audit = [address for address in addresses if any(str(address) in row for row in rows)]
+        cached = [entry.prefix for entry in result["ipcache"].read(parse_ipcache)]
+        return result["status"].read(parse_status), cached, in_audit
 
     agents, gaps = all_agents(mesh, "pods of other clusters")
     remotes: list[RemoteEndpoints] = []
+    audited: list[tuple[str, IPv4Address]] = []
     for agent, result in query_agents(mesh, agents, commands, read):
         if isinstance(result, ProbeError):
             gaps.append(Gap(agent.region, f"node {agent.node}: pods of other clusters", str(result)))
             continue
-        status, cached = result
+        status, cached, in_audit = result
+        audited += ((agent.region, address) for address in in_audit)
         for region in mesh.fleet.plan.others(agent.region):
             cidrs = tuple(cidr for cidr in cached if addresses.get(cidr[0]) == region.name)
             remotes.append(_agent_view(agent, region, cidrs, status))
-    return Policies((), (), remotes=tuple(remotes), gaps=tuple(replace(gap, parts=("remotes",)) for gap in gaps))
+    unread = tuple(replace(gap, parts=("remotes",)) for gap in gaps)
+    return Policies((), (), remotes=tuple(remotes), gaps=unread, audited=tuple(audited))
 
 
 def _agent_view(

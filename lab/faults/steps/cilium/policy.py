@@ -102,6 +102,15 @@ def excluding(index: int, key: str, *values: str) -> RulesEdit:
     )
 
 
+def including(index: int, key: str, value: str) -> RulesEdit:
+    """Return an edit that adds a value to an In expression of a rule's peer selector."""
+
+    def change(rules: Rules) -> None:
+        next(row for row in _peer(rules, index)["matchExpressions"] if row["key"] == key)["values"].append(value)
+
+    return change
+
+
 def remove_cluster_label(rules: Rules) -> None:
     """Remove the cluster label from all peer selectors."""
     for index in range(len(rules)):

@@ -35,9 +35,14 @@ def test_every_failure_mode_has_a_symptom_and_a_cause(catalogue):
     assert set(modes) <= {name for item in catalogue.requirements for name in item.symptom_of}
 
 
+RETIRED = ["NET-POL-018"]
+"""Ids that must not be used again."""
+
+
 def test_ids_are_consecutive(catalogue):
+    ids = [*(requirement.id for requirement in catalogue.requirements), *RETIRED]
     for area in {requirement.area for requirement in catalogue.requirements}:
-        numbers = [int(item.id.rpartition("-")[2]) for item in catalogue.requirements if item.area == area]
+        numbers = sorted(int(each[-3:]) for each in ids if each[:-4] == area)
         assert numbers == list(range(1, len(numbers) + 1))
 
 

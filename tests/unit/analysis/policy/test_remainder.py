@@ -193,17 +193,14 @@ def assert_same_decision(evaluator, flow):
             flows.ICMP: flow.icmp_type * 256 + flow.icmp_code,
         }
         (peer_class,) = PeerClasses(PLAN, evaluator.world).existing([peer], selector_keys(allowed))
-        result = solve(
-            peer_class,
-            *(flows.among(key, [value]) for key, value in numbers.items()),
-            flows.none_of(flows.UNRESOLVED),
-            allowed,
+        packet = [flows.among(key, [value]) for key, value in numbers.items()]
+        least, most = (
+            solve(peer_class, *packet, flows.none_of(flows.UNRESOLVED), order, allowed) is not None
+            for order in (flows.none_of(flows.TIE), flows.TIE)
         )
-        assert (result is not None) is evaluator.decide_direction(flow, direction).allowed, (
-            direction,
-            flow,
-            evaluator.world.policies,
-        )
+        decision, context = evaluator.decide_direction(flow, direction), (direction, flow, evaluator.world.policies)
+        assert least <= decision.allowed <= most, context
+        assert least == most or decision.unresolved, context
 
 
 @pytest.mark.parametrize("engine", Engine)

@@ -23,7 +23,7 @@ COCKROACHDB_ONLY = {
 }
 K3S_ONLY = {"MESH-CP-013", "MESH-CP-019"}
 UNPROVEN = {
-    "aws-calico": {"NET-MTU-007", "NET-POL-018", *COCKROACHDB_ONLY},
+    "aws-calico": {"NET-MTU-007", *COCKROACHDB_ONLY},
     "azure-cilium": COCKROACHDB_ONLY | K3S_ONLY,
 }
 """Checked requirements that are tested only on facts; docs/internals/fault-injection.md gives the reasons."""

@@ -15,9 +15,7 @@ from analysis.policy.judges.labels import judge_labels
 from analysis.policy.judges.remote_endpoints import judge_remote_endpoints
 from analysis.policy.judges.rules import judge_matching, judge_satisfiable
 from analysis.policy.judges.scopes import judge_cluster_scope, judge_namespace_scope
-from analysis.policy.judges.self_test import judge_sample
 from analysis.policy.read import world_of
-from analysis.policy.sample import analyse_sample
 from lab.cilium.isolation import isolation_policy
 from tests.topologies import azure_cilium
 from tests.unit.analysis.policy.judges.policy_world import (
@@ -314,18 +312,6 @@ def without_key(key):
     return edit
 
 
-class TestSelfTest:
-    def test_sample_denies_all(self):
-        verdict = judge_sample()
-        assert verdict.outcome is Outcome.MET
-        assert verdict.examined == 4
-        assert "4 of 4 rules dead" in verdict.warnings[0]
-
-    def test_wrong_analysis_is_violated(self):
-        result = analyse_sample()
-        assert judge_sample(replace(result, dead=result.dead[1:])).outcome is Outcome.VIOLATED
-
-
 class TestScopes:
     JUDGES = ((judge_cluster_scope, "policy.cluster"), (judge_namespace_scope, "pod.namespace"))
 
@@ -335,9 +321,8 @@ class TestScopes:
         assert verdict.outcome is Outcome.MET, verdict
         assert verdict.examined
 
-    @pytest.mark.parametrize(("judge", "key"), JUDGES)
-    def test_implicit_scope_is_violated(self, judge, key):
-        verdict = judge(AZURE.plan, cilium(without_key(key)))
+    def test_clusterwide_policy_without_namespace_is_violated(self):
+        verdict = judge_namespace_scope(AZURE.plan, cilium(without_key("pod.namespace")))
         assert verdict.outcome is Outcome.VIOLATED
         assert "ingress rule 1" in verdict.findings[0].subject
 

@@ -423,14 +423,17 @@ def test_ipcache_filtered_to_database_pods(cilium_mesh, make_cluster):
 
     def respond(command):
         scripts.append(command[-1])
-        return framed(ipcache=command_output(IPCACHE), status=command_output(json.dumps(STATUS)))
+        endpoints = command_output("677  Disabled (Audit)  Enabled  76858  k8s:app=cockroachdb  10.1.2.3  ready")
+        return framed(ipcache=command_output(IPCACHE), status=command_output(json.dumps(STATUS)), endpoints=endpoints)
 
     pods = [
         PolicyEndpoint(region, region, f"cockroachdb-{number}", "n", IPv4Address(address), False, ())
         for number, (region, address) in enumerate([(EAST, "10.1.2.3"), (WEST, "10.2.0.9"), (WEST, "10.2.0.99")])
     ]
     cluster = make_cluster(EAST, {"/api/v1/pods": [cilium_pod()]}, exec_outputs={"cilium-e1": respond})
-    (known,) = read_identities(cilium_mesh(cluster), pods).remotes
+    facts = read_identities(cilium_mesh(cluster), pods)
+    (known,) = facts.remotes
+    assert facts.audited == ((EAST, IPv4Address("10.1.2.3")),)
     assert (known.node, known.remote, known.networks) == ("e1", WEST, (IPv4Network("10.2.0.9/32"),))
     assert all(f" {pod.address}/32 " in scripts[0] for pod in pods)
 

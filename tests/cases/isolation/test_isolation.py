@@ -1,0 +1,75 @@
+"""Policies and engine settings that open or close the database, read by the observer and judged.
+
+The probes stay as recorded, because none of them uses a peer and port that a case opens. The subjects `ingress`,
+`egress` and `internal` are the parts of NET-POL-011, 013 and 007 that need no probes.
+"""
+
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from analysis.core.plan import Cni, PolicyRole
+from analysis.facts import Enforcement
+from analysis.policy.judges.closed_world import remainder_findings
+from analysis.policy.model import Direction
+from probes.observers.policy.objects import read_policies
+from probes.runtime.mesh import Mesh
+from tests.cases.bug_reports.test_bug_reports import Recording
+from tests.cases.field_files.fake_cluster import merged
+from tests.cases.harness import judge, read_case
+from tests.cases.isolation.recorded_api import RecordedApi
+
+HERE = Path(__file__).parent
+DIRECTIONS = {"ingress": Direction.INGRESS, "egress": Direction.EGRESS, "internal": None}
+
+
+def patched(case, patch):
+    """Merge, but keep the nulls of `objects`: they remove recorded objects."""
+    result = merged(case, patch)
+    gone = {title: None for each in (case, patch) for title, body in each.get("objects", {}).items() if not body}
+    return result | {"objects": gone | result.get("objects", {})}
+
+
+def cases():
+    for path in sorted(HERE.glob("*.yaml")):
+        own = read_case(path)
+        case = patched(read_case(HERE / own["extends"]) if "extends" in own else {}, own)
+        yield pytest.param(case, id=path.stem)
+        for name, patch in (({"twin": own["twin"]} if "twin" in own else {}) | own.get("variants", {})).items():
+            yield pytest.param(patched({**case, "right": {}}, patch), id=f"{path.stem}-{name}")
+
+
+def observe(case):
+    recording = Recording(case["recording"])
+    plan, recorded = recording.plan, recording.policies
+    roles = (
+        PolicyRole(each.name, each.key, each.value, **case.get("roles", {}).get(each.name, {}))
+        for each in plan.policy.roles
+    )
+    roles = tuple(replace(each, namespaces=tuple(each.namespaces)) for each in roles)
+    plan = replace(plan, cni=Cni(case.get("cni", plan.cni)), policy=replace(plan.policy, roles=roles))
+    clusters = {each.name: RecordedApi(recorded, each.name, case) for each in plan.regions}
+    mesh = Mesh(SimpleNamespace(plan=plan, clusters=list(clusters.values())), "cases")
+    mesh.cluster = clusters.__getitem__
+    read = read_policies(mesh)
+    remotes = recorded.remotes if plan.cni is Cni.CILIUM_CLUSTERMESH else read.remotes
+    recording.policies = replace(read, remotes=remotes, transient=recorded.transient)
+    return plan, recording
+
+
+def result(subject, plan, facts):
+    if subject not in DIRECTIONS:
+        return judge(subject, plan, facts)
+    violations, gaps = remainder_findings(plan, facts.policies, Enforcement((), ()), DIRECTIONS[subject])
+    return "violated" if violations else "inconclusive" if gaps else "met", str([*violations, *gaps])
+
+
+@pytest.mark.parametrize("case", list(cases()))
+def test_isolation(case):
+    plan, facts = observe(case)
+    results = {subject: result(subject, plan, facts) for subject in case["right"]}
+    for subject, (value, reason) in results.items():
+        assert value in case["right"][subject].split(" or "), f"{subject}: {reason}"
+    assert case.get("names", "") in " ".join(reason for _, reason in results.values())
