@@ -16,6 +16,7 @@ from analysis.facts import POSTGRESQL
 from gathering.draft.document import Entries, Entry, assumed, observed
 from gathering.draft.survey import Survey, labels_of
 from kube.errors import suppress_status
+from probes.runtime.calico_api import served_groups
 
 CLIENT_LABEL = "app=cockroachdb-client"
 ETCD_PORT = 2379
@@ -61,7 +62,7 @@ def _subjects(survey: Survey) -> Iterator[set[str]]:
     """Yield the words in the subject selector of each policy that is cluster-wide or in the database's namespace."""
     served: set[str] = set()
     with survey.reading("network policies"):  # RBAC also denies reading a kind that is not served
-        served = {group["name"] for group in survey.cluster.get("/apis").get("groups") or ()}
+        served = served_groups(survey.cluster)
     for path in (each for each in _POLICIES if each.partition("/")[0] in {*served, "networking.k8s.io"}):
         with survey.reading("network policies"), suppress_status(HTTPStatus.NOT_FOUND):
             for policy in survey.cluster.items(f"/apis/{path.format(survey.members[0]['metadata']['namespace'])}"):

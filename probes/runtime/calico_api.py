@@ -12,10 +12,14 @@ CALICO_NODE_SELECTOR = "k8s-app=calico-node"
 CONTAINER = "calico-node"
 
 
+def served_groups(cluster: Cluster) -> set[str]:
+    """Return the names of the cluster's API groups. Raises ApiError."""
+    return {group["name"] for group in cluster.get("/apis").get("groups") or []}
+
+
 def calico_group(cluster: Cluster) -> str:
     """Return `projectcalico.org` if the cluster serves it, otherwise the CRD group."""
-    served = {group["name"] for group in cluster.get("/apis").get("groups") or []}
-    return SERVED_GROUP if SERVED_GROUP in served else STORED_GROUP
+    return SERVED_GROUP if SERVED_GROUP in served_groups(cluster) else STORED_GROUP
 
 
 def calico_objects(cluster: Cluster, group: str, plural: str) -> list[KubeObject]:

@@ -12,7 +12,7 @@ from analysis.core.fleet import Capability
 from analysis.core.plan import CLIENT, DATABASE, Cni
 from kube.cluster import Cluster
 from kube.errors import ApiError, ProbeError
-from probes.runtime.calico_api import calico_group, calico_namespace
+from probes.runtime.calico_api import calico_group, calico_namespace, served_groups
 from probes.runtime.cilium_api import cilium_namespace
 from probes.runtime.deploy import namespaces
 from probes.runtime.errors import MissingPermissions
@@ -20,7 +20,10 @@ from probes.runtime.mesh import Mesh, concurrently
 from probes.runtime.namespace import is_owned, read_namespace
 from probes.runtime.permissions import (
     CALICO_GROUPS,
+    CILIUM_GROUP,
     CILIUM_NAMESPACE,
+    CNI_GROUPS,
+    OTHER_POLICIES,
     FeatureRole,
     RbacRule,
     cluster_rules,
@@ -118,15 +121,23 @@ def _missing_permissions(mesh: Mesh, cluster: Cluster) -> list[RbacRule]:
     required = (
         rule for role in roles(mesh.fleet, cluster.region, cni_namespace) if role.required for rule in role.rules
     )
-    missing += denied_permissions(cluster, (rule for rule in required if rule not in base_rules))
-    if cni is Cni.CALICO_BGP:
-        other_groups = set(CALICO_GROUPS) - {calico_group(cluster)}
-        missing = [rule for rule in missing if rule.group not in other_groups]
+    unused = _unused_groups(cluster, cni)
+    missing = [rule for rule in missing if rule.group not in unused]
+    missing += denied_permissions(
+        cluster, (each for each in required if each not in base_rules and each.group not in unused)
+    )
     if not any(rule.resource == "namespaces" for rule in missing) and not cluster.has_namespace(namespace):
         purpose = f"because namespace {namespace} does not exist yet"
         rules = (RbacRule(verb, "", "namespaces", None, purpose) for verb in ("create", "delete"))
         missing += denied_permissions(cluster, rules)
     return missing
+
+
+def _unused_groups(cluster: Cluster, cni: Cni) -> set[str]:
+    """Return the API groups of policy engines that a run does not read in this cluster."""
+    used = served_groups(cluster).union(CNI_GROUPS.get(cni, ()))
+    others = {version.partition("/")[0] for version, *_ in OTHER_POLICIES}
+    return ({CILIUM_GROUP, *others, *CALICO_GROUPS} - used) | (set(CALICO_GROUPS) - {calico_group(cluster)})
 
 
 def agents_namespace(cluster: Cluster, cni: Cni, *, list_denied: bool = False) -> str:

@@ -39,7 +39,7 @@ from probes.observers.policy.admission import dry_run_policies
 from probes.observers.policy.pods import TEST_POD_ROLE
 from probes.observers.policy.remote_endpoints import read_federation, read_identities, read_network_sets
 from probes.observers.policy.removal import is_temporary
-from probes.runtime.calico_api import VERSIONS, calico_group, calico_objects
+from probes.runtime.calico_api import VERSIONS, calico_group, calico_objects, served_groups
 from probes.runtime.deploy import ROLE, ipv4_of, ipv6_of
 from probes.runtime.mesh import Mesh, concurrently
 from probes.runtime.permissions import CALICO_GROUPS, CILIUM_CONFIG, CILIUM_GROUP, OTHER_POLICIES
@@ -117,7 +117,7 @@ def _read_objects(cluster: Cluster, cni: Cni) -> Iterator[PolicyObject]:
         items = _list_if_served(partial(cluster.items, f"/apis/{version}/{plural}"))
         return [_read_object(cluster.region, item, kind, version) for item in items if not is_temporary(item)]
 
-    served = {group["name"] for group in cluster.get("/apis").get("groups") or ()}
+    served = served_groups(cluster)
     others = (each for each in OTHER_POLICIES if each[0].partition("/")[0] in served)
     yield from chain.from_iterable(concurrently(read_built_in, (*BUILT_IN_KINDS, *others)))
     if cni is Cni.CALICO_BGP or served.intersection(CALICO_GROUPS):

@@ -320,7 +320,9 @@ def admin(kind, namespaces):
         (CALICO, policy("calico", ingress=[{"action": "Mirror"}]), "Mirror"),
         (
             CALICO,
-            policy("calico", egress=[{"action": "Allow", "destination": {"services": {"name": "a"}}}]),
+            policy(
+                "calico", egress=[{"action": "Allow", "destination": {"services": {"name": "a", "namespace": "db"}}}]
+            ),
             "resolved",
         ),
         (KUBERNETES, policy("kubernetes", ingress=[{"from": [{"accountSelector": {}}]}]), "accountSelector"),

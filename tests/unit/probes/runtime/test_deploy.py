@@ -285,6 +285,15 @@ def test_remedy_uses_calico_namespace(mesh, cluster, calico_pods, namespace, pyt
     assert namespaces == {None, "meshproof", "kube-system", namespace}
 
 
+@pytest.mark.parametrize("groups", [(), ("cilium.io",)])
+def test_policies_of_another_engine_need_permission_only_if_served(mesh, cluster, calico_pods, groups):
+    mesh.fleet = replace(mesh.fleet, capabilities=mesh.fleet.capabilities | {Capability.POLICY})
+    cluster.groups += groups
+    cluster.denied.add(("list", "ciliumnetworkpolicies"))
+    missing = preflight._missing_permissions(mesh, cluster)
+    assert [rule.group for rule in missing] == list(groups)
+
+
 def test_missing_namespace_requires_create(mesh, cluster, calico_pods):
     del cluster.collections[NAMESPACE]
     preflight.check(mesh)
