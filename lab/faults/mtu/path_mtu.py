@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from analysis.core.layer import Layer
 from analysis.core.plan import Cni, DatabasePlan
+from analysis.formation.members import database_of
 from lab.faults.expectations import ids
 from lab.faults.model import Confirm, Fault, NftFilter, RunCommand, Step
 from lab.faults.steps.cloud import router_location
@@ -60,6 +61,7 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
         requirement="NET-MTU-002",
         steps=(OnDatabasePod(third, lambda pod: set_mtu(node_location(pod.node), pod.device, LOW_MTU, pod.mtu)),),
         follows=frozenset({"NET-POD-022", "NET-MTU-010"}),
+        place=f"{third.name}/{database_of(lab.plan).service}-0",
     )
     yield Fault(
         name="transfers-stall",

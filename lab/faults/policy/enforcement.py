@@ -51,9 +51,10 @@ def policy_fault(
     confirm: Confirm = lambda _control: True,
     follows: Iterable[str] = (),
     database: bool = False,
+    place: str = "",
 ) -> Fault:
     """Return a fault of the policy layer."""
-    return Fault(name, summary, Layer.POLICY, requirement, steps, confirm, frozenset(follows), database)
+    return Fault(name, summary, Layer.POLICY, requirement, steps, confirm, frozenset(follows), database, place)
 
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
@@ -136,10 +137,10 @@ def faults(lab: LabTopology) -> Iterator[Fault]:
 def _one_pod_faults(lab: LabTopology, table: str) -> Iterator[Fault]:
     """Yield the faults that affect one real database pod, and no test pod."""
     first, second, third = lab.regions
-    port = database_of(lab.plan).console_port
+    port, pod = database_of(lab.plan).console_port, f"{database_of(lab.plan).service}-0"
 
     def skip_policy(direction: str) -> Callable[[PodInterface], Step]:
-        return lambda pod: TamperWithTable(pod.node, table, insert_rule_script(f"{direction}-{pod.device}", "return"))
+        return lambda at: TamperWithTable(at.node, table, insert_rule_script(f"{direction}-{at.device}", "return"))
 
     for direction, region, requirement in (("ingress", second, "NET-POL-011"), ("egress", third, "NET-POL-013")):
         yield policy_fault(
@@ -152,7 +153,7 @@ def _one_pod_faults(lab: LabTopology, table: str) -> Iterator[Fault]:
 
     def drop_from(source: PodInterface) -> Step:
         match = f"ip saddr {source.address} tcp dport {port}"
-        return OnDatabasePod(second, lambda pod: drop_on_node(pod.node, f"{match} ip daddr {pod.address}"))
+        return OnDatabasePod(second, lambda target: drop_on_node(target.node, f"{match} ip daddr {target.address}"))
 
     yield policy_fault(
         "port-blocked-between-two-pods",
@@ -161,6 +162,7 @@ def _one_pod_faults(lab: LabTopology, table: str) -> Iterator[Fault]:
         OnDatabasePod(first, drop_from),
         # The port is the positive control of the denials between these pods.
         follows={"NET-POL-007"},
+        place=f"{first.name}/{pod} -> {second.name}/{pod}",
     )
 
 
