@@ -192,7 +192,7 @@ FAMILIES = tuple(name for name, member in vars(FactCache).items() if isinstance(
 AFTER: Mapping[str, tuple[str, ...]] = {
     "enforcement": SNAPSHOT_FAMILIES,
     # These are short. Started earlier, they would delay the snapshot, and with it the longest chain.
-    **dict.fromkeys(("paths", "underlay", "dns", "tls", "components"), SNAPSHOT_FAMILIES),
+    **dict.fromkeys(("paths", "underlay", "dns", "tls", "components", "configuration", "workloads"), SNAPSHOT_FAMILIES),
     # Bulk transfers cause loss of their own, and the UDP echoes of `loss` would fill the capture buffers.
     **dict.fromkeys(("mtu", "encapsulation"), (*SNAPSHOT_FAMILIES, "loss")),
     "database_ports": ("mtu",),

@@ -26,21 +26,6 @@ DATABASE_TIMEOUT = timedelta(minutes=2)
 """The database observer is not aborted: it needs the probe pods to drop its temporary SQL database."""
 
 
-MIN_CONCURRENCY = 4
-"""This many families run at once even on a busy runner."""
-
-NEVER_DELAYED = frozenset({"reachability", "enforcement", "database"})
-"""Running families wait for the first, and the others take longest."""
-
-
-def is_lagging() -> bool:
-    """Return whether a thread that wakes up waits more than 5 ms, on average, for a CPU or the GIL. Takes 20 ms."""
-    start = time.monotonic()
-    for _ in range(10):
-        time.sleep(0.002)
-    return time.monotonic() - start > 0.07
-
-
 def needed_families(checks: Iterable[SelectedCheck], catalogue: Catalogue, fleet: Fleet) -> frozenset[str]:
     """Return the families that the checks read, except for checks that the environment makes skip."""
     return frozenset(
@@ -62,8 +47,6 @@ class Prefetch:
         self._facts, self._run = facts, run
         self._start = time.monotonic()
         self._timeline: dict[str, tuple[float, float]] = {}
-        self._running: set[str] = set()
-        self._admission = threading.Lock()
         lease = ExitStack()
         lease.enter_context(hold_lock(lease_folder(fleet), exclusive=False))
         locks = {family: ExitStack() for family in families}
@@ -88,23 +71,11 @@ class Prefetch:
 
     def _gather(self, family: str, lock: ExitStack) -> None:
         # The cache records an observer's error. After any other, such as a full disk, a check retries and reports it.
-        with lock, suppress(Exception), ExitStack() as cleanup:
+        with lock, suppress(Exception):
             self._facts.await_predecessors(family)
-            cleanup.callback(self._running.discard, family)
-            self._admit(family)
             start = time.monotonic()
             self._facts.gather(family)
             self._timeline[family] = round(start - self._start, 2), round(time.monotonic() - self._start, 2)
-
-    def _admit(self, family: str) -> None:
-        """Wait while the runner is short of CPU: more observers would only make each other time out."""
-        if family in NEVER_DELAYED:
-            self._running.add(family)
-            return
-        with self._admission:
-            while len(self._running) >= MIN_CONCURRENCY and is_lagging():
-                pass
-            self._running.add(family)
 
     def write_timeline(self) -> None:
         """Write `TIMELINE`. Raises OSError."""

@@ -47,9 +47,13 @@ NETWORK_AREAS = ("NET-ADDR", "NET-UNDR", "NET-ROUTE", "NET-POD", "NET-MTU", "NET
 
 METRICS = {
     "suites_s": Metric("non-disruptive checks on a running lab of real nodes", speedup=2),
-    "suites_cpu_s": Metric("CPU time of the machine in that run"),
+    "suites_cpu_s": Metric("CPU time of the runner: pytest and its child processes", speedup=2),
+    "suites_machine_cpu_s": Metric("CPU time of the machine, the lab included"),
+    "suites_traffic_mb": Metric("probe traffic", speedup=3),
     "remote_s": Metric("the same with an 80 ms round trip to the API servers"),
-    "remote_cpu_s": Metric("CPU time of the machine in that run"),
+    "remote_cpu_s": Metric("CPU time of the runner"),
+    "remote_machine_cpu_s": Metric("CPU time of the machine"),
+    "remote_traffic_mb": Metric("probe traffic"),
     "probes_per_s": Metric("TCP probes between 12 pods"),
     "epoll_per_s": Metric("connections of a bare epoll loop between the same pods"),
     **{
@@ -109,9 +113,15 @@ class Bench:
         for checkout, samples in self._trees():
             with checkout.lab(self.profile, "--database") as (lab, _), connect(lab) as environment:
                 checkout.run_suites(lab, WARM_UP)
-                timing, observed = checkout.run_suites(environment)
-            verdicts.append(observed)
-            yield samples, {f"{name}_s": timing.wall_s, f"{name}_cpu_s": timing.cpu_s}
+                timing, report = checkout.run_suites(environment)
+            verdicts.append({row["id"]: row["verdict"] for row in report["requirements"]})
+            sample = {
+                "s": timing.wall_s,
+                "cpu_s": timing.cpu_s,
+                "machine_cpu_s": timing.machine_cpu_s,
+                "traffic_mb": report["run"]["probe_bytes"] / 1e6,
+            }
+            yield samples, {f"{name}_{unit}": value for unit, value in sample.items()}
         self.verdict_changes |= changed_verdicts(*verdicts)
 
     def probes(self) -> Iterator[tuple[Samples, Mapping[str, float]]]:

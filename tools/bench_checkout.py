@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
+from typing import Any
 
 from storage.cache import cache_directory
 
@@ -29,11 +30,17 @@ class BenchError(Exception):
 
 @dataclass(frozen=True)
 class Timing:
-    """The output of a command, its wall-clock seconds, and the CPU seconds of the whole machine in that time."""
+    """The output of a command and its wall-clock seconds.
+
+    Attributes:
+        cpu_s: the CPU seconds of the command and of the descendants that it waited for, such as pytest-xdist workers.
+        machine_cpu_s: the CPU seconds of the whole machine in that time.
+    """
 
     output: str
     wall_s: float
     cpu_s: float
+    machine_cpu_s: float
 
 
 @dataclass(frozen=True)
@@ -47,7 +54,7 @@ class Checkout:
     def run(self, *argv: str, accept: Sequence[int] = (0,)) -> Timing:
         """Run a command in the tree. Raises `BenchError` if it times out or its exit code is not in `accept`."""
         environment = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
-        started, busy = time.perf_counter(), _busy_seconds()
+        started, children, busy = time.perf_counter(), _children_seconds(), _busy_seconds()
         # Use a new session, so that the child receives Ctrl-C only once, from this process.
         process = subprocess.Popen(
             argv,
@@ -68,7 +75,7 @@ class Checkout:
         if process.returncode not in accept:
             detail = (output + errors)[-2000:]
             raise BenchError(f"`{' '.join(argv)[:200]}` in {self.root} exited with {process.returncode}:\n{detail}")
-        return Timing(output, time.perf_counter() - started, _busy_seconds() - busy)
+        return Timing(output, time.perf_counter() - started, _children_seconds() - children, _busy_seconds() - busy)
 
     @contextmanager
     def lab(self, profile: str, *options: str) -> Iterator[tuple[Path, float]]:
@@ -80,8 +87,8 @@ class Checkout:
         finally:
             self.run(*command, "down", name, accept=(0, 4))  # 4: the lab was never created
 
-    def run_suites(self, environment: Path, requirements: Sequence[str] = ()) -> tuple[Timing, dict[str, str]]:
-        """Run the non-disruptive checks with `-n auto`; return the timing and the verdict of each requirement."""
+    def run_suites(self, environment: Path, requirements: Sequence[str] = ()) -> tuple[Timing, dict[str, Any]]:
+        """Run the non-disruptive checks with `-n auto`; return the timing and the content of compliance.json."""
         with tempfile.TemporaryDirectory(prefix="meshproof-bench-") as reports:
             timing = self.run(
                 *(self.python, "-m", "pytest", "suites/", "-m", "not disruptive", "-n", "auto", "-q"),
@@ -91,8 +98,7 @@ class Checkout:
             )
             if not (report := Path(reports, "latest", "compliance.json")).exists():
                 raise BenchError(f"the suites in {self.root} wrote no report:\n{timing.output[-2000:]}")
-            rows = json.loads(report.read_text())["requirements"]
-        return timing, {row["id"]: row["verdict"] for row in rows}
+            return timing, json.loads(report.read_text())
 
 
 CURRENT = Checkout(Path(__file__).resolve().parent.parent, sys.executable, {})
@@ -122,6 +128,11 @@ def export_baseline(commit: str = BASELINE) -> Checkout:
             Path(scratch, "tree").rename(root)
     baseline.run("sh", "tools/setup.sh")
     return baseline
+
+
+def _children_seconds() -> float:
+    times = os.times()
+    return times.children_user + times.children_system
 
 
 def _busy_seconds() -> float:

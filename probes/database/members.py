@@ -9,6 +9,7 @@ from contextlib import suppress
 from analysis.core.plan import Plan
 from analysis.formation.members import PlannedMember, database_of, region_members
 from kube.errors import ProbeError
+from probes.database.concurrency import map_concurrently
 
 
 class MemberCache:
@@ -41,8 +42,7 @@ class MemberCache:
 
     def refresh(self) -> None:
         """List the pods of all regions. Raises ProbeError."""
-        for region in self._listed:
-            self._refresh(region)
+        map_concurrently(self._refresh, tuple(self._listed))
 
     def refresh_in_background(self, region: str) -> None:
         """Start listing a region's pods, unless that is in progress. After an error the last names remain."""

@@ -8,6 +8,7 @@ from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from functools import partial
 from statistics import fmean
 from threading import Event
 from typing import TYPE_CHECKING
@@ -73,11 +74,12 @@ def observe(database: PatroniClient) -> DatabaseFacts:
         health = pool.submit(_health, database)
         writes = pool.submit(_probe_writes, database, health, status_read)
         durability = pool.submit(lambda: _commits_synchronously(database, _read_strict_mode(database, gaps), gaps))
+        answers = pool.map(partial(_probe_gateway, database), database.regions)
         statuses = _read_statuses(database)
         nodes, names = _nodes(database, statuses, gaps)
         servers = _query_servers(database, names)
         nodes = tuple(replace(node, clock_offset=_offset(node.name, servers)) for node in nodes)
-        gateways = tuple(pool.map(lambda region: _probe_gateway(database, region, nodes, servers), database.regions))
+        gateways = tuple(_with_node(gateway, nodes, servers) for gateway in answers)
         synchronous, responses = durability.result(), health.result()
     written = writes.result()
     return DatabaseFacts(
@@ -312,9 +314,8 @@ def _probe_writes(database: PatroniClient, health: Future[tuple[HealthResponse, 
     return writes
 
 
-def _probe_gateway(
-    database: PatroniClient, region: str, nodes: Sequence[DatabaseNode], servers: dict[str, _ServerInfo]
-) -> Gateway:
+def _probe_gateway(database: PatroniClient, region: str) -> Gateway:
+    """Connect to a region's public Service. The result names the node that answered by its IP address."""
     host, port = f"{database.plan.public_service}.{zone_of(database.fleet.plan, region)}", database.plan.sql_port
     endpoint = f"{host}:{port}"
     try:
@@ -323,9 +324,12 @@ def _probe_gateway(
             [(cluster,)] = session.query(CLUSTER_ID, within=TIMEOUT)
     except DatabaseError as error:
         return Gateway(region, endpoint, "", "", "", "", read=False, detail=str(error))
-    name = next((name for name, other in servers.items() if other.address == address), address)
-    node_region = next((node.region for node in nodes if node.name == name), "")
-    return Gateway(region, endpoint, name, node_region, cluster, version, read=True)
+    return Gateway(region, endpoint, address, "", cluster, version, read=True)
+
+
+def _with_node(gateway: Gateway, nodes: Sequence[DatabaseNode], servers: dict[str, _ServerInfo]) -> Gateway:
+    name = next((name for name, server in servers.items() if server.address == gateway.node), gateway.node)
+    return replace(gateway, node=name, node_region=next((node.region for node in nodes if node.name == name), ""))
 
 
 @contextmanager

@@ -12,7 +12,7 @@ from analysis.core.errors import RequirementInconclusive
 from analysis.core.fleet import Capability
 from analysis.facts import Inventory, ProbeOutcome
 from gathering.cache import AFTER, FactCache
-from gathering.prefetch import MIN_CONCURRENCY, Prefetch, needed_families
+from gathering.prefetch import Prefetch, needed_families
 from storage.locks import lease_folder, lock_file
 from storage.run_folder import Run
 from storage.selection import SelectedCheck
@@ -62,22 +62,6 @@ def test_independent_families_are_gathered_at_the_same_time(run):
     together = Barrier(len(families), timeout=TIMEOUT_S)
     _, worker = start(run, families, lambda _family: together.wait())
     assert [worker.read(family, Inventory) for family in families] == [EMPTY] * len(families)
-
-
-def test_a_busy_runner_gathers_few_families_at_once(run, monkeypatch):
-    running, refused, peak = set(), Event(), []
-
-    def during(family):
-        running.add(family)
-        assert refused.wait(TIMEOUT_S)
-        peak.append(len(running))
-        running.remove(family)
-
-    monkeypatch.setattr("gathering.prefetch.is_lagging", lambda: refused.set() or True)
-    families = ["inventory", "addressing", "routing", "forwarding", "policies", "federation"]
-    _, worker = start(run, families, during)
-    assert [worker.read(family, Inventory) for family in families] == [EMPTY] * len(families)
-    assert max(peak) <= MIN_CONCURRENCY
 
 
 def test_test_pods_follow_the_snapshot_and_throughput_is_measured_alone(run):
