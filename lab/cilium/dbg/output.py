@@ -63,7 +63,6 @@ def nodes(state: AgentState) -> str:
             {
                 "name": f"{node.cluster}/{node.name}",
                 "primary-address": {"ipv4": {"alloc-range": str(node.pod_cidr or ""), "ip": str(node.address)}},
-                "source": node.source.value,
             }
             for node in state.nodes
         ]
@@ -107,7 +106,7 @@ def services(state: AgentState) -> str:
         [
             {
                 "spec": {
-                    "backend-addresses": [{"ip": str(each.address), "port": each.port} for each in service.backends],
+                    "backend-addresses": [{"ip": str(each.address)} for each in service.backends],
                     "flags": {"name": service.name, "namespace": service.namespace},
                 }
             }

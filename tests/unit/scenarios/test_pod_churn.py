@@ -168,3 +168,9 @@ def test_failed_control_records_gap(churn, monkeypatch):
     assert not churn.check_baseline("east", PODS[2:3], scripted(False), what="the control pod")
     (gap,) = churn.history.gaps
     assert "before any change: not seen" in str(gap)
+
+
+def test_baseline_of_a_new_object_has_its_own_timeout(churn, monkeypatch):
+    monkeypatch.setattr(module, "CONTROL_TIMEOUT", timedelta(0))
+    late = scripted(False, False, True)
+    assert churn.check_baseline("east", PODS[2:3], late, what="the new Service", within=timedelta(seconds=30))
