@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from ipaddress import IPv4Address
+from math import ceil
 
 from analysis.facts.gap import Gap
 
@@ -28,10 +29,11 @@ class LossSample:
 
     Attributes:
         delivered: the flows whose data was acknowledged.
-        delayed: those of them that lost a handshake packet or needed a second attempt.
-        stuck: the source ports that failed twice while others worked.
+        delayed: those of them that lost a handshake packet or needed extra time.
+        stuck: the source ports of the flows that no retransmission delivered, while others worked.
         segments: the data packets of the delivered flows, with retransmissions. `lost_segments` is one-way loss.
         datagrams: the UDP echo requests, each sent once. `lost_datagrams` is round-trip loss.
+        held: the kernel kept each flow on its path through a UDP tunnel. That needs Linux 5.18.
     """
 
     pair: NodePair
@@ -43,6 +45,7 @@ class LossSample:
     lost_segments: int
     datagrams: int
     lost_datagrams: int
+    held: bool = True
 
 
 @dataclass(frozen=True)
@@ -71,6 +74,7 @@ class ThroughputSample:
         steady: without the round trips of TCP slow start.
         ceiling: also without the time spent waiting for the receiver to read. The path itself is not faster.
         stalled: no transfer delivered a full-size segment.
+        rtt: the lowest RTT of the fastest transfer, in seconds. `mss` and `size` are its segment and total bytes.
     """
 
     pair: NodePair
@@ -79,6 +83,25 @@ class ThroughputSample:
     ceiling: float
     transfers: int = 1
     stalled: bool = False
+    rtt: float = 0.0
+    mss: int = 0
+    size: int = 0
+
+    @property
+    def rounds(self) -> int:
+        """The round trips that slow start needs, as it doubles a window of 10 segments (RFC 6928)."""
+        return ceil(self.size / (10 * self.mss)).bit_length() if self.mss else 0
+
+    def rate_with(self, round_trips: int) -> float:
+        """Return the rate if slow start had taken this many round trips."""
+        return self.rate * self._speedup((self.rounds - round_trips) * self.rtt)
+
+    def path_factor(self, rtt: float) -> float:
+        """Return how much faster the transfer would have been on a path with this RTT, if that is shorter."""
+        return self._speedup(self.rounds * max(0.0, self.rtt - rtt))
+
+    def _speedup(self, saved: float) -> float:
+        return 1 / max(0.01, 1 - saved * self.rate / max(1, self.size))
 
 
 @dataclass(frozen=True)

@@ -321,7 +321,8 @@ class RegionPairPerformance:
     """Pod-to-pod and node-to-node latency and throughput from one region to another.
 
     RTTs are medians of `samples` probes, in seconds. Throughput is in bytes per second. None means not measured.
-    `pod_ceiling` is the pod throughput without the time spent waiting for the receiver to read.
+    `pod_ceiling` is the pod throughput without the time spent waiting for the receiver to read. `pod_fastest` is the
+    lowest pod RTT, and `node_slow` the 90th percentile of the node RTT.
     """
 
     source_region: str
@@ -333,6 +334,15 @@ class RegionPairPerformance:
     node_throughput: float | None = None
     detail: str = ""
     pod_ceiling: float | None = None
+    pod_fastest: float | None = None
+    node_slow: float | None = None
+
+    @property
+    def rtt_overhead(self) -> float | None:
+        """The seconds by which even the fastest pod flow is slower than the nodes' flows, whose paths differ too."""
+        if self.pod_rtt is None or self.node_rtt is None:
+            return None
+        return (self.pod_fastest or self.pod_rtt) - (self.node_slow or self.node_rtt)
 
 
 @dataclass(frozen=True)

@@ -1,4 +1,4 @@
-"""Judge packet loss and flows that fail by their source port (NET-POD-015, NET-POD-016)."""
+"""Judge packet loss and flows that fail by their path (NET-POD-015, NET-POD-016)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
-from analysis.core.plan import Plan
+from analysis.core.plan import Encapsulation, Plan
 from analysis.core.statistics import upper_bound
 from analysis.core.verdict import Finding, Verdict, conclude
 from analysis.facts import LossSample, NodePair, PacketLoss
@@ -80,7 +80,7 @@ def judge_loss(plan: Plan, loss: PacketLoss) -> Verdict:
 
 
 def judge_flows(plan: Plan, loss: PacketLoss) -> Verdict:
-    """Verify that no source port fails repeatedly while others between the same pods work (NET-POD-016)."""
+    """Verify that no flow keeps failing while others between the same pods work (NET-POD-016)."""
     flows, stuck = (Counter[frozenset[tuple[str, str]]]() for _ in range(2))
     samples = [sample for sample in loss.samples if sample.delivered and not sample.pair.on_host]
     for sample in samples:
@@ -96,21 +96,28 @@ def judge_flows(plan: Plan, loss: PacketLoss) -> Verdict:
             Finding(
                 place.name,
                 "every flow to be delivered",
-                f"{sum(stuck[ends] for ends in links)} of {sum(flows[ends] for ends in links)} flows failed twice, "
+                f"{sum(stuck[ends] for ends in links)} of {sum(flows[ends] for ends in links)} flows kept failing, "
                 f"such as from {example.pair.source[1]} port {example.stuck[0]} to {example.pair.target[1]}",
                 "one member of an ECMP group or link aggregation drops its flows",
                 path_layer(in_underlay(place, hosts, 0)),
             )
         )
+    # A flow that the kernel moves to another path is only delayed by a dead one.
+    moved = {each.pair: (not each.held and each.delayed > 0, 1) for each in samples}
+    has_outer_port = plan.encapsulation not in (Encapsulation.NONE, Encapsulation.IPIP)
+    unheld = [
+        Finding(place.name, "flows that keep their path", "flows were delayed, and Linux before 5.18 then moves them")
+        for place in localize(moved if has_outer_port else {})
+    ]
     fewest = min(flows.values(), default=0)
     return conclude(
-        expected="TCP between two pods works from every source port",
+        expected="TCP between two pods works on every path",
         examined=len(flows),
         what="node pairs",
         measured=f"at least {fewest} flows each, which find one bad path in {ECMP_PATHS} with a probability of "
         f"{1 - (1 - 1 / ECMP_PATHS) ** fewest:.1%}",
         violations=violations,
-        gaps=gap_findings(loss.gaps) + _unanswered(plan, loss),
+        gaps=gap_findings(loss.gaps) + _unanswered(plan, loss) + unheld,
     )
 
 

@@ -25,23 +25,23 @@ _RECEIVER_LIMITED = "the receiving probe pod did not read fast enough; its node 
 
 
 def judge_rtt_overhead(plan: Plan, performance: PathPerformance) -> Verdict:
-    """Verify that the median pod RTT exceeds the node RTT by at most the budget (NET-POD-012)."""
+    """Verify that the lowest pod RTT exceeds that of the slower node flows by at most the budget (NET-POD-012)."""
     budget = plan.budgets.rtt_overhead
     violations: list[Finding] = []
     gaps = gap_findings(performance.gaps, "pairs") + _unmeasured(plan, performance.pairs)
     overheads: list[timedelta] = []
     for pair in performance.pairs:
-        if pair.pod_rtt is None or pair.node_rtt is None:
+        if pair.rtt_overhead is None or pair.pod_rtt is None or pair.node_rtt is None:
             gaps.append(Finding(_subject(pair), "pod and node RTT", pair.detail or "not measured"))
             continue
-        overhead = timedelta(seconds=pair.pod_rtt - pair.node_rtt)
+        overhead = timedelta(seconds=pair.rtt_overhead)
         overheads.append(overhead)
         if overhead > budget:
             violations.append(
                 Finding(
                     _subject(pair),
                     f"at most {_ms(budget)} above the node RTT of {_ms(pair.node_rtt)}",
-                    f"pod RTT {_ms(pair.pod_rtt)}, overhead {_ms(overhead)} (medians of {pair.samples} probes)",
+                    f"pod RTT {_ms(pair.pod_rtt)}, overhead {_ms(overhead)} in the fastest of {pair.samples} probes",
                     "pod traffic takes a longer path, or a node on the path is overloaded",
                 )
             )

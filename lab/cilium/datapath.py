@@ -142,9 +142,8 @@ def setup_commands(local: DatapathConfig) -> tuple[str, ...]:
         f"link set {NET_DEVICE} arp off up",
         f"link set {HOST_DEVICE} up",
         f"address add {local.router}/32 dev {HOST_DEVICE}",
-        # Use one source port: per-flow ports would add two conntrack entries per connection on each node.
         f"link add {TUNNEL_DEVICE} address {vtep_mac(local.address)} mtu {local.mtu} type vxlan external "
-        f"dstport {CILIUM_PORT} srcport {CILIUM_PORT} {CILIUM_PORT + 1}",
+        f"dstport {CILIUM_PORT}",
         f"link set {TUNNEL_DEVICE} up",
         f"route add {local.router} dev {HOST_DEVICE} proto kernel scope link",
         f"route add {local.pod_cidr} via {local.router} dev {HOST_DEVICE} proto kernel src {local.router}",

@@ -12,7 +12,7 @@ from typing import Any
 
 from probes.agent.background import Daemon, query_daemon, start_daemon
 from probes.agent.linux import RESET_ON_CLOSE
-from probes.agent.sockets import family_of
+from probes.agent.sockets import family_of, hold_path
 
 TCP_STATE = struct.Struct("=B23xI24xII40xI16xQQ8xII16xQQ32xI")
 TCP_STATE_FIELDS = (
@@ -23,7 +23,6 @@ TCP_STATE_FIELDS = (
 
 TCP_SYN_SENT, TCP_CLOSE = 2, 7
 FLOW_TICK = 0.01  # seconds; ACKs raise no event, so TCP_INFO is polled
-DSACK_WAIT = 0.25  # seconds
 
 
 def tcp_state(sock: socket.socket) -> dict[str, int]:
@@ -39,9 +38,9 @@ def send_segments(sock: socket.socket, data: bytes, size: int) -> None:
 
 
 class Flow:
-    """A connection to a sink, which sends `segments` packets once it is established."""
+    """A connection to a sink, which sends `segments` packets once it is established. It stays on one path."""
 
-    def __init__(self, target: Any, segments: int, port: int = 0) -> None:
+    def __init__(self, target: Any, segments: int) -> None:
         self.target, self.segments = target, segments
         self.sock = socket.socket(family_of(target[0]), socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -49,12 +48,7 @@ class Flow:
         self.syn_retransmits: int | None = None
         self.delivered = False
         self.since = time.monotonic()
-        try:
-            if port:
-                self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                self.sock.bind(("", port))
-        except OSError:
-            pass  # another flow has the port; this one then takes a different path
+        self.held = hold_path(self.sock)
         self.sock.connect_ex((target[0], target[1]))
         self.port = self.sock.getsockname()[1]
 
@@ -66,19 +60,22 @@ class Flow:
             return in_time and state["state"] == TCP_SYN_SENT
         if self.syn_retransmits is None:
             self.syn_retransmits = state["retransmits"]
-            try:
-                send_segments(self.sock, bytes(self.segments), 1)
-            except OSError:
-                return False
-            self.since = time.monotonic()
-            return True
+            return self.send(self.segments)
         self.delivered = not (state["unacked"] or state["unsent"])
         return in_time and not self.delivered
 
-    def losses(self) -> int:
-        """Return the retransmitted data segments, except those that the receiver reported as duplicates (RFC 2883)."""
-        state = tcp_state(self.sock)
-        return max(0, state["retransmits"] - (self.syn_retransmits or 0) - state["duplicates"])
+    def send(self, segments: int) -> bool:
+        """Send packets of one byte, and start the next step. Return whether the connection took them."""
+        try:
+            send_segments(self.sock, bytes(segments), 1)
+        except OSError:
+            return False
+        self.since = time.monotonic()
+        return True
+
+    def retransmits(self) -> int:
+        """Return the number of retransmitted data segments."""
+        return tcp_state(self.sock)["retransmits"] - (self.syn_retransmits or 0)
 
 
 def run_flows(flows: list[Flow], timeout: float) -> None:
@@ -91,34 +88,33 @@ def run_flows(flows: list[Flow], timeout: float) -> None:
 def flow_loss(operation: dict[str, Any], _deadline: float) -> dict[str, Any]:
     """Open `flows` connections to each sink in `targets`, [address, port], and send `segments` packets on each.
 
-    If some flows to a target fail within `timeout`, their source ports are tried once more. Returns for each target:
-    `delivered` flows; `delayed` ones, which lost a SYN or needed the second attempt; the source ports that failed
-    twice, `stuck`; and the data packets `sent` and `lost` by the delivered flows.
+    If some flows to a target fail within `timeout`, they get as much time again. Returns for each target: `delivered`
+    flows; `delayed` ones, which lost a SYN or needed the extra time; the source ports of those that still fail,
+    `stuck`; the data packets `sent` and `lost` by the flows that were in time; and whether the flows `held` their path.
     """
     count, segments, timeout = operation["flows"], operation["segments"], operation["timeout"]
     groups = [[Flow(target, segments) for _ in range(count)] for target in operation["targets"]]
     run_flows([flow for group in groups for flow in group], timeout)
-    if any(flow.delivered and flow.losses() for group in groups for flow in group):
-        time.sleep(DSACK_WAIT)
-    results, repeated = [], []
+    resent = {flow: flow.retransmits() for group in groups for flow in group if flow.delivered}
+    # A retransmission is no loss if the receiver reports it as a duplicate (RFC 2883). That report can be queued for
+    # long, but it arrives before the acknowledgement of one more packet.
+    run_flows([flow for flow in resent if resent[flow] and flow.send(1)], timeout)
+    results, late = [], []
     for group in groups:
-        done = [flow for flow in group if flow.delivered]
-        lost = sum(flow.losses() for flow in done)
+        done = [flow for flow in group if flow in resent]
+        lost = sum(max(0, resent[flow] - tcp_state(flow.sock)["duplicates"]) for flow in done)
         delayed = sum(bool(flow.syn_retransmits) for flow in done)
         results.append({"delivered": len(done), "delayed": delayed, "sent": len(done) * segments + lost, "lost": lost})
-        for flow in group:
-            flow.sock.close()
-    for group, result in zip(groups, results):  # noqa: B905 (3.8 has no strict)
-        failed = [flow for flow in group if result["delivered"] and not flow.delivered]
-        repeated.append([Flow(flow.target, 1, flow.port) for flow in failed])
-    run_flows([flow for group in repeated for flow in group], timeout)
-    for group, result in zip(repeated, results):  # noqa: B905 (3.8 has no strict)
+        late.append([flow for flow in group if done and flow not in resent])
+    run_flows([flow for group in late for flow in group], 2 * timeout)
+    for group, result in zip(late, results):  # noqa: B905 (3.8 has no strict)
         recovered = sum(flow.delivered for flow in group)
         stuck: Any = [flow.port for flow in group if not flow.delivered]
         result.update(delivered=result["delivered"] + recovered, delayed=result["delayed"] + recovered, stuck=stuck)
-        for flow in group:
-            flow.sock.close()
-    return {"targets": [dict(result, flows=count) for result in results]}
+    flows = [flow for group in groups for flow in group]
+    for flow in flows:
+        flow.sock.close()
+    return {"targets": [dict(result, flows=count, held=all(flow.held for flow in flows)) for result in results]}
 
 
 class IdleConnections(Daemon):

@@ -8,7 +8,7 @@ import time
 from typing import Any
 
 from probes.agent.background import Daemon, query_daemon, start_daemon
-from probes.agent.sockets import BUFFER, family_of
+from probes.agent.sockets import BUFFER, family_of, hold_path
 
 BACKLOG = 4096
 MAX_ECHO = 512  # bytes; keeps a UDP reply below any path MTU
@@ -42,6 +42,8 @@ class Listeners(Daemon):
         sock = socket.socket(family_of(address), socket_type | socket.SOCK_NONBLOCK)
         if socket_type == socket.SOCK_STREAM:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if handler == self.on_sink:
+                hold_path(sock)
         else:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 21)
         try:

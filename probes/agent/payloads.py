@@ -6,10 +6,11 @@ import socket
 import time
 from typing import Any
 
-from probes.agent.flows import DSACK_WAIT, FLOW_TICK, send_segments, tcp_state
+from probes.agent.flows import FLOW_TICK, send_segments, tcp_state
 from probes.agent.sockets import BUFFER
 from probes.agent.tls import CONNECT_TIMEOUT
 
+DSACK_WAIT = 0.25  # seconds
 SMALL_SEGMENTS, SMALL_SEGMENT_SIZE = 64, 4
 CONTROL_MSS = 536  # bytes; every IPv4 path carries it (RFC 9293, 3.7.1)
 MAX_RESPONSE = 20000  # bytes

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import socket
 
-from probes.agent.linux import IP_RECVERR, IPV6_RECVERR
+from probes.agent.linux import IP_RECVERR, IPV6_RECVERR, SO_TXREHASH
 
 CONTROL_TIMEOUT = 2.0
 BUFFER = 1 << 16
+MAX_MSS = 32767  # the limit of TCP_MAXSEG
 
 
 def family_of(address: str) -> int:
@@ -23,11 +24,26 @@ def enable_error_queue(sock: socket.socket, family: int) -> None:
         sock.setsockopt(socket.IPPROTO_IP, IP_RECVERR, 1)
 
 
-def connect(address: str, port: int, timeout: float) -> socket.socket:
-    """Open a TCP connection; the timeout also applies to later I/O. Raises OSError."""
+def hold_path(sock: socket.socket) -> bool:
+    """Keep a TCP socket's flow hash across retransmissions; return False before Linux 5.18, which cannot.
+
+    UDP tunnels derive the outer source port from this hash, and not from the inner ports. By default, every
+    retransmission timeout draws a new one, and so leaves a dead ECMP path.
+    """
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, SO_TXREHASH, 0)
+    except OSError:
+        return False
+    return True
+
+
+def connect(address: str, port: int, timeout: float, mss: int = 0) -> socket.socket:
+    """Open a TCP connection, optionally with a lower MSS. The timeout also applies to later I/O. Raises OSError."""
     sock = socket.socket(family_of(address), socket.SOCK_STREAM)
     try:
         sock.settimeout(timeout)
+        if 0 < mss <= MAX_MSS:
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, mss)
         sock.connect((address, port))
     except BaseException:
         sock.close()

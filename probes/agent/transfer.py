@@ -40,11 +40,12 @@ def transfer_once(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
 
     Returns the `bytes` delivered, `seconds`, `retransmits` and the longest `stall`. If the transfer ends before the
     sink reports its count, acknowledged bytes are used: on a slow path, much of the data is still in the send buffer.
-    Also returns the fields of `analysis.facts.ThroughputSample`: `rate`, `steady` and `ceiling`.
+    Also returns the fields of `analysis.facts.ThroughputSample`: `rate`, `steady`, `ceiling`, `rtt` and `mss`. An
+    `mss` in the operation limits the segment size.
     """
     address, port, identity = operation["target"]
     block = bytes(1 << 18)
-    with connect(address, port, CONTROL_TIMEOUT) as sock:
+    with connect(address, port, CONTROL_TIMEOUT, operation.get("mss", 0)) as sock:
         outcome, columns = check_greeting(read_line(sock), identity)
         if outcome != OPEN:
             raise OSError(columns["detail"])
@@ -68,7 +69,7 @@ def transfer_once(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
                 block = b""
         seconds = time.monotonic() - started
         arrived = int(reply) if reply.endswith(b"\n") else progress.acked
-        state = tcp_state(sock)
+        state, mss = tcp_state(sock), sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)
     # The kernel's busy time excludes the time that this process waited for a CPU.
     busy = min(seconds, state["busy_us"] / 1e6 + JIFFY) if state["busy_us"] else seconds
     steady = max(busy - (1 + (arrived // INITIAL_WINDOW).bit_length()) * state["min_rtt_us"] / 1e6, busy / 100)
@@ -77,6 +78,8 @@ def transfer_once(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
         "seconds": seconds,
         "retransmits": state["retransmits"],
         "stall": progress.longest_stall,
+        "rtt": state["min_rtt_us"] / 1e6,
+        "mss": mss,
         "rate": arrived / busy,
         "steady": arrived / steady,
         "ceiling": arrived / max(steady - state["window_limited_us"] / 1e6, busy / 100),

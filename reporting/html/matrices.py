@@ -130,10 +130,10 @@ def _region_latency(plan: Plan, performance: PathPerformance) -> dict[tuple[str,
     cells = {}
     for pair in performance.pairs:
         text = "" if pair.pod_rtt is None else _milliseconds(pair.pod_rtt)
-        if pair.pod_rtt is None or pair.node_rtt is None:
+        if pair.rtt_overhead is None or pair.node_rtt is None:
             cell = Cell("unknown", text, pair.detail)
         else:
-            slow = pair.pod_rtt - pair.node_rtt > plan.budgets.rtt_overhead.total_seconds()
+            slow = pair.rtt_overhead > plan.budgets.rtt_overhead.total_seconds()
             cell = Cell("failed" if slow else "ok", text, f"{_milliseconds(pair.node_rtt)} ms between nodes")
         cells[pair.source_region, pair.target_region] = cell
     return cells

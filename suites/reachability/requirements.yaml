@@ -236,14 +236,14 @@ requirements:
     causes: [slow-convergence]
 
   NET-POD-012:
-    title: Median pod latency between regions exceeds node latency by at most the rtt_overhead budget.
+    title: Pod latency between regions exceeds node latency by at most the rtt_overhead budget.
     severity: normal
     needs: [node-probes, probe-traffic]
     method:
       observation: >-
-        For each ordered region pair, measures 20 round trips between two probe pods and 20 between their nodes, using
-        ICMP echo or else TCP handshakes. If a pair exceeds the budget, 40 more of each are added later in the run.
-      met: The median pod RTT exceeds the median node RTT by at most `budgets.rtt_overhead`.
+        For each ordered region pair, measures 16 round trips between the probe pods of up to four node pairs, and 16
+        between those nodes. They are TCP handshakes from different ports, which take different paths, or else ICMP echoes.
+      met: The lowest pod RTT exceeds the 90th percentile of the node RTT by at most `budgets.rtt_overhead`.
       violated: The overhead of a pair exceeds the budget.
       inconclusive: The pod or node RTT of a pair could not be measured.
     remedy: Check for extra hops (NET-POD-007), queuing on the tunnel device and CPU saturation on the nodes.
@@ -259,8 +259,9 @@ requirements:
     needs: [node-probes, probe-traffic]
     method:
       observation: >-
-        For each ordered region pair, runs a TCP transfer of at most 4 MiB or 1 s between two nodes, and up to 8 between
-        their probe pods. The fastest counts, over the time in which the kernel had data in flight.
+        For each ordered region pair, sends 4 MiB over TCP between two nodes, and up to 8 times between their probe
+        pods, with the same segment size. The fastest counts, over the time in which the kernel had data in flight, and
+        as if both had the same RTT. Up to an RTT of 5 ms, 512 KiB suffice if they meet the ratio without slow start.
       met: Pod throughput divided by node throughput is at least `budgets.throughput_ratio`.
       violated: The ratio of a pair is lower.
       inconclusive: The pod or node throughput of a pair could not be measured, or the receiving pod read too slowly.
@@ -312,19 +313,20 @@ requirements:
     explains: [slow-pod-traffic, NET-POD-016, NET-POD-022]
 
   NET-POD-016:
-    title: TCP between two pods works from every sampled source port, so no ECMP path drops its flows.
+    title: TCP between two pods works on every sampled path, so no ECMP member drops its flows.
     severity: critical
     needs: [probe-traffic]
     method:
       observation: >-
-        The connections of NET-POD-015 use 72 source ports for each node pair, which finds one bad path in 16 with a
-        probability of 99%. A port that fails is tried again, and its pair gets at least 108 more.
-      met: No node pair has source ports that fail repeatedly.
-      violated: At least two ports of a node pair fail twice while others work, and fewer flows than that recover.
-      inconclusive: A pair has no TCP connectivity, or an agent failed.
+        The connections of NET-POD-015 are 72 flows for each node pair, which finds one bad path in 16 with a
+        probability of 99%. A flow that fails retransmits on the same path, and its pair gets at least 108 more.
+      met: No node pair has flows that keep failing.
+      violated: At least two flows of a node pair fail for 3.6 s while others work, and fewer flows than that recover.
+      inconclusive: >-
+        A pair has no TCP connectivity, an agent failed, or flows in a UDP tunnel were delayed on Linux before 5.18.
     remedy: >-
-      Run `traceroute -T --sport=PORT` with a reported and a working port to find the hop, and take that member out of
-      its ECMP group or link aggregation. In a cloud, give the provider both flows.
+      Run `traceroute --sport=PORT` between the nodes with many ports to find the hop, and take that member out of its
+      ECMP group or link aggregation. A reported port selects the same path only without a UDP tunnel.
     layer: encapsulation  # underlay if flows between the nodes fail too
     per_path: true
     symptom_of: [pod-traffic-loss]
@@ -373,8 +375,9 @@ requirements:
     needs: [probe-traffic]
     method:
       observation: >-
-        Sends 448 KiB over TCP for each node pair of NET-POD-015, and up to 8 times more if that is too slow. The best
-        transfer counts, without TCP slow start and the time that either process waited for a CPU.
+        Sends 128 KiB over TCP for each node pair of NET-POD-015. If one has less than twice its limit, all pairs of the
+        same regions send 448 KiB, and up to 8 times more if that is too slow. The best transfer counts, without
+        TCP slow start and the time that either process waited for a CPU.
       met: >-
         Every pair reaches `budgets.throughput_mbps` and, between regions, `budgets.peer_throughput_ratio` of the median
         of the pairs with the same source and target region.

@@ -114,26 +114,24 @@ def _loss(lab: LabTopology) -> Iterator[Fault]:
 def _ecmp(lab: LabTopology) -> Iterator[Fault]:
     first, second, third = lab.regions
     a, b = second.nodes[1], first.nodes[0]
-    bad_path = "meta l4proto tcp jhash ip saddr . ip daddr . tcp sport . tcp dport mod 16 seed 7 == 3"
-    follows = OVERLAY_DOWN | PATH_QUALITY
-    yield _filtered(
-        "ecmp-path-between-regions",
-        f"one path in 16 from {second.name} to {third.name} drops its TCP flows",
-        "NET-POD-016",
-        Layer.ENCAPSULATION,
-        _link(second.name, third.name),
-        *drop_in_region(second, f"{match_pod_traffic(second, third)} {bad_path}"),
-        follows=follows,
-    )
-    yield _filtered(
-        "ecmp-path-of-one-node-pair",
-        f"one path in 16 from {_name(a)} to {_name(b)} drops its TCP flows",
-        "NET-POD-016",
-        Layer.ENCAPSULATION,
-        _link(_name(a), _name(b)),
-        drop_on_node(a, f"ip saddr {a.block} ip daddr {b.block} {bad_path}"),
-        follows=follows,
-    )
+    tunnel = tunnel_of(lab)
+    # IP-in-IP has no ports. It is spread only by devices that hash the inner header, which follows 20 outer bytes.
+    flow, inner_protocol = ("udp sport", "@th,312,8") if tunnel.port else ("@nh,256,64 . @nh,320,32", "@nh,232,8")
+    # Only TCP is dropped: a check of the underlay that sends one packet would otherwise fail in one run of 16.
+    bad_path = f"{tunnel.nft_match} {inner_protocol} 6 jhash ip saddr . ip daddr . {flow} mod 16 seed 7 == 3"
+    for name, source, target, ends in (
+        ("between-regions", second.name, third.name, f"ip daddr {third.plan.network}"),
+        ("of-one-node-pair", _name(a), _name(b), f"ip saddr {a.address} ip daddr {b.address}"),
+    ):
+        yield _filtered(
+            f"ecmp-path-{name}",
+            f"one path in 16 from {source} to {target} drops its TCP flows",
+            "NET-POD-016",
+            Layer.ENCAPSULATION,
+            _link(source, target),
+            drop_in_vpc(second, f"{ends} {bad_path}"),
+            follows=OVERLAY_DOWN | PATH_QUALITY,
+        )
 
 
 def _delay(lab: LabTopology) -> Iterator[Fault]:

@@ -17,7 +17,6 @@ from analysis.facts import BulkTransfer, Gap, Mtu, OversizeFailure, PathMtu
 from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.observers.mtu.database_pods import observe_database_pods
-from probes.observers.reachability.performance import select_region_probes
 from probes.runtime.agent_client import AgentRun, run_agent
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet, first_on_each_node
@@ -66,7 +65,8 @@ def observe_mtu(mesh: Mesh, probe_set: ProbeSet) -> Mtu:
             gaps.append(Gap(source.region, f"{source.identity} on {source.node}: path MTU", str(results)))
         else:
             paths += (read_path(source, target, result) for target, result in zip(targets, results, strict=True))
-    pods = [ends.pod for ends in select_region_probes(probe_set).values()]
+    # A region's last node is usually not a route reflector.
+    pods = {pod.region: pod for pod in first_on_each_node(probe_set)}.values()
     specs = [TransferSpec(a, b) for a in pods for b in pods if a.region != b.region]
     transfers = [
         read_transfer(mesh, spec, response)

@@ -72,5 +72,5 @@ def _sample(prober: PairProber, planned: list[NodePair], flows: int, segments: i
             outcomes = Counter(column(udp, "outcome"))
             echoes = udp["count"] - outcomes[ProbeOutcome.INCONCLUSIVE.value]
             counts = tcp["flows"], tcp["delivered"], tcp["delayed"], tuple(tcp["stuck"]), tcp["sent"], tcp["lost"]
-            samples.append(LossSample(pair, *counts, echoes, echoes - outcomes[ProbeOutcome.OPEN.value]))
+            samples.append(LossSample(pair, *counts, echoes, echoes - outcomes[ProbeOutcome.OPEN.value], tcp["held"]))
     return samples

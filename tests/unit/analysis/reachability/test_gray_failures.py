@@ -9,6 +9,7 @@ from math import comb
 import pytest
 
 from analysis.core.layer import Layer
+from analysis.core.plan import Encapsulation
 from analysis.core.statistics import binomial_tail, upper_bound
 from analysis.core.verdict import Outcome
 from analysis.facts import (
@@ -124,6 +125,12 @@ def test_loss_is_violated_only_if_significant(changed, values, expected):
 def test_random_loss_is_not_a_bad_ecmp_path(delayed, expected):
     facts = loss(lambda p: X in (p.source, p.target), stuck=(40000, 40002), delayed=delayed)
     assert result(judge_flows(PLAN, facts)) == expected
+
+
+@pytest.mark.parametrize(("delayed", "outcome"), [(0, MET), (2, INCONCLUSIVE)])
+def test_kernel_that_moves_flows_cannot_rule_out_a_dead_path(delayed, outcome):
+    facts = loss(lambda p: p.source == X, held=False, delayed=delayed)
+    assert judge_flows(replace(PLAN, encapsulation=Encapsulation.VXLAN), facts).outcome is outcome
 
 
 @pytest.mark.parametrize(

@@ -320,6 +320,7 @@ STANDARD_IN_3_8 = {
     *("__future__", "errno", "os", "resource", "select", "struct", "sys", "time"),
     *("collections", "contextlib", "importlib", "json", "marshal", "queue", "signal", "socket"),
     *("base64", "ssl", "threading"),  # for handshakes
+    "ctypes",  # for setns
     *("array", "binascii"),  # for captures
     *("hashlib", "hmac"),  # for logins with a password
 }

@@ -5,7 +5,6 @@ import secrets
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from ipaddress import IPv4Address, IPv4Network
-from itertools import permutations
 
 import pytest
 
@@ -26,12 +25,7 @@ from probes.observers.reachability.idle import observe_idle
 from probes.observers.reachability.loss import observe_loss
 from probes.observers.reachability.matrix import observe_reachability
 from probes.observers.reachability.paths import observe_paths, responding_region
-from probes.observers.reachability.performance import (
-    PathMeasurement,
-    combine_measurements,
-    observe_performance,
-    read_transfer,
-)
+from probes.observers.reachability.performance import observe_performance, read_transfer, summarize
 from probes.observers.routing.kernel import read_links, read_routes
 from probes.runtime import deploy
 from probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -488,29 +482,14 @@ def test_repeated_idle_check_gets_the_first_result(deployed):
     assert [(each.survived, each.control) for each in first.samples] == [(True, True)] * 4
 
 
-@pytest.mark.parametrize(("delays", "expected"), [((9, 1, 1), 1), ((9, 9, 9), 9)], ids=["transient", "persistent"])
-def test_rtt_overhead_is_measured_again(deployed, monkeypatch, delays, expected):
-    pod_delays = iter(delays)
-
-    def measure(_mesh, group):
-        seconds = 1 if group[0].on_host else next(pod_delays)
-        return {pair: PathMeasurement({"icmp": [seconds] * 20}, None, []) for pair in permutations(group, 2)}
-
-    monkeypatch.setattr("probes.observers.reachability.performance._measure_all_rtts", measure)
-    assert {(pair.pod_rtt, pair.samples) for pair in observe_performance(*deployed).pairs} == {(expected, 60)}
-
-
 def test_performance_measures_pods_and_nodes(deployed):
-    mesh, _ = deployed
-    budgets = replace(mesh.fleet.plan.budgets, rtt_overhead=timedelta(minutes=1))
-    mesh.fleet = replace(mesh.fleet, plan=replace(mesh.fleet.plan, budgets=budgets))
     facts = observe_performance(*deployed)
     assert [(pair.source_region, pair.target_region) for pair in facts.pairs] == [
         ("us-east-1", "us-east-2"),
         ("us-east-2", "us-east-1"),
     ]
     for pair in facts.pairs:
-        assert pair.samples == 20
+        assert pair.samples == 16
         assert pair.pod_rtt
         assert pair.node_rtt
         assert pair.pod_throughput
@@ -589,22 +568,17 @@ def test_records_source_of_fragmentation_needed():
 
 
 def test_performance_reports_missing_host_probes():
-    pair = combine_measurements("a", "b", PathMeasurement({"tcp": [0.02, 0.03, 0.04]}, 1e6, []), None)
+    nodes = NodePair(("a", "n1"), ("b", "n2"))
+    pair = summarize([nodes], {nodes: [20_000, 30_000, 40_000]}, {}, {})
     assert (pair.pod_rtt, pair.node_rtt, pair.samples) == (0.03, None, 3)
-    assert "no host network probe pod" in pair.detail
-
-
-def test_compares_rtt_over_same_protocol():
-    pods, nodes = (
-        PathMeasurement({"icmp": [1.0], "tcp": [2.0]}, None, []),
-        PathMeasurement({"tcp": [3.0]}, None, ["icmp: dropped"]),
-    )
-    pair = combine_measurements("a", "b", pods, nodes)
-    assert (pair.pod_rtt, pair.node_rtt, pair.detail) == (2.0, 3.0, "nodes: icmp: dropped")
+    assert "nodes: no probe pod" in pair.detail
 
 
 def test_uses_fastest_transfer():
-    rounds = [{"bytes": 1000, "rate": rate, "steady": rate + 1, "ceiling": rate + 2} for rate in (5, 10)]
+    rounds = [
+        {"bytes": 1000, "rtt": 0, "mss": 1400, "rate": rate, "steady": rate + 1, "ceiling": rate + 2}
+        for rate in (5, 10)
+    ]
     sample = read_transfer(NodePair(("a", "n1"), ("b", "n2")), rounds)
     assert (sample.rate, sample.steady, sample.ceiling, sample.transfers) == (10, 11, 12, 2)
 

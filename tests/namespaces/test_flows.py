@@ -1,0 +1,55 @@
+"""The agent's flows through a VXLAN device of the kernel."""
+
+import json
+
+import pytest
+
+SETUP = """
+import json
+from probes.agent.flows import flow_loss
+from probes.agent.listeners import Listeners
+
+for name in "ab":
+    netns.create(name)
+kernel.ip("a", ["link add eth0 type veth peer name eth0 netns b"])
+for name, local, remote in (("a", 1, 2), ("b", 2, 1)):
+    kernel.ip(name, [
+        f"link add vx address 66:00:00:00:00:0{local} up type vxlan id 1 remote 192.0.2.{remote} dstport 4789",
+        "link set eth0 up",
+        f"address add 192.0.2.{local}/24 dev eth0",
+        f"address add 198.51.100.{local}/24 dev vx",
+        f"neigh add 198.51.100.{remote} lladdr 66:00:00:00:00:0{remote} dev vx",
+    ])
+with netns.inside("b"):
+    sink = Listeners({"name": "sink", "lifetime": 60, "identity": "b", "address": "198.51.100.2", "sink": [9000]})
+
+def measure(**operation):
+    with netns.inside("a"):
+        print(json.dumps(flow_loss({"targets": [["198.51.100.2", 9000]], **operation}, 0)["targets"][0]))
+"""
+
+DEAD_PATH = """
+rule = "udp dport 4789 @th,312,8 6 jhash udp sport mod 4 == 0 drop"  # TCP on one path in four
+with netns.inside(%r):
+    table = "table ip t { chain c { type filter hook input priority 0; " + rule + "; }; }"
+    subprocess.run(["nft", table], check=True)
+# Twice the timeout covers the first retransmission of a SYN, which would leave the dead path.
+measure(flows=80, segments=1, timeout=0.7)
+"""
+
+SLOW_ACKNOWLEDGEMENTS = """
+kernel.tc("b", ["qdisc add dev eth0 root tbf rate 40kbit burst 1600 limit 1mb"])
+measure(flows=10, segments=7, timeout=30)
+"""
+
+
+@pytest.mark.parametrize("dropping", ["b", "a"], ids=["forward", "return"])
+def test_flows_stay_on_a_dead_path(contained, dropping):
+    result = json.loads(contained(SETUP + DEAD_PATH % dropping))
+    assert len(result["stuck"]) > max(1, result["delayed"]) or not result["held"]
+    assert result["delivered"] + len(result["stuck"]) == 80
+
+
+def test_retransmissions_for_queued_acknowledgements_are_not_losses(contained):
+    result = json.loads(contained(SETUP + SLOW_ACKNOWLEDGEMENTS))
+    assert (result["delivered"], result["lost"]) == (10, 0)
