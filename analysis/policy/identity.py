@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from analysis.policy.cilium.label_filter import is_identity_label
+from analysis.policy.label_filter import is_identity_label
 from analysis.policy.model import Endpoint, EndpointKind, Engine, World
 from analysis.policy.selectors.label_selector import LabelOperator, Selector, exists, parse_label_selector
 

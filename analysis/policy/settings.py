@@ -9,12 +9,19 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
-from analysis.policy.cilium.label_filter import TOPOLOGY_LABELS, is_identity_label
-from analysis.policy.kubernetes.support import CILIUM_SWITCHES
-from analysis.policy.model import Direction, Endpoint, Engine, EngineOptions, World
+from analysis.policy.label_filter import TOPOLOGY_LABELS, is_identity_label
+from analysis.policy.model import Direction, Endpoint, Engine, EngineOptions, PolicyKind, World
 
 DELEGATED_VERIFICATION = "config.cilium.io/delegate-source-ip-verification"
 """A namespace annotation that lets its pods turn off Cilium's check of their source address."""
+
+CILIUM_SWITCHES = {
+    PolicyKind.KUBERNETES_NETWORK_POLICY: "enable-k8s-networkpolicy",
+    PolicyKind.CILIUM_NETWORK_POLICY: "enable-cilium-network-policy",
+    PolicyKind.CILIUM_CLUSTERWIDE_NETWORK_POLICY: "enable-cilium-clusterwide-network-policy",
+    PolicyKind.CLUSTER_NETWORK_POLICY: "enable-k8s-cluster-network-policy",
+}
+"""The setting that turns each kind on. Only the last is off by default."""
 
 CILIUM_SETTINGS = (
     *("enable-policy", "policy-audit-mode", "policy-default-local-cluster", "policy-cidr-match-mode"),

@@ -11,6 +11,7 @@ from typing import Any
 
 from analysis.policy.field_path import FieldPath
 from analysis.policy.model import TIERED_KINDS, Engine, Policy, PolicyKind, World
+from analysis.policy.settings import CILIUM_SWITCHES
 
 CALICO_TIERS = {
     (PolicyKind.ADMIN_NETWORK_POLICY, "Admin"): "adminnetworkpolicy",
@@ -19,14 +20,6 @@ CALICO_TIERS = {
     (PolicyKind.CLUSTER_NETWORK_POLICY, "Baseline"): "kube-baseline",
 }
 """The tier that Calico creates for each kind and API tier that it enforces."""
-
-CILIUM_SWITCHES = {
-    PolicyKind.KUBERNETES_NETWORK_POLICY: "enable-k8s-networkpolicy",
-    PolicyKind.CILIUM_NETWORK_POLICY: "enable-cilium-network-policy",
-    PolicyKind.CILIUM_CLUSTERWIDE_NETWORK_POLICY: "enable-cilium-clusterwide-network-policy",
-    PolicyKind.CLUSTER_NETWORK_POLICY: "enable-k8s-cluster-network-policy",
-}
-"""The setting that turns each kind on. Only the last is off by default."""
 
 NOT_IN_CILIUM = "Cilium enforces neither AdminNetworkPolicy nor BaselineAdminNetworkPolicy"
 

@@ -212,7 +212,7 @@ def _other_networks(annotations: Mapping[str, str]) -> tuple[str, ...]:
     except (AttributeError, KeyError, TypeError, ValueError):
         attached = []
     replaced = annotations.get("v1.multus-cni.io/default-network")
-    return tuple(filter(None, (*(attached or [annotations.get(_NETWORKS)]), replaced)))
+    return tuple(filter(None, (*(attached or [annotations.get(_NETWORKS, "")]), replaced)))
 
 
 def _list_if_permitted(cluster: Cluster, path: str) -> list[KubeObject]:
