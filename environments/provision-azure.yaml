@@ -45,7 +45,9 @@ dns: {external_name: www.example.net}
 database: {engine: cockroachdb, replicas: 3, cpu: 2, memory: 8Gi, storage: 50Gi}
 
 policy:
-  roles: {database: app=cockroachdb, client: app=cockroachdb-client}
+  roles:
+    database: app=cockroachdb
+    client: {label: app=cockroachdb-client, namespace: [eastus, westus, northeurope]}
   allow:
     - {from: database, to: database, ports: [26257, 8080]}
     - {from: client, to: database, ports: [26257, 8080]}

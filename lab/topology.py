@@ -337,7 +337,7 @@ class LabTopology:
                 # One of two regions is not a quorum.
                 must_survive=(WORKLOADS_DATABASE,) if len(self.regions) > 2 else (),
             ),
-            policy=POLICY,
+            policy=policy_in(*(region.name for region in self.regions)) if self.real_cni else POLICY,
             waivers=(_NO_REDUNDANCY,) if self.simulated_cni else (),
             egress=EGRESS,
             underlay=UnderlayPlan(
@@ -364,6 +364,11 @@ POLICY = PolicyPlan(
     ),
 )
 """The lab's intended network policy. The role "store" is Patroni's DCS."""
+
+
+def policy_in(*namespaces: str) -> PolicyPlan:
+    """Return `POLICY` with every role limited to the namespaces, as the policy add-on requires."""
+    return replace(POLICY, roles=tuple(replace(role, namespaces=namespaces) for role in POLICY.roles))
 
 
 class TopologyBuilder(Protocol):

@@ -15,7 +15,7 @@ from lab.calico.policy.kubernetes import NETWORK_POLICIES
 from lab.kube.client import ApiClient, ApiError
 from lab.kube.objects import KubeObject
 from lab.kubeadm.network_policy import POLL_S, Enforcer
-from lab.topology import POLICY
+from lab.topology import policy_in
 from provision.addons.policy import kubernetes_policy
 
 log = logging.getLogger(__name__)
@@ -26,11 +26,16 @@ SYNCED = "meshproof/sync-remote-pods"
 
 def policies(plan: Plan, region: RegionPlan) -> list[KubeObject]:
     """Return the initial policy, without remote pods, for the database and probe namespaces."""
-    policy = kubernetes_policy(plan, POLICY, region, lambda _role, _region: ())
+    namespaces = _namespaces(plan, region)
+    policy = kubernetes_policy(plan, policy_in(*namespaces), region, lambda _role, _region: ())
     return [
         policy | {"metadata": policy["metadata"] | {"namespace": namespace, "annotations": {SYNCED: "true"}}}
-        for namespace in (database_of(plan).namespace(region.name), "meshproof")
+        for namespace in namespaces
     ]
+
+
+def _namespaces(plan: Plan, region: RegionPlan) -> tuple[str, str]:
+    return database_of(plan).namespace(region.name), "meshproof"
 
 
 async def sync(plan: Plan, region: RegionPlan, client: ApiClient, enforcers: Mapping[str, Enforcer]) -> None:
@@ -45,7 +50,7 @@ async def sync(plan: Plan, region: RegionPlan, client: ApiClient, enforcers: Map
         await asyncio.sleep(POLL_S)
         if (current := [enforcer.generation for enforcer in enforcers.values()]) == synced:
             continue
-        spec = kubernetes_policy(plan, POLICY, region, cidrs)["spec"]
+        spec = kubernetes_policy(plan, policy_in(*_namespaces(plan, region)), region, cidrs)["spec"]
         try:
             for metadata in [
                 policy["metadata"] for policy in enforcers[region.name].policies if policy["spec"] != spec

@@ -15,7 +15,7 @@ from pydantic import TypeAdapter
 from analysis.core.cidr import covers
 from analysis.core.fleet import ClusterHandle
 from analysis.core.formatting import format_list
-from analysis.core.plan import BgpTopology, Cni, DatabasePlan, Encapsulation, RegionPlan
+from analysis.core.plan import DATABASE, BgpTopology, Cni, DatabasePlan, Encapsulation, RegionPlan
 from analysis.formation.members import database_of
 from provision.addons import calico, cilium, cockroachdb, dns, network_sets, policy, storage
 from provision.addons.cluster import AddonCluster, ClusterNode, Installation
@@ -214,6 +214,10 @@ def _unsupported(environment: Environment) -> Iterator[tuple[Addon, str, str]]:
         yield "policy", "policy.roles.*.dns_name", "a cidr instead, because only Cilium matches DNS names"
     if plan.policy and plan.cni is Cni.NATIVE and any(role.service_account for role in plan.policy.roles):
         yield "policy", "policy.roles.*.service_account", "unset, because NetworkPolicy cannot match it"
+    for role in plan.policy.roles if plan.policy else ():
+        # The policy admits no label from every namespace, and a run takes a role only where the file places it.
+        if role.name != DATABASE and not role.namespaces:
+            yield "policy", f"policy.roles.{role.name}.namespace", "the namespaces of the role's pods"
     if plan.uses_clusterset:
         yield "dns", "regions[].clusterset_id", "unset"
         yield "cockroachdb", "regions[].clusterset_id", "unset"

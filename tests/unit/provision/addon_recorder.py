@@ -30,6 +30,8 @@ def sample(kind, **changes):
     if kind == "native":
         bgp = dict.fromkeys(("as_number", "cluster_id", "route_reflectors"))
         data |= {"profile": "custom", "cni": {"kind": kind}, "regions": [merged(each, bgp) for each in data["regions"]]}
+    client = {"label": "app=cockroachdb-client", "namespace": [each["name"] for each in data["regions"]]}
+    data["policy"]["roles"]["client"] = client
     return Environment.model_validate(merged(data, changes))
 
 

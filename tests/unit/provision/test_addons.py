@@ -25,7 +25,7 @@ from meshproof.cli import main
 from probes.observers.calico.addressing import read_pool
 from provision.addons import cilium, cockroachdb, dns, network_sets, policy, storage
 from provision.addons.cluster import ClusterNode
-from provision.addons.stage import required_tools, with_database_access
+from provision.addons.stage import check_addons, required_tools, with_database_access
 from provision.environment.sections.policy import PolicyIntent
 from provision.errors import ProvisionError
 from provision.incluster.network_set_sync import addresses
@@ -228,6 +228,14 @@ def test_label_alone_gives_no_access(kind, role):
     evaluator = Evaluator(replace(world, endpoints=(*world.endpoints, other)))
     flows = (model.Flow(source, target, model.Protocol.TCP, 26257) for source in (member, other))
     assert [evaluator.decide(flow).allowed for flow in flows] == [True, False]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("role", ["client", "metrics"])
+def test_role_must_name_its_namespaces(kind, role):
+    """Otherwise a run would take the role in the probe namespace, which the policy denies."""
+    with pytest.raises(ProvisionError, match=f"policy.roles.{role}.namespace"):
+        check_addons(sample(kind, policy={"roles": {role: "app=other"}}))
 
 
 def policy_world(kind, plan):
