@@ -69,6 +69,7 @@ CILIUM_BLOCK_SIZE = 24
 NATIVE_BLOCK_SIZE = 24
 API_SERVER_PORT = 6443
 UNDERLAY_MTU = 1500
+_JUMBO_MTU = 8500  # between AWS regions
 VXLAN_PORT = 4789
 CILIUM_PORT = 8472
 CILIUM_VNI = 2
@@ -229,6 +230,7 @@ class LabTopology:
         database: whether the database pods run `engine` or are idle placeholders.
         policy_peers: how Calico policies identify remote pods.
         real_cni: whether the add-on stage installs Calico or Cilium instead of its stand-in.
+        wide_area: whether the peerings have delay and several paths, and AWS nodes jumbo frames.
     """
 
     profile: str
@@ -241,6 +243,12 @@ class LabTopology:
     engine: str = POSTGRESQL
     policy_peers: PolicyPeers = PolicyPeers.FEDERATION
     real_cni: bool = False
+    wide_area: bool = False
+
+    @property
+    def node_mtu(self) -> int:
+        """The MTU of the nodes' interfaces and of the peerings. That of the pods does not depend on it."""
+        return _JUMBO_MTU if self.wide_area and self.cloud == AWS else UNDERLAY_MTU
 
     @property
     def simulated_cni(self) -> bool:
@@ -304,6 +312,7 @@ class LabTopology:
             "engine": self.engine,
             "policy_peers": self.policy_peers.value,
             "real_cni": self.real_cni,
+            "wide_area": self.wide_area,
         }
 
     @property
@@ -323,8 +332,8 @@ class LabTopology:
                 dns_change=_DNS_CHANGE,
                 rejoin=3 * _REJOIN if self.real_cni else _REJOIN,  # real agents take minutes after a reboot
                 rto=_RTO,
-                rtt=timedelta(milliseconds=25),
-                rtt_spread=timedelta(milliseconds=5),
+                rtt=Budgets.rtt if self.wide_area else timedelta(milliseconds=25),
+                rtt_spread=Budgets.rtt_spread if self.wide_area else timedelta(milliseconds=5),
             ),
             database=DatabasePlan(
                 engine=self.engine,
@@ -341,7 +350,7 @@ class LabTopology:
             waivers=(_NO_REDUNDANCY,) if self.simulated_cni else (),
             egress=EGRESS,
             underlay=UnderlayPlan(
-                cloud=self.cloud, path_mtu=UNDERLAY_MTU, administrators=(IPv4Network((ADMIN_ADDRESS, 32)),)
+                cloud=self.cloud, path_mtu=self.node_mtu, administrators=(IPv4Network((ADMIN_ADDRESS, 32)),)
             ),
             external_name=_EXTERNAL_NAME,
             bulk_bytes=_BULK_BYTES,
@@ -512,6 +521,7 @@ def topology_from_spec(spec: Mapping[str, Any]) -> LabTopology:
         engine=spec["engine"],
         policy_peers=PolicyPeers(spec["policy_peers"]),
     )
+    topology = replace(topology, wide_area=bool(spec.get("wide_area")))
     return with_real_cni(topology) if spec.get("real_cni") else topology
 
 

@@ -49,6 +49,8 @@ class LabContainer:
     def _start_nodes(self) -> None:
         self._supervisor.start(Daemon("internet", "lab.network.internet"))
         self._supervisor.start(Daemon("resolver", "lab.network.resolver", (str(self._topology.plan.external_name),)))
+        if self._topology.wide_area:
+            self._supervisor.start(Daemon("wide-area", "lab.network.wide_area", (str(self._folder.path),)))
         if self._topology.encapsulation is Encapsulation.IPIP:
             self._supervisor.start(
                 Daemon("ipip", "lab.kubeadm.ipip", tuple(node.netns for node in self._topology.nodes))

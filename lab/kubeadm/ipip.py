@@ -105,12 +105,7 @@ def main(namespaces: Sequence[str]) -> None:
         signal.pause()
         return
     handlers = {fd: handler for namespace in namespaces for fd, handler in _Relay(namespace).handlers.items()}
-    # Like the kernel's own packet processing, the relay must not wait for a time slice.
-    try:
-        os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
-    except PermissionError:
-        with suppress(PermissionError):
-            os.nice(-20)
+    kernel.schedule_first()
     poller = select.epoll()
     for fd in handlers:
         poller.register(fd, select.EPOLLIN)

@@ -127,18 +127,22 @@ def peering_ends(topology: LabTopology, region: LabRegion) -> Iterator[tuple[Lab
 
 
 def _create_links(topology: LabTopology, region: LabRegion) -> None:
-    """Create the router's bridge and veth pairs; side `a` creates a peering's pair."""
-    pairs = (
-        *((node.alias, NODE_INTERFACE, node.netns) for node in region.nodes),
-        *((each.b, each.a, topology.region(each.b).router) for each in topology.peerings if each.a == region.name),
-        (INTERNET, region.name, INTERNET),
-    )
+    """Create the router's bridge and links. Side `a` creates a peering's veth pair; `wide_area` joins TAP devices."""
+    pairs = [(node.alias, NODE_INTERFACE, node.netns, topology.node_mtu) for node in region.nodes]
+    for each in topology.peerings_of(region.name):
+        other = each.b if each.a == region.name else each.a
+        if topology.wide_area:
+            settings = f"mtu {topology.node_mtu} txqueuelen 20000"  # the queue holds a burst of probes
+            kernel.ip(region.router, [f"tuntap add {other} mode tap", f"link set {other} {settings}"])
+        elif each.a == region.name:
+            pairs.append((other, region.name, topology.region(other).router, topology.node_mtu))
+    pairs.append((INTERNET, region.name, INTERNET, UNDERLAY_MTU))
     with netlink(region.router) as ip:
         ip.link("add", ifname=SUBNET_BRIDGE, kind="bridge", br_mcast_snooping=0)
-        for name, peer_name, peer_namespace in pairs:
+        for name, peer_name, peer_namespace, mtu in pairs:
             with netns.path(peer_namespace).open() as namespace:
-                peer = {"ifname": peer_name, "mtu": UNDERLAY_MTU, "net_ns_fd": namespace.fileno()}
-                ip.link("add", ifname=name, kind="veth", mtu=UNDERLAY_MTU, peer=peer)
+                peer = {"ifname": peer_name, "mtu": mtu, "net_ns_fd": namespace.fileno()}
+                ip.link("add", ifname=name, kind="veth", mtu=mtu, peer=peer)
 
 
 def _configure_router(topology: LabTopology, region: LabRegion) -> None:

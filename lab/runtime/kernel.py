@@ -5,9 +5,11 @@ One process per batch is cheaper than importing a netlink library. All functions
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 
 from lab.runtime import netns
 
@@ -84,3 +86,12 @@ def _describe_failure(program: str, batch: Sequence[str], stderr: str) -> str:
     command = f"{program} {batch[int(failed[1]) - 1]}" if failed else f"{program} -batch"
     reason = " ".join(line for line in stderr.splitlines() if not line.startswith("Command failed"))
     return f"`{command}` failed: {reason or 'no reason given'}"
+
+
+def schedule_first() -> None:
+    """Raise this process's priority if permitted. Like the kernel, a packet relay must not wait for a time slice."""
+    try:
+        os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
+    except PermissionError:
+        with suppress(PermissionError):
+            os.nice(-20)

@@ -8,6 +8,7 @@ import re
 import shutil
 import sys
 import time
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -50,6 +51,7 @@ def lab() -> None:
 @click.option("--nodes", default=2, help="Nodes per region, 2 to 8.")
 @click.option("--pods", default=1, help="Sample pods per node.")
 @click.option("--database", is_flag=True, help="Run the database instead of placeholder pods.")
+@click.option("--wide-area", is_flag=True, help="Give the regions an RTT of 60 ms on several paths.")
 @click.option(
     "--policy-peers",
     type=click.Choice(["federation", "network-sets"]),
@@ -178,7 +180,7 @@ def _topology(spec: str, name: str, options: dict[str, Any]) -> LabTopology:
         )
         if options["pull"]:
             _pull(build())
-        return select_cni(build(engine=database_engine(profile)))
+        return select_cni(replace(build(engine=database_engine(profile)), wide_area=options["wide_area"]))
     except ValueError as error:
         raise ProvisionError(str(error), where=f"lab up {spec}") from None
 
