@@ -90,11 +90,8 @@ class PodChurn:
         self, *, on_host: bool, inside: str | None = None, outside: str | None = None
     ) -> tuple[ProbePod, ...]:
         """Return the long-lived probe pods in region `inside`, or in every region except `outside`."""
-        return tuple(
-            pod
-            for pod in self._probe_set.pods
-            if pod.on_host == on_host and pod.region != outside and inside in (None, pod.region)
-        )
+        pods = self._probe_set.on_hosts() if on_host else self._probe_set.on_pods()
+        return tuple(pod for pod in pods if pod.region != outside and inside in (None, pod.region))
 
     def remote_observers(self, *, outside: str) -> tuple[ProbePod, ...]:
         """Return one probe pod per other region. Other checks verify that a region's nodes agree."""

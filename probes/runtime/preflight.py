@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 
-from analysis.core.fleet import Capability
+from analysis.core.fleet import Capability, Fleet
 from analysis.core.plan import CLIENT, DATABASE, Cni
 from kube.cluster import Cluster
 from kube.errors import ApiError, ProbeError
@@ -31,7 +31,7 @@ from probes.runtime.permissions import (
     roles,
 )
 from probes.runtime.selectors import pod_selectors
-from probes.runtime.workloads import client_namespace
+from probes.runtime.workloads import client_namespace, client_role
 
 REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
 
@@ -90,7 +90,7 @@ def grant_command(mesh: Mesh, region: str, file: str) -> str:
 
 
 def check_namespaces(mesh: Mesh, cluster: Cluster) -> None:
-    """Raise ProbeError if a namespace cannot hold the pull Secrets, or has an object that would select a test pod."""
+    """Raise ProbeError if a namespace lacks what the pods need, or has an object that would select a test pod."""
     fleet, policy = mesh.fleet, mesh.fleet.plan.policy
     if secrets := fleet.pod_settings.pull_secrets:
         metadata = read_namespace(cluster, fleet.probe_namespace)
@@ -104,6 +104,7 @@ def check_namespaces(mesh: Mesh, cluster: Cluster) -> None:
         pod_selectors(cluster, fleet.probe_namespace).refuse(labels)
     if policy is None or Capability.POLICY not in fleet.capabilities:
         return
+    _check_client_account(fleet, cluster)
     selectors = {namespace: pod_selectors(cluster, namespace) for namespace in namespaces(fleet, cluster.region)}
     for role in policy.roles:
         if role.name == CLIENT:
@@ -111,6 +112,23 @@ def check_namespaces(mesh: Mesh, cluster: Cluster) -> None:
         elif role.name == DATABASE or not role.namespaces:
             namespace = policy.namespace or fleet.probe_namespace
             selectors[namespace].refuse(labels | policy.labels(role.name, cluster.region))
+
+
+def _check_client_account(fleet: Fleet, cluster: Cluster) -> None:
+    """A run creates neither the client role's namespace nor its ServiceAccount."""
+    role, namespace = client_role(fleet), client_namespace(fleet, cluster.region)
+    if namespace != fleet.probe_namespace and not cluster.has_namespace(namespace):
+        raise ProbeError(
+            f"{cluster.region}: the client pods need namespace {namespace}, which does not exist; create it, "
+            "or list a namespace of every cluster first in policy.roles.client.namespace"
+        )
+    if role and role.service_account not in ("", "default"):
+        accounts = cluster.items(f"/api/v1/namespaces/{namespace}/serviceaccounts")
+        if all(account["metadata"]["name"] != role.service_account for account in accounts):
+            raise ProbeError(
+                f"{cluster.region}: the client pods need ServiceAccount {role.service_account} in namespace "
+                f"{namespace}, which does not exist; create it, or correct policy.roles.client.service_account"
+            )
 
 
 def _missing_permissions(mesh: Mesh, cluster: Cluster) -> list[RbacRule]:

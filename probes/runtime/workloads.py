@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from analysis.core.fleet import Capability, Fleet
-from analysis.core.plan import CLIENT, DATABASE, PolicyRole
+from analysis.core.plan import CLIENT, DATABASE, PolicyPlan, PolicyRole
 from kube.cluster import Cluster, KubeObject
 from kube.database import list_database_pods
 from kube.labels import OWNED
@@ -14,17 +14,27 @@ PODS_PER_ROLE = 2
 """How many pods per region represent a role other than the database."""
 
 
-def role_pods(pods: Iterable[KubeObject], role: PolicyRole) -> list[KubeObject]:
-    """Return the running pods in the pod network that represent a role: every database pod, and a few of the others."""
+def role_pods(pods: Iterable[KubeObject], policy: PolicyPlan, role: PolicyRole) -> list[KubeObject]:
+    """Return the running pods in the pod network that represent a role: every database pod, and a few of the others.
+
+    A pod with several roles represents none but the database, because the flows of each are undeclared for the others.
+    """
     running = [
         pod
         for pod in pods
         if pod.get("status", {}).get("phase") == "Running"
         and not (pod["metadata"].get("deletionTimestamp") or pod["spec"].get("hostNetwork"))
-        and OWNED not in (labels := pod["metadata"].get("labels") or {})
-        and role.matches(labels, pod["metadata"]["namespace"], pod["spec"].get("serviceAccountName", ""))
+        and OWNED not in (pod["metadata"].get("labels") or {})
+        and _has_role(pod, role)
     ]
-    return running if role.name == DATABASE else running[:PODS_PER_ROLE]
+    if role.name == DATABASE:
+        return running
+    return [pod for pod in running if sum(_has_role(pod, each) for each in policy.roles) == 1][:PODS_PER_ROLE]
+
+
+def _has_role(pod: KubeObject, role: PolicyRole) -> bool:
+    metadata = pod["metadata"]
+    return role.matches(metadata.get("labels") or {}, metadata["namespace"], pod["spec"].get("serviceAccountName", ""))
 
 
 def nodes_to_enter(fleet: Fleet, cluster: Cluster) -> set[str]:
@@ -39,7 +49,7 @@ def nodes_to_enter(fleet: Fleet, cluster: Cluster) -> set[str]:
     if policy:
         everywhere = cluster.items("/api/v1/pods")
         sources = {DATABASE, *(flow.source for flow in policy.allow)}
-        pods += (pod for role in policy.roles if role.name in sources for pod in role_pods(everywhere, role))
+        pods += (pod for role in policy.roles if role.name in sources for pod in role_pods(everywhere, policy, role))
     return {pod["spec"].get("nodeName", "") for pod in pods}
 
 

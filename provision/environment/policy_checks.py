@@ -108,9 +108,14 @@ def _check_flows(policy: PolicyIntent) -> Iterator[Problem]:
 
 
 def _check_namespace(environment: Environment, policy: PolicyIntent) -> Iterator[Problem]:
+    namespace = policy.namespace or environment.probes.namespace
+    for name, role in policy.roles.items():
+        for own in dict.fromkeys((namespace, environment.probes.namespace)):
+            if own in role.namespace and role.pods(name).matches({}, own, ""):
+                what = "includes the test pods that must have no role"
+                yield Problem(("policy", "roles", name), what, "a label too, or another namespace", own)
     if environment.database is None:
         return
-    namespace = policy.namespace or environment.probes.namespace
     for region in environment.regions:
         if namespace == environment.database.namespaces.get(region.name, region.name):
             yield Problem(

@@ -159,8 +159,10 @@ def _has_test_pods(plan: Plan, role: str) -> bool:
 
 
 def _regions_with(plan: Plan, policies: Policies, role: str) -> set[str]:
-    selector = intent_of(plan).role(role)
-    return {pod.region for pod in policies.endpoints if pod.address and pod.has_role(selector)}
+    """Database pods do not represent another role, such as one that consists of their whole namespace."""
+    selector, database = map(intent_of(plan).role, (role, DATABASE))
+    pods = (pod for pod in policies.endpoints if pod.address and not pod.has_role(database))
+    return {pod.region for pod in pods if pod.has_role(selector)}
 
 
 def _dependency_ports(plan: Plan, policies: Policies, role: str) -> set[tuple[str, str, int]]:

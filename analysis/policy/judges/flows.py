@@ -82,7 +82,7 @@ def judge_allowed(
     for flow in representative:
         if flow.result is FlowResult.PASSED:
             passed.append(flow)
-        elif flow.result is FlowResult.UNDECIDED or not flow.target.healthy:
+        elif flow.result is FlowResult.UNDECIDED or not (flow.source.healthy and flow.target.healthy):
             inconclusive.append(flow)
         else:
             (blocked if paths.is_open(flow) or predictor.denies(flow) else unreachable).append(flow)

@@ -98,8 +98,11 @@ def _in_cluster(policy: PolicyPlan, probe_set: ProbeSet, cluster: Cluster) -> tu
     """Return the real pods and the API server, and whether any pod has an IPv6 address. Raises ApiError."""
     pods, endpoints = cluster.items("/api/v1/pods"), []
     sources = {DATABASE, *(flow.source for flow in policy.allow)}
+    # The pods of a role may have been replaced since the probe pods were created.
+    enterable = {pod.node for pod in probe_set.pods if pod.may_enter and pod.region == cluster.region}
+    pods.sort(key=lambda pod: pod["spec"].get("nodeName") not in enterable)
     for role in policy.roles:
-        for pod in role_pods(pods, role):
+        for pod in role_pods(pods, policy, role):
             name, node, namespace = pod["metadata"]["name"], pod["spec"]["nodeName"], pod["metadata"]["namespace"]
             if address := ipv4_of(pod):
                 member = Participant(cluster.region, PeerKind.MEMBER, name, address, role.name, node, namespace)

@@ -213,12 +213,21 @@ class FlowMatrix:
             port = port or self._any_tcp_port(target)
             return self._egress_controls(source, target, self._tcp(target, port), port)
         # The path works if the source reaches a pod near the target, and a declared pod near the source the target.
-        neighbour = next((index for index in self.probes_near(target) if index != source), None)
-        reached = None if neighbour is None else FlowSpec(source, neighbour, "tcp", self._any_tcp_port(neighbour))
         declared = [*self.senders(DATABASE, sender.region), *self.senders(CLIENT, sender.region)]
         declared.sort(key=lambda index: self.endpoints[index].participant.node != sender.node)
+        declared += (index for role in self.policy.roles for index in self.senders(role.name))
         allowed = next(filter(None, (self._allowed(index, target) for index in declared)), None)
-        return tuple(filter(None, (reached, allowed)))
+        # Without an allowed flow, nothing shows that the target still has its address.
+        return tuple(filter(None, (self._source_control(source, target), allowed))) if allowed else ()
+
+    def _source_control(self, source: int, target: int) -> FlowSpec | None:
+        """Return a flow to a probe pod near the target or, if the source may have an egress policy, a declared one."""
+        pod = self.endpoints[source].pod
+        database = self.select(PeerKind.MEMBER, DATABASE) if pod and (pod.workload or pod.client_only) else ()
+        if declared := next(filter(None, (self._allowed(source, index) for index in database)), None):
+            return declared
+        neighbour = next((index for index in self.probes_near(target) if index != source), None)
+        return None if neighbour is None else FlowSpec(source, neighbour, "tcp", self._any_tcp_port(neighbour))
 
     def _egress_controls(self, source: int, target: int, kind: str, port: int) -> tuple[FlowSpec, ...]:
         """Return an allowed flow from the source, and a flow to the target from a probe pod near the source."""

@@ -63,7 +63,7 @@ def _listen_on_ipv6(mesh: Mesh, probe_set: ProbeSet) -> ProbeSet:
 
 
 def _probe_matrix(mesh: Mesh, probe_set: ProbeSet) -> ReachabilityMatrix:
-    pods = probe_set.pods
+    pods = [pod for pod in probe_set.pods if not pod.client_only]  # their namespace may have any policy
     sample = choose_sample(((pod.region, pod.node) for pod in pods), mesh.fleet.full_mesh_limit, mesh.run_id)
     targets, sampling = choose_targets(pods, mesh.fleet.full_mesh_limit, mesh.run_id, sample)
     if not mesh.fleet.plan.underlay.probe_traffic:  # the drops would be diagnosed as a partition

@@ -174,3 +174,9 @@ def test_baseline_of_a_new_object_has_its_own_timeout(churn, monkeypatch):
     monkeypatch.setattr(module, "CONTROL_TIMEOUT", timedelta(0))
     late = scripted(False, False, True)
     assert churn.check_baseline("east", PODS[2:3], late, what="the new Service", within=timedelta(seconds=30))
+
+
+def test_client_pods_are_not_observers():
+    client = replace(PODS[-1], name="client", namespace="web", client_only=True)
+    churn = PodChurn(FakeMesh(), ProbeSet("run-1", "meshproof", "", (*PODS, client)))
+    assert churn.remote_observers(outside="east") == (PODS[-1],)

@@ -442,6 +442,13 @@ def test_matrix_covers_all_ordered_pairs(deployed):
     assert len(facts.agents) == 4
 
 
+def test_matrix_omits_client_pods(deployed):
+    mesh, probe_set = deployed
+    client = replace(probe_set.pods[0], name="client", namespace="web", client_only=True)
+    facts = observe_reachability(mesh, replace(probe_set, pods=(*probe_set.pods, client)))
+    assert facts.endpoints == tuple(pod.endpoint for pod in probe_set.pods)
+
+
 def test_deleted_probe_pod_is_inconclusive(deployed):
     mesh, probe_set = deployed
     deleted = probe_set.pods[0].name

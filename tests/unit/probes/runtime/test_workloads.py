@@ -1,14 +1,17 @@
 """Tests for the privileges of the probe pods that enter workload pods, and for the placement of client pods."""
 
+from contextlib import nullcontext
 from dataclasses import replace
 
 import pytest
 
 from analysis.core.fleet import Capability, Fleet
-from analysis.core.plan import CLIENT
-from probes.runtime import deploy
+from analysis.core.plan import CLIENT, DATABASE
+from kube.errors import ProbeError
+from probes.observers.policy.endpoints import _in_cluster
+from probes.runtime import deploy, preflight
 from probes.runtime.permissions import roles
-from probes.runtime.probe_pods import ProbeSet
+from probes.runtime.probe_pods import ProbePod, ProbeSet
 from tests.topologies import aws_calico
 
 PLAN = aws_calico("demo").plan
@@ -47,3 +50,43 @@ def test_clients_run_in_a_namespace_of_their_role(namespaces, expected):
     rules = {(rule.verb, rule.resource, rule.namespace) for role in roles(fleet, REGION) for rule in role.rules}
     assert ("create", "pods", expected) in rules
     assert expected in deploy.namespaces(fleet, REGION)
+
+
+@pytest.mark.parametrize(
+    ("namespace", "account", "error"),
+    [("web", "app", ""), ("shop", "app", "need namespace shop"), ("web", "api", "need ServiceAccount api")],
+)
+def test_preflight_requires_the_clients_namespace_and_account(make_cluster, make_mesh, namespace, account, error):
+    web = "/api/v1/namespaces/web"
+    cluster = make_cluster(REGION, {web: {"metadata": {}}, f"{web}/serviceaccounts": [{"metadata": {"name": "app"}}]})
+    mesh = make_mesh(cluster)
+    mesh.fleet = fleet_with(namespaces=(namespace,), service_account=account)
+    with pytest.raises(ProbeError, match=error) if error else nullcontext():
+        preflight.check_namespaces(mesh, cluster)
+
+
+def real_pods(make_cluster, fleet, *pods):
+    """Return (role, name, whether it can send) for pods given as (name, node, labels). Only node n1 can be entered."""
+    items = [
+        {
+            "metadata": {"name": name, "namespace": REGION, "labels": labels},
+            "spec": {"nodeName": node},
+            "status": {"phase": "Running", "podIP": f"192.168.0.{number}"},
+        }
+        for number, (name, node, labels) in enumerate(pods, 1)
+    ]
+    cluster = make_cluster(REGION, {"/api/v1/pods": items, "/api/v1/services": []})
+    host = ProbePod(REGION, "n1", "meshproof", "host", on_host=True, may_enter=True)
+    endpoints, _ = _in_cluster(fleet.plan.policy, ProbeSet("run", "meshproof", "", (host,)), cluster)
+    return {(each.participant.role, each.participant.name, bool(each.pod)) for each in endpoints}
+
+
+def test_database_pod_does_not_represent_the_role_of_its_namespace(make_cluster):
+    fleet = fleet_with(key="", value="", namespaces=(REGION,))
+    found = real_pods(make_cluster, fleet, ("db-0", "n1", PLAN.policy.role(DATABASE).labels), ("web", "n1", {}))
+    assert found == {(DATABASE, "db-0", True), (CLIENT, "web", True)}
+
+
+def test_clients_that_can_be_entered_are_preferred(make_cluster):
+    pods = ((f"web-{node}", node, PLAN.policy.role(CLIENT).labels) for node in ("n3", "n2", "n1"))
+    assert (CLIENT, "web-n1", True) in real_pods(make_cluster, fleet_with(), *pods)

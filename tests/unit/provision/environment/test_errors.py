@@ -225,6 +225,7 @@ ERROR_CASES = [
     ErrorCase("test pods in the database's namespace", "policy:", "policy:\n  namespace: crdb" + HERE, "policy.namespace", "crdb", "a separate namespace"),
     ErrorCase("empty role", "client: app=client", "client: {}" + HERE, "policy.roles.client", None, "a label, namespace"),
     ErrorCase("unknown key of a role", "client: app=client", "client: {label: a=b, namespac: a}" + HERE, "policy.roles.client.namespac", "a", "namespace?"),
+    ErrorCase("role of all test pods", "client: app=client", "client: {namespace: meshproof}" + HERE, "policy.roles.client", "meshproof", "a label too"),
     ErrorCase("account without namespace", "client: app=client", "client: {service_account: a}" + HERE, "policy.roles.client", None, "namespace too"),
     ErrorCase("pods and hosts", "client: app=client", "client: {label: a=b, cidr: 10.0.0.0/8}" + HERE, "policy.roles.client", None, "a separate role"),
     ErrorCase("address as a name", "client: app=client", "client: {dns_name: [192.0.2.1]}" + HERE, "policy.roles.client.dns_name[0]", "192.0.2.1", "s3.example"),

@@ -95,6 +95,12 @@ def test_blocked_port_names_both_pods():
     assert finding.subject == f"{EAST}/cockroachdb-0 -> {WEST}/cockroachdb-0"
 
 
+def test_pod_that_was_deleted_while_it_sent_is_not_a_violation():
+    facts = change(real_pods(), "trials", between(member(EAST), member(WEST), CONSOLE), outcome=ProbeOutcome.DROPPED)
+    facts = change(facts, "participants", lambda each: each == PARTICIPANTS[member(EAST)], healthy=False)
+    assert judge_console_port(PLAN, policies(), facts).outcome is Outcome.INCONCLUSIVE
+
+
 def test_unenforced_egress_names_the_pod():
     verdict = judge_undeclared_egress(PLAN, policies(), with_passed(real_pods(), member(MIDDLE), no_role(MIDDLE)))
     assert verdict.outcome is Outcome.VIOLATED

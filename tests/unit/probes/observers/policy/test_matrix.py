@@ -25,6 +25,7 @@ POLICY = PolicyPlan(
         AllowedFlow("database", "store", (2379,), same_region=True),
     ),
 )
+DATABASE_TEST_POD = (PeerKind.ROLE, "database")
 LISTENERS = (("TCP", 8080), ("TCP", 26257), ("TCP", UNDECLARED_PORT), ("TCP", 2379), ("UDP", 26257))
 
 
@@ -201,3 +202,25 @@ def test_undeclared_port_avoids_the_intent():
     policy = replace(POLICY, allow=(AllowedFlow("client", "database", (5432, 5433)),))
     assert undeclared_port(policy) == 5434
     assert 5434 in ports_to_probe(policy)
+
+
+def test_denial_needs_an_allowed_flow_to_the_target(matrix):
+    """Without `probes.workload_access`, a policy in the database's namespace leaves only clients to send."""
+    rest = [each for each in matrix.endpoints if (each.participant.kind, each.participant.role) != DATABASE_TEST_POD]
+    local = replace(POLICY, allow=(POLICY.allow[0], replace(POLICY.allow[1], same_region=True)))
+    for policy, has_control in ((local, True), (replace(POLICY, allow=POLICY.allow[:1]), False)):
+        sparse = FlowMatrix(policy, services_routed=True, endpoints=tuple(rest))
+        (source,), (target,) = sparse.no_role("east"), sparse.select(PeerKind.MEMBER, "database", "west")
+        controls = sparse.controls(source, target)
+        assert bool(controls) == any(control.target == target for control in controls) == has_control
+
+
+@pytest.mark.parametrize("fields", [{"client_only": True}, {"workload": "web-0"}])
+def test_controls_of_a_client_with_an_egress_policy_are_declared_flows(real, fields):
+    client = make_endpoint("east", PeerKind.ROLE, "client", name="web-0")
+    client = replace(client, pod=replace(client.pod, **fields), unrestricted=False)
+    local = replace(POLICY, allow=(POLICY.allow[0], replace(POLICY.allow[1], same_region=True)))
+    matrix = FlowMatrix(local, services_routed=True, endpoints=(client, *real.endpoints))
+    target = matrix.select(PeerKind.MEMBER, "database", "west")[0]
+    outbound, inbound = matrix.controls(0, target)
+    assert (outbound.source, outbound.must_pass, inbound.target, inbound.must_pass) == (0, True, target, True)
