@@ -25,7 +25,7 @@ from statistics import median
 from typing import Any, NoReturn
 
 from provision.lab_options import AWS_CALICO, MESH_PROFILES
-from tools.bench_checkout import BASELINE, CURRENT, BenchError, Checkout, export_baseline
+from tools.bench_checkout import BASELINE, CURRENT, BenchError, Checkout, Timing, export_baseline
 from tools.bench_relay import delayed_environment
 
 
@@ -64,6 +64,18 @@ METRICS = {
             "mb": Metric("peak memory in that time", limit=2000),
             "probes": Metric("probes between those nodes"),
             "growth": Metric("their number divided by that for half the nodes; 2 is linear", limit=2.05),
+        }.items()
+    },
+    **{
+        f"gather_{cni}_{unit}": metric
+        for cni in SCALE_PROFILES
+        for unit, metric in {
+            "s": Metric(f"routing tables of 3 x {SCALE_NODES} nodes, replayed with an 80 ms round trip", limit=300),
+            "mb": Metric("peak memory in that time", limit=1000),
+            "requests": Metric("API and exec requests"),
+            "requests_growth": Metric("their number divided by that for half the nodes; 2 is linear", limit=2.05),
+            "sent_mb": Metric("their size, with the responses"),
+            "sent_growth": Metric("that size divided by that for half the nodes; 4 is quadratic", limit=2.05),
         }.items()
     },
     "verify_s": Metric("`make verify`, which in the baseline simulates Kubernetes", speedup=1),
@@ -152,11 +164,27 @@ class Bench:
             probes = int(whole.output.split()[0])
             sample = {
                 "s": whole.wall_s + replay.wall_s,
-                "mb": max(int(each.output.rpartition("VmHWM:")[2].split()[0]) for each in (whole, replay)) / 1000,
+                "mb": max(map(_peak_mb, (whole, replay))),
                 "probes": probes,
                 "growth": probes / int(half.output.split()[0]),
             }
             yield self.after, {f"scale_{cni}_{unit}": value for unit, value in sample.items()}
+
+    def gather(self) -> Iterator[tuple[Samples, Mapping[str, float]]]:
+        """Run the observers of the routing tables against replayed responses of a large mesh, and write the facts."""
+        run = partial(CURRENT.run, CURRENT.python, "-c", _WITH_PEAK, "tests.unit.probes.replayed_mesh")
+        for cni, profile in SCALE_PROFILES.items():
+            timings = [run(profile, str(nodes)) for nodes in (SCALE_NODES // 2, SCALE_NODES)]
+            half, whole = (json.loads(timing.output.splitlines()[0]) for timing in timings)
+            sample = {
+                "s": timings[1].wall_s,
+                "mb": _peak_mb(timings[1]),
+                "requests": whole["requests"],
+                "requests_growth": whole["requests"] / half["requests"],
+                "sent_mb": whole["bytes"] / 1e6,
+                "sent_growth": whole["bytes"] / half["bytes"],
+            }
+            yield self.after, {f"gather_{cni}_{unit}": value for unit, value in sample.items()}
 
     def make(self, target: str) -> Iterator[tuple[Samples, Mapping[str, float]]]:
         """Time a make target with the defaults of each tree. Its first run on a machine also installs its tools."""
@@ -175,6 +203,7 @@ BENCHMARKS: dict[str, Callable[[Bench], Iterator[tuple[Samples, Mapping[str, flo
     "remote": partial(Bench.suites, name="remote"),
     "probes": Bench.probes,
     "scale": Bench.scale,
+    "gather": Bench.gather,
     "verify": partial(Bench.make, target="verify"),
     "test": partial(Bench.make, target="test"),
     "kubeadm": Bench.kubeadm,
@@ -241,6 +270,10 @@ def as_markdown(data: Mapping[str, Any]) -> str:
         changes = [f"{name} ({old}, now {new})" for name, (old, new) in data["verdict_changes"].items()]
         lines.append(f"\nVerdicts that failed or differ from the baseline: {'; '.join(changes) or 'none'}.")
     return "\n".join(lines) + "\n"
+
+
+def _peak_mb(timing: Timing) -> float:
+    return int(timing.output.rpartition("VmHWM:")[2].split()[0]) / 1000
 
 
 def _rounded(value: float) -> float:

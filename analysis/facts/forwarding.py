@@ -57,7 +57,7 @@ class NetworkDevice:
 
 @dataclass(frozen=True)
 class FilterSet:
-    """An ipset or nftables set that Felix has programmed on a node. In `SharedRows` it has one row per member."""
+    """Members of an ipset or nftables set that Felix has programmed on a node. A set can have several rows."""
 
     region: str
     node: str

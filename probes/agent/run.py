@@ -24,6 +24,7 @@ from probes.agent.port_listeners import listen_ports, take_counters
 from probes.agent.port_scan import port_scan
 from probes.agent.probing import make_batch, probe
 from probes.agent.resolver import dns, resolve
+from probes.agent.routes import forwarding_table
 from probes.agent.sockets import CONTROL_TIMEOUT
 from probes.agent.sysctl import read_files
 from probes.agent.tls import tls
@@ -42,6 +43,7 @@ OPERATIONS = {
     "tls": tls,
     "authenticate": authenticate,
     "kernel": kernel,
+    "forwarding_table": forwarding_table,
     "capture": capture,
     "send": send,
     "mtu": mtu,

@@ -12,14 +12,11 @@ from kube.cluster import Cluster, KubeObject
 from kube.errors import ApiError, ProbeError, suppress_status
 from probes.observers.calico.addressing import read_pool
 from probes.observers.control_plane.workloads import read_workload
-from probes.observers.routing.kernel import observe_kernels
+from probes.observers.routing.kernel import NO_TABLE, observe_kernels
 from probes.runtime.calico_api import calico_group, calico_namespace, calico_objects
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CALICO_WORKLOADS, OPERATOR_GROUP
 from probes.runtime.probe_pods import ProbeSet
-
-NO_TABLE = 0
-"""Selects no routing table, because only interfaces are needed."""
 
 TUNNELS = {("vxlan", "vxlan.calico"): "vxlan", ("ipip", "tunl0"): "ipip"}
 """The encapsulation of Calico's tunnel interfaces, by (link kind, name)."""

@@ -3,28 +3,27 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
+from functools import cache
 from ipaddress import IPv4Address, IPv4Network, summarize_address_range
 from typing import Any
 
+from analysis.core.formatting import NodeKey
 from analysis.facts import FilterSet, Forwarding, Gap
 from analysis.facts.forwarding import CALICO_BPF_HOSTS
-from analysis.facts.shared_rows import (
-    MAX_PLAIN_ROWS,
-    RowCollector,
-    Rows,
-)
+from analysis.facts.shared_rows import Rows
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ProbeError
 from probes.observers.routing.kernel import observe_kernels
 from probes.runtime.calico_api import CONTAINER, calico_node_pods
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
+from probes.runtime.tables import Buckets, SharedTable, collect_rows, reducing_command
 
 SET_PREFIX = "cali40"
 _BPF_ROUTES = f'set -- /sys/fs/bpf/tc/globals/{CALICO_BPF_HOSTS}*; [ -e "$1" ] && calico-node -bpf routes dump'
-SETS_COMMAND = ["/bin/sh", "-c", f"exec 2>/dev/null; ipset save; nft -j list sets; {_BPF_ROUTES}; true"]
+_SETS = f'{{ ipset save; nft -j list sets; {_BPF_ROUTES}; }} 2>/dev/null | reduce "$known0"'
 """Felix uses ipset, nftables or BPF maps, depending on its mode, so the other commands may fail."""
 
 
@@ -32,21 +31,11 @@ def observe_forwarding(mesh: Mesh, probe_set: ProbeSet) -> Forwarding:
     """Read routes and devices through the host network probe pods, and IP sets by exec in calico-node."""
     kernels = observe_kernels(mesh, probe_set)
     sets, gaps = _filter_sets(mesh)
-    return replace(kernels, filter_sets=share_members(sets), gaps=(*kernels.gaps, *gaps))
+    return replace(kernels, filter_sets=sets, gaps=(*kernels.gaps, *gaps))
 
 
-def share_members(sets: Sequence[FilterSet], limit: int = MAX_PLAIN_ROWS) -> Rows[FilterSet]:
-    """Return the sets unchanged or, above `limit` members in all, as an empty row per set and a row per member."""
-    if sum(len(each.members) for each in sets) <= limit:
-        return tuple(sets)
-    rows: RowCollector[FilterSet] = RowCollector(lambda row: row.members, limit=0)
-    for each in sets:
-        rows.add(FilterSet(each.region, each.node, each.name, members) for members in ((), *zip(each.members)))
-    return rows.rows()
-
-
-def _filter_sets(mesh: Mesh) -> tuple[list[FilterSet], list[Gap]]:
-    sets: list[FilterSet] = []
+def _filter_sets(mesh: Mesh) -> tuple[Rows[FilterSet], list[Gap]]:
+    sets: list[tuple[NodeKey, Buckets[FilterSet]]] = []
     gaps: list[Gap] = []
     pods: list[tuple[str, KubeObject]] = []
     for region, result in mesh.each_region(calico_node_pods):
@@ -55,30 +44,36 @@ def _filter_sets(mesh: Mesh) -> tuple[list[FilterSet], list[Gap]]:
         else:
             pods += ((region, pod) for pod in result)
 
-    def dump_sets(cluster: Cluster, item: tuple[str, KubeObject]) -> str:
-        metadata = item[1]["metadata"]
-        completed = cluster.exec(metadata["namespace"], metadata["name"], SETS_COMMAND, container=CONTAINER)
-        return completed.stdout.decode("utf-8", "replace")
+    shared = {region: SharedTable[FilterSet]() for region in mesh.regions}
+    row = cache(FilterSet)  # nft prints all sets in one line, which no two nodes have in common
 
-    for (region, pod), output in mesh.each(pods, lambda item: item[0], dump_sets):
-        node = pod["spec"]["nodeName"]
-        subject = f"node {node}: Felix IP sets"
-        if isinstance(output, ProbeError):
-            gaps.append(Gap(region, subject, str(output)))
-            continue
+    def read_node(cluster: Cluster, item: tuple[str, KubeObject]) -> Buckets[FilterSet]:
+        def parse(bucket: str) -> Iterator[FilterSet]:
+            return (row(region, "", name, each) for name, members in read_sets(bucket) for each in ((), *zip(members)))
+
+        region, metadata = item[0], item[1]["metadata"]
+        known = shared[region].known()
+        command, stdin = reducing_command(_SETS, [known])
+        completed = cluster.exec(metadata["namespace"], metadata["name"], command, stdin=stdin, container=CONTAINER)
         try:
-            node_sets = [FilterSet(region, node, name, members) for name, members in read_sets(output)]
+            buckets = shared[region].read(known, completed.stdout.decode("utf-8", "replace"), parse)
         except (ValueError, KeyError, TypeError) as error:
-            gaps.append(Gap(region, subject, f"cannot parse the ipset or nft output: {error}"))
-            continue
-        if not node_sets:
-            gaps.append(Gap(region, subject, f"no set named {SET_PREFIX}… in ipset or nftables, and no BPF route map"))
-        sets += node_sets
-    return sets, gaps
+            raise ProbeError(f"cannot parse the ipset or nft output: {error}") from error
+        if not any(buckets):
+            raise ProbeError(f"no set named {SET_PREFIX}… in ipset or nftables, and no BPF route map")
+        return buckets
+
+    for (region, pod), table in mesh.each(pods, lambda item: item[0], read_node):
+        node = pod["spec"]["nodeName"]
+        if isinstance(table, ProbeError):
+            gaps.append(Gap(region, f"node {node}: Felix IP sets", str(table)))
+        else:
+            sets.append(((region, node), table))
+    return collect_rows(sets, lambda each: (each.name, each.members)), gaps
 
 
 def read_sets(output: str) -> list[tuple[str, tuple[IPv4Network, ...]]]:
-    """Return (name, members) of Calico's IPv4 sets in the output of `SETS_COMMAND`.
+    """Return (name, members) of Calico's IPv4 sets in any lines of the output of `ipset`, `nft` and `calico-node`.
 
     Raises:
         ValueError: an address or the JSON is malformed.
@@ -88,8 +83,8 @@ def read_sets(output: str) -> list[tuple[str, tuple[IPv4Network, ...]]]:
         words = line.split()
         if words[:1] == ["create"] and words[1].startswith(SET_PREFIX):
             members.setdefault(words[1], [])
-        elif words[:1] == ["add"] and words[1] in members and "," not in words[2]:
-            members[words[1]].append(IPv4Network(words[2]))
+        elif words[:1] == ["add"] and words[1].startswith(SET_PREFIX) and "," not in words[2]:
+            members.setdefault(words[1], []).append(IPv4Network(words[2]))
         elif words[1:3] == ["remote", "host"] and not {"in-pool", "tunneled"} & set(words):  # not a tunnel address
             members.setdefault(CALICO_BPF_HOSTS, []).append(IPv4Network(words[0].removesuffix(":")))
         elif line.startswith("{"):

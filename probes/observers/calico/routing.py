@@ -2,22 +2,32 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
+from analysis.core.formatting import NodeKey
 from analysis.core.plan import BgpTopology
 from analysis.facts import BgpSession, Gap, RibRoute, Routing
-from analysis.facts.shared_rows import (
-    RowCollector,
-)
 from analysis.parsers.bird import BirdParseError, parse_protocols, parse_routes
 from kube.cluster import Cluster, KubeObject
 from kube.errors import ExecFailed, PodGone, ProbeError
 from probes.runtime.calico_api import CONTAINER, calico_node_pods
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet
+from probes.runtime.tables import LINE_BREAK, Buckets, SharedTable, collect_rows, reducing_command
 
 SEPARATOR = "--- routes ---"
 _CLIENT = "birdcl -r -s /var/run/calico/bird.ctl show"
-COMMAND = ["/bin/sh", "-c", f"{_CLIENT} protocols all && echo '{SEPARATOR}' && {_CLIENT} route all"]
-"""A single exec keeps the two listings close in time. The shell command contains no external input."""
+_SESSIONS = f"{_CLIENT} protocols all"
+_SESSIONS_AND_ROUTES = rf"""
+{_SESSIONS} && echo '{SEPARATOR}' && routes=$({_CLIENT} route all) || {{ code=$?; echo "$routes"; exit $code; }}
+printf '%s\n' "$routes" | sed 1q &&
+printf '%s\n' "$routes" | sed -e 1d -e '/^[[:space:]]*$/d' -e 's/\( \[[^ ]*\) [0-9][-0-9:. ]*[0-9]/\1 00:00:00/' |
+  sed -e :join -e '$!N' -e 's/\n\([[:space:]]\)/{LINE_BREAK}\1/' -e 't join' -e P -e D | reduce "$known0"
+"""
+"""A single exec keeps the two listings close in time. The script contains no external input.
+
+After BIRD's banner, each row has all paths to one prefix, without the time at which the node learned them.
+"""
 
 
 def observe_routing(mesh: Mesh, _probe_set: ProbeSet) -> Routing:
@@ -25,7 +35,7 @@ def observe_routing(mesh: Mesh, _probe_set: ProbeSet) -> Routing:
     if mesh.fleet.plan.bgp is BgpTopology.NONE:
         return Routing((), ())
     sessions: list[BgpSession] = []
-    routes: RowCollector[RibRoute] = RowCollector(lambda route: route.prefix)
+    routes: list[tuple[NodeKey, Buckets[RibRoute]]] = []
     gaps: list[Gap] = []
     pods: list[tuple[str, KubeObject]] = []
     for region, result in mesh.each_region(calico_node_pods):
@@ -35,21 +45,17 @@ def observe_routing(mesh: Mesh, _probe_set: ProbeSet) -> Routing:
             if not result:
                 gaps.append(Gap(region, "BGP sessions and routes", "no calico-node pod is running"))
             pods += ((region, pod) for pod in result)
-    for (region, pod), output in mesh.each(
-        pods, lambda item: item[0], lambda cluster, item: _run_birdcl(cluster, item[1])
+    shared = {region: SharedTable[RibRoute]() for region in mesh.regions}
+    for (region, pod), state in mesh.each(
+        pods, lambda item: item[0], lambda cluster, item: _read_node(cluster, item[1], shared[item[0]])
     ):
         node = pod["spec"]["nodeName"]
-        if isinstance(output, ProbeError):
-            gaps.append(Gap(region, f"node {node}: BGP sessions and routes", str(output)))
-            continue
-        try:
-            parsed = read_routing(region, node, output)
-        except BirdParseError as error:
-            gaps.append(Gap(region, f"node {node}: BGP sessions and routes", f"cannot parse birdcl output: {error}"))
-            continue
-        sessions += parsed.sessions
-        routes.add(parsed.routes)
-    return Routing(tuple(sessions), routes.rows(), tuple(gaps))
+        if isinstance(state, ProbeError):
+            gaps.append(Gap(region, f"node {node}: BGP sessions and routes", str(state)))
+        else:
+            sessions += state[0]
+            routes.append(((region, node), state[1]))
+    return Routing(tuple(sessions), collect_rows(routes, lambda route: route.prefix), tuple(gaps))
 
 
 def unsynchronized_peers(cluster: Cluster, observer: ProbePod) -> set[str]:
@@ -63,28 +69,37 @@ def unsynchronized_peers(cluster: Cluster, observer: ProbePod) -> set[str]:
     if pod is None:
         raise PodGone(f"{cluster.region}: no calico-node pod runs on node {observer.node}")
     try:
-        sessions = read_routing(cluster.region, observer.node, _run_birdcl(cluster, pod)).sessions
+        sessions = _sessions(cluster.region, observer.node, _run_birdcl(cluster, pod, ["/bin/sh", "-c", _SESSIONS]))
     except BirdParseError as error:
         raise ProbeError(f"{cluster.region}/{observer.node}: cannot parse birdcl output: {error}") from error
     pending = {session.name for session in sessions if session.recovering or not session.established}
     return pending if sessions else {"all peers"}
 
 
-def read_routing(region: str, node: str, output: str) -> Routing:
-    """Parse one node's output of `COMMAND`. Raises BirdParseError."""
-    protocols, separator, routes = output.partition(SEPARATOR)
-    if not separator:
-        raise BirdParseError("the route listing is missing")
-    sessions = (protocol.session(region, node) for protocol in parse_protocols(protocols))
-    return Routing(
-        tuple(session for session in sessions if session),
-        tuple(route.rib_route(region, node) for route in parse_routes(routes)),
-    )
+def _read_node(
+    cluster: Cluster, pod: KubeObject, shared: SharedTable[RibRoute]
+) -> tuple[list[BgpSession], Buckets[RibRoute]]:
+    region, node, known = cluster.region, pod["spec"]["nodeName"], shared.known()
+    output = _run_birdcl(cluster, pod, *reducing_command(_SESSIONS_AND_ROUTES, [known]))
+    protocols, _, listing = output.partition(f"{SEPARATOR}\n")
+    banner, _, rows = listing.partition("\n")
+
+    def parse(bucket: str) -> Iterator[RibRoute]:
+        return (route.rib_route(region, node) for route in parse_routes(f"{banner}\n{bucket}"))
+
+    try:
+        return _sessions(region, node, protocols), shared.read(known, rows, parse)
+    except BirdParseError as error:
+        raise ProbeError(f"cannot parse birdcl output: {error}") from error
 
 
-def _run_birdcl(cluster: Cluster, pod: KubeObject) -> str:
+def _sessions(region: str, node: str, protocols: str) -> list[BgpSession]:
+    return [session for protocol in parse_protocols(protocols) if (session := protocol.session(region, node))]
+
+
+def _run_birdcl(cluster: Cluster, pod: KubeObject, command: list[str], stdin: bytes = b"") -> str:
     metadata = pod["metadata"]
-    completed = cluster.exec(metadata["namespace"], metadata["name"], COMMAND, container=CONTAINER)
+    completed = cluster.exec(metadata["namespace"], metadata["name"], command, stdin=stdin, container=CONTAINER)
     if completed.exit_code:
         message = (completed.stderr or completed.stdout)[-300:].decode("utf-8", "replace").strip()
         raise ExecFailed(

@@ -5,11 +5,13 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
+from functools import lru_cache
 from http import HTTPStatus
 from ipaddress import IPv4Address
-from typing import TypeVar
+from itertools import chain
+from typing import Any, TypeVar, cast
 
 from analysis.facts import Gap
 from analysis.parsers.cilium import CiliumParseError, without_logs
@@ -18,6 +20,7 @@ from kube.errors import ExecFailed, PodGone, ProbeError, suppress_status
 from probes.runtime.cilium_api import AGENT_SELECTOR, cilium_namespace, namespace_of_agents
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CILIUM_GROUP
+from probes.runtime.tables import LINE_BREAK, SharedTable, reducing_command
 
 CONTAINER = "cilium-agent"
 TIMED_OUT = 124
@@ -33,6 +36,11 @@ query() {
   { stderr=$("$@" 2>&1 1>&3); code=$?; } 3>&1
   printf '\n\036=%s %s\n' "$code" "$stderr"
 }
+table() {
+  known=$1 rows=$2; shift 2
+  output=$("$@") || { code=$?; printf %s "$output"; return $code; }
+  printf '%s\n' "$output" | eval "$rows" | reduce "$known"
+}
 """
 """`query NAME COMMAND...` frames stdout, exit code and stderr. `$cilium` is the CLI: `cilium-dbg` since 1.15."""
 
@@ -41,11 +49,12 @@ _FRAME = re.compile(r"\x1e([^\n=][^\n]*)\n(.*?)\n\x1e=(\d+) ?(.*?)(?=\n\x1e|\Z)"
 
 @dataclass(frozen=True)
 class CliOutput:
-    """The exit code and output of a command."""
+    """The exit code and output of a command. That of a `Table` is in `parts`, each of which can be parsed alone."""
 
     exit_code: int
     text: str
     error: str
+    parts: tuple[str, ...] = ()
 
     @property
     def summary(self) -> str:
@@ -58,9 +67,54 @@ class CliOutput:
         if self.exit_code:
             raise ExecFailed(f"exit code {self.exit_code}: {self.summary}")
         try:
-            return parse(self.text)
+            if not self.parts:
+                return parse(self.text)
+            first, *others = (_parse_part(parse, part) for part in self.parts)
         except CiliumParseError as error:
             raise ExecFailed(str(error)) from error
+        if isinstance(first, dict):
+            return cast(T, dict(chain(first.items(), *map(dict.items, others))))
+        return cast(T, tuple(chain(first, *others)))
+
+
+@lru_cache(maxsize=4096)
+def _parse_part(parse: Callable[[str], Any], part: str) -> Any:
+    return parse(part)
+
+
+def _enclose_json(rows: str) -> str:
+    if not rows.startswith("  "):  # an empty or unindented document is a single row
+        return rows
+    members = re.sub(r"\n(?=  [^] }])", ",\n", rows)
+    return f"{{{members}}}" if rows.startswith('  "') else f"[{members}]"
+
+
+_JSON_ROWS = rf"""sed -e '/^[][{{}}]$/d' -e 's/^\(  [^ ].*\),$/\1/' |
+sed -e :join -e '$!N' -e 's/\n\(  [] }}]\)/{LINE_BREAK}\1/' -e 't join' -e P -e D"""
+
+
+@dataclass(frozen=True)
+class Table:
+    """A command whose output grows with the mesh and is nearly the same in all agents; see `probes.runtime.tables`.
+
+    Attributes:
+        rows: a shell pipeline that prints a line per row; by default per member of the CLI's indented JSON.
+        enclose: turns any of those rows into output that the command's parser accepts.
+    """
+
+    command: str
+    rows: str = _JSON_ROWS
+    enclose: Callable[[str], str] = _enclose_json
+
+    def restore(self, shared: SharedTable[str], known: str, output: CliOutput) -> CliOutput:
+        """Replace the text of a successful command by all parts of the agent's table. Raises ExecFailed."""
+        if output.exit_code:
+            return output
+        buckets = shared.read(known, output.text, lambda rows: [self.enclose(rows)] if rows.strip() else [])
+        return replace(output, text="", parts=tuple(chain(*buckets)))
+
+
+NODE_LIST = Table('"$cilium" node list -o json')
 
 
 @dataclass(frozen=True)
@@ -128,37 +182,44 @@ def config_map(cluster: Cluster, name: str) -> dict[str, str]:
     return cluster.get(f"/api/v1/namespaces/{cilium_namespace(cluster)}/configmaps/{name}").get("data") or {}
 
 
-def ipcache_command(awk_filter: str) -> str:
-    """Build a command that filters the ipcache with an awk script and keeps the header.
+def ipcache_lookup_command(addresses: Iterable[IPv4Address]) -> str:
+    """Build a command that prints the header of the ipcache and the entries of these addresses.
 
     The ipcache has an entry for every pod in the mesh, so it is filtered in the pod. All Cilium images contain awk.
     """
-    rules = shlex.quote("NR == 1 { print; next }\n" + awk_filter)
+    prefixes = "".join(f" {address}/32 " for address in addresses)
+    rules = shlex.quote(f'{{ split($1, key, "@") }} NR == 1 || index("{prefixes}", " " key[1] " ")')
     script = f'output=$("$0" bpf ipcache list) && printf "%s\\n" "$output" | awk {rules}'
     return f'sh -c {shlex.quote(script)} "$cilium"'
 
 
-def ipcache_lookup_command(addresses: Iterable[IPv4Address]) -> str:
-    """Build a command that prints the ipcache entries of these addresses."""
-    prefixes = "".join(f" {address}/32 " for address in addresses)
-    return ipcache_command(f'{{ split($1, key, "@") }} index("{prefixes}", " " key[1] " ")')
-
-
 def query_agent(
-    cluster: Cluster, agent: AgentPod, commands: Mapping[str, str], timeout: timedelta = timedelta(0)
+    cluster: Cluster,
+    agent: AgentPod,
+    commands: Mapping[str, str | Table],
+    timeout: timedelta = timedelta(0),
+    shared: Mapping[str, SharedTable[str]] | None = None,
 ) -> dict[str, CliOutput]:
     """Run named shell commands in an agent pod with a single exec, and return their results by name.
 
     The caller must quote external values in the commands. `timeout` is how long they may wait in total, in addition to
-    the request timeout.
+    the request timeout. `shared` has, by name, what other agents of the region have sent.
 
     Raises:
         ProbeError: the exec failed, its output is incomplete, or the pod has no Cilium CLI.
     """
-    script = _PRELUDE + "".join(f"query {name} {command}\n" for name, command in commands.items())
+    shared = shared or {name: SharedTable() for name in commands}
+    tables = {name: table for name, table in commands.items() if isinstance(table, Table)}
+    known = {name: shared[name].known() for name in tables}
+    lines = {**commands} | {
+        name: f'table "$known{index}" {shlex.quote(table.rows)} {table.command}'
+        for index, (name, table) in enumerate(tables.items())
+    }
+    script = _PRELUDE + "".join(f"query {name} {line}\n" for name, line in lines.items())
+    command, stdin = reducing_command(script, list(known.values()))
     metadata = agent.pod["metadata"]
     completed = cluster.exec(
-        metadata["namespace"], metadata["name"], ["/bin/sh", "-c", script], within=timeout, container=CONTAINER
+        metadata["namespace"], metadata["name"], command, within=timeout, stdin=stdin, container=CONTAINER
     )
     outputs = split_outputs(completed.stdout.decode("utf-8", "replace"))
     if missing := commands.keys() - outputs.keys():
@@ -167,7 +228,7 @@ def query_agent(
             f"{cluster.region}/{metadata['name']}: no result for {', '.join(sorted(missing))}; "
             f"the shell exited with code {completed.exit_code}: {stderr or 'no error output'}"
         )
-    return outputs
+    return outputs | {name: table.restore(shared[name], known[name], outputs[name]) for name, table in tables.items()}
 
 
 def split_outputs(output: str) -> dict[str, CliOutput]:
@@ -176,12 +237,15 @@ def split_outputs(output: str) -> dict[str, CliOutput]:
 
 
 def query_agents(
-    mesh: Mesh, agents: list[AgentPod], commands: Mapping[str, str], read: Callable[[dict[str, CliOutput]], T]
+    mesh: Mesh, agents: list[AgentPod], commands: Mapping[str, str | Table], read: Callable[[dict[str, CliOutput]], T]
 ) -> list[tuple[AgentPod, T | ProbeError]]:
     """Run the same commands in all agents, with one exec each.
 
     The output can be large, so each agent's results are passed to `read` on arrival and then discarded.
     """
+    shared = {region: {name: SharedTable[str]() for name in commands} for region in mesh.regions}
     return mesh.each(
-        agents, lambda agent: agent.region, lambda cluster, agent: read(query_agent(cluster, agent, commands))
+        agents,
+        lambda agent: agent.region,
+        lambda cluster, agent: read(query_agent(cluster, agent, commands, shared=shared[agent.region])),
     )

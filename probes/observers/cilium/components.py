@@ -14,7 +14,7 @@ from kube.errors import ProbeError
 from probes.observers.cilium.addressing import encapsulation_of
 from probes.observers.cilium.api import AgentPod, all_agents, config_map, query_agents
 from probes.observers.control_plane.workloads import observe_workload
-from probes.observers.routing.kernel import MAIN_TABLE, observe_kernels
+from probes.observers.routing.kernel import NO_TABLE, observe_kernels
 from probes.runtime.cilium_api import cilium_namespace
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import CILIUM_CONFIG, CILIUM_DAEMON_SET, CILIUM_DEPLOYMENTS
@@ -41,7 +41,7 @@ def observe_components(mesh: Mesh, probe_set: ProbeSet) -> Components:
             workloads, configs[region] = result
             components += workloads
     links: defaultdict[tuple[str, str], list[NetworkDevice]] = defaultdict(list)
-    kernels = observe_kernels(mesh, probe_set, table=MAIN_TABLE)
+    kernels = observe_kernels(mesh, probe_set, table=NO_TABLE)
     for link in kernels.links:
         links[link.region, link.node].append(link)
     agents, agent_gaps = all_agents(mesh, "agent status")

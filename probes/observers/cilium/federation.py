@@ -31,7 +31,16 @@ from analysis.parsers.cilium import (
 )
 from kube.cluster import Cluster
 from kube.errors import ProbeError
-from probes.observers.cilium.api import AgentPod, CliOutput, all_agents, find_agent, query_agent, query_agents
+from probes.observers.cilium.api import (
+    NODE_LIST,
+    AgentPod,
+    CliOutput,
+    Table,
+    all_agents,
+    find_agent,
+    query_agent,
+    query_agents,
+)
 from probes.observers.cilium.health import HEALTH_COMMANDS, HealthSample, await_current, read_sample, success_ages
 from probes.observers.cilium.identities import Listings, missing_identities
 from probes.observers.cilium.kvstore import observe_kvstores
@@ -49,10 +58,10 @@ from probes.runtime.probe_pods import ProbePod, ProbeSet
 
 T = TypeVar("T")
 
-COMMANDS = {
+COMMANDS: dict[str, str | Table] = {
     "status": '"$cilium" status -o json',
-    "nodes": '"$cilium" node list -o json',
-    "identities": '"$cilium" identity list -o json',
+    "nodes": NODE_LIST,
+    "identities": Table('"$cilium" identity list -o json'),
     "settings": READ_SETTINGS,
     **HEALTH_COMMANDS,
 }

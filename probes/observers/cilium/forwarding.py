@@ -6,9 +6,11 @@ destination. Those routes are therefore replaced by the map entries: a CIDR that
 
 from __future__ import annotations
 
+import re
+import shlex
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from functools import partial
+from functools import lru_cache, partial
 from ipaddress import IPv4Address, IPv4Network
 
 from analysis.core.cidr import PrefixTable, covers
@@ -23,11 +25,12 @@ from analysis.parsers.cilium import IpcacheEntry, ListedNode, parse_ipcache, par
 from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.observers.cilium.api import (
+    NODE_LIST,
     AgentPod,
     CliOutput,
+    Table,
     all_agents,
     find_agent,
-    ipcache_command,
     query_agent,
     query_agents,
 )
@@ -38,8 +41,9 @@ from probes.runtime.probe_pods import ProbePod, ProbeSet
 HOST_DEVICE = "cilium_host"
 TUNNEL_DEVICES = {Encapsulation.VXLAN: "cilium_vxlan", Encapsulation.GENEVE: "cilium_geneve"}
 _SAMPLE_FILTER = r"""
+$1 == "IP" { print "IP IDENTITY" }
 $1 ~ /[:@]/ { next }
-{ block = $1 }
+{ $1 = $1; block = $1 }
 $1 ~ /\/32$/ {
   split($1, byte, /[.\/]/)
   block = int((((byte[1] * 256 + byte[2]) * 256 + byte[3]) * 256 + byte[4]) / %d)
@@ -47,6 +51,9 @@ $1 ~ /\/32$/ {
 match($0, /(tunnelendpoint=| )[0-9]+[.][0-9.]+/) && !seen[block, substr($0, RSTART, RLENGTH)]++
 """
 """An awk filter that keeps one ipcache entry per block and tunnel endpoint. %d is the number of addresses per block."""
+
+_network = lru_cache(maxsize=1 << 16)(IPv4Network)
+"""Agents have the same prefixes, which would otherwise be in memory once for each."""
 
 
 def observe_forwarding(mesh: Mesh, probe_set: ProbeSet) -> Forwarding:
@@ -72,14 +79,20 @@ def tunnelled_prefixes(cluster: Cluster, observer: ProbePod, plan: Plan) -> set[
     return set(read_tunnels(plan, query_agent(cluster, find_agent(cluster, observer.node), map_commands(plan))))
 
 
-def map_commands(plan: Plan) -> dict[str, str]:
+def map_commands(plan: Plan) -> dict[str, Table]:
     """Return the commands for `read_tunnels`. Unfiltered ipcache output would grow as nodes times pods."""
     smallest = 1 << 32 - max(region.block_size for region in plan.regions)
+    # Sorted, because each agent lists the entries in an order of its own and would keep other ones.
+    sample = f"LC_ALL=C sort | awk {shlex.quote(_SAMPLE_FILTER % smallest)}"
     return {
-        "nodes": '"$cilium" node list -o json',
-        "tunnels": '"$cilium" bpf tunnel list -o json',
-        "ipcache": ipcache_command(_SAMPLE_FILTER % smallest),
+        "nodes": NODE_LIST,
+        "tunnels": Table('"$cilium" bpf tunnel list -o json'),
+        "ipcache": Table('"$cilium" bpf ipcache list', sample, _with_header),
     }
+
+
+def _with_header(rows: str) -> str:
+    return "IP IDENTITY\n" + re.sub(r"(?m)^IP .*\n", "", rows)
 
 
 def read_tunnels(plan: Plan, outputs: Mapping[str, CliOutput]) -> dict[IPv4Network, IPv4Address]:
@@ -98,7 +111,7 @@ def read_tunnels(plan: Plan, outputs: Mapping[str, CliOutput]) -> dict[IPv4Netwo
     if not (tunnels.exit_code and (endpoints or "unknown" in tunnels.error + tunnels.text)):
         lengths = known_lengths(outputs["nodes"].read(parse_nodes))
         for network, endpoint in tunnels.read(parse_tunnels).items():
-            endpoints[IPv4Network((network, lengths.get(network) or planned_length(plan, network)))] = endpoint
+            endpoints[_network((network, lengths.get(network) or planned_length(plan, network)))] = endpoint
     return endpoints | dict(host_overrides(ipcache, endpoints))
 
 

@@ -47,6 +47,7 @@ from kube.errors import ProbeError
 from probes.observers.inventory import read_node
 from probes.observers.mtu.capture import capture_filter, ciphertext_filter, dissect, encode_pcap
 from probes.observers.mtu.crafted_packets import IP_IN_IP, UDP, build_udp_packet, encapsulate
+from probes.observers.routing.kernel import READ_DEVICES
 from probes.observers.underlay.nodes import public_nodes
 from probes.runtime.agent_client import Operation, column, run_probe
 from probes.runtime.mesh import Mesh
@@ -150,9 +151,7 @@ class _EncapsulationObserver:
         """Run the five steps."""
         self.gaps += self.probe_set.gaps
         locations: list[AgentHost] = [*self.hosts, *self.routers]
-        started = self._run(
-            {location: [{"op": "kernel"}, *self._capture_operations(location)] for location in locations}
-        )
+        started = self._run({location: [READ_DEVICES, *self._capture_operations(location)] for location in locations})
         devices = self._read_devices(started)
         pairs = choose_pairs([self.pods[host.region, host.node] for host in self.hosts]) if self.may_capture else []
         injections = self._node_injections(devices)

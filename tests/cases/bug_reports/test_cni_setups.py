@@ -18,11 +18,11 @@ from probes.observers.calico.forwarding import read_sets
 from probes.observers.cilium.addressing import read_addressing
 from probes.observers.cilium.api import config_map, list_agents
 from probes.observers.observer import merge_facts
-from probes.observers.routing.kernel import read_routes
 from probes.runtime.permissions import roles
 from provision.environment.errors import EnvironmentFileError
 from tests.cases.bug_reports.test_bug_reports import Recording, recorded
 from tests.cases.harness import judge, plan_of
+from tests.kernel_routes import read_routes
 
 AREAS = ("NET-ADDR", "NET-ROUTE", "NET-MTU", "MESH-CP")
 SINGLE_REPLICA = "NET-ROUTE-004"

@@ -28,7 +28,8 @@ from analysis.parsers.bird import parse_protocols, parse_routes
 from probes.observers.calico.addressing import read_blocks, read_pool
 from probes.observers.calico.configuration import read_identity, read_peering
 from probes.observers.calico.forwarding import read_sets
-from probes.observers.routing.kernel import read_links, read_routes
+from probes.observers.routing.kernel import read_links
+from tests.kernel_routes import read_routes
 from tests.unit.analysis.world import healthy_world
 
 SYNTHETIC = healthy_world(nodes=2)

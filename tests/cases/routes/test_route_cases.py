@@ -11,10 +11,10 @@ import pytest
 from analysis.core.cidr import covers
 from analysis.routing.routes import judge_remote_routes
 from probes.observers.calico.addressing import read_blocks, read_pool
-from probes.observers.routing.kernel import read_routes
 from tests.cases.bug_reports.test_bug_reports import Recording
 from tests.cases.field_files.fake_cluster import merged
 from tests.cases.harness import read_case
+from tests.kernel_routes import read_routes
 
 
 def kernel_tables(text):

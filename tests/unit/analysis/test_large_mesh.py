@@ -17,7 +17,6 @@ from analysis.facts.shared_rows import RowCollector, SharedRows, changed_rows
 from analysis.mtu.encapsulation import judge_tunnel_passes
 from analysis.reachability.matrix import judge_between_clusters, judge_node_pairs
 from analysis.underlay.nodes import judge_mesh_ports, judge_node_pings
-from probes.observers.calico.forwarding import share_members
 from provision.lab_options import MESH_PROFILES
 from storage.serialization import from_json, to_json
 from tests.unit.analysis import test_cilium_faults, test_faults
@@ -98,10 +97,11 @@ def share(rows: Any, key: str = "prefix") -> Any:
 
 def with_shared_rows(world: World) -> World:
     fib, federation = world.forwarding, world.federation
+    sets = [replace(each, members=members) for each in fib.filter_sets for members in ((), *zip(each.members))]
     return replace(
         world,
         routing=replace(world.routing, routes=share(world.routing.routes)),
-        forwarding=replace(fib, routes=share(fib.routes), filter_sets=share_members(fib.filter_sets, limit=0)),
+        forwarding=replace(fib, routes=share(fib.routes), filter_sets=share(sets, "members")),
         federation=replace(federation, nodes=share(federation.nodes, "name"), health=share(federation.health, "name")),
     )
 

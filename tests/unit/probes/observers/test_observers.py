@@ -26,9 +26,10 @@ from probes.observers.reachability.loss import observe_loss
 from probes.observers.reachability.matrix import observe_reachability
 from probes.observers.reachability.paths import observe_paths, responding_region
 from probes.observers.reachability.performance import observe_performance, read_transfer, summarize
-from probes.observers.routing.kernel import read_links, read_routes
+from probes.observers.routing.kernel import read_links
 from probes.runtime import deploy
 from probes.runtime.probe_pods import ProbePod, ProbeSet
+from tests.kernel_routes import read_routes
 
 CRD = "/apis/crd.projectcalico.org/v1"
 EMPTY = ProbeSet("run", "meshproof", "2999-01-01T00:00:00+00:00", ())
@@ -315,7 +316,9 @@ def test_routing_records_gap_per_failed_node(make_mesh, make_cluster):
 )
 def test_reports_unsynchronized_peers(make_cluster, output, lost):
     cluster = make_cluster(
-        "us-east-1", {"/api/v1/pods": [calico_node("calico-node-1", "n1")]}, {"calico-node-1": output}
+        "us-east-1",
+        {"/api/v1/pods": [calico_node("calico-node-1", "n1")]},
+        {"calico-node-1": output.partition("---")[0]},
     )
     observer = ProbePod("us-east-1", "n1", "meshproof", "probe", on_host=True)
     assert unsynchronized_peers(cluster, observer) == lost
@@ -401,7 +404,9 @@ def test_reads_ip_sets_without_host_probes(make_mesh, make_cluster):
     output = {"calico-node-1": "create cali40masq-ipam-pools hash:net\nadd cali40masq-ipam-pools 192.168.0.0/18\n"}
     cluster = make_cluster("us-east-1", {"/api/v1/pods": [calico_node("calico-node-1", "n1")]}, output)
     facts = observe_forwarding(make_mesh(cluster), EMPTY)
-    assert [item.name for item in facts.filter_sets] == ["cali40masq-ipam-pools"]
+    assert [(item.node, item.name, item.members) for item in facts.filter_sets] == [
+        ("n1", "cali40masq-ipam-pools", members) for members in ((), (IPv4Network("192.168.0.0/18"),))
+    ]
     assert [gap.error for gap in facts.gaps] == ["no host network probe pod"]
 
 

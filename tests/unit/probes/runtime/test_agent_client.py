@@ -30,7 +30,7 @@ from probes.runtime.errors import AgentCrashed
 WITHIN = timedelta(seconds=5)
 POD = "/api/v1/namespaces/meshproof/pods/alpha"
 V4_ONLY = ("v4.channel.k8s.io",)
-PLAN = {"deadline": 5.0, "control": None, "operations": [{"op": "kernel"}]}
+PLAN = {"deadline": 5.0, "control": None, "enter": None, "operations": [{"op": "kernel"}]}
 REQUEST = framed(json.dumps(PLAN).encode())
 PLAN_SIZE = len(b"\x1eDATA 1 %d\n" % len(REQUEST) + REQUEST)
 RESULT = {"operations": [{"ok": 1}], "control_failure": ""}

@@ -414,7 +414,7 @@ def test_ipcache_sampled_per_block_and_endpoint(run_in_shell):
         outputs = query_agent(cluster, find_agent(cluster, observer.node), {"ipcache": map_commands(PLAN)["ipcache"]})
         return [str(entry.prefix) for entry in outputs["ipcache"].read(parse_ipcache)]
 
-    blocks_of_64 = ["10.1.2.3/32", "10.2.0.0/24", "10.2.0.9/32", "10.2.0.11/32", "10.2.0.73/32"]
+    blocks_of_64 = ["10.1.2.3/32", "10.2.0.0/24", "10.2.0.10/32", "10.2.0.11/32", "10.2.0.73/32"]
     assert run_in_shell(run) == blocks_of_64
 
 

@@ -1,0 +1,143 @@
+"""Read a table that is nearly the same on all nodes of a region, without transferring or parsing it for each.
+
+A table is a set of lines, its rows. The first large one that arrives is sorted and cut into buckets. Later requests
+carry the boundaries, and the digests of the buckets that several nodes have. A pod then sends only the digest of such
+a bucket, and the rows of any other. Nothing is sampled or guessed, and small tables are sent as they are.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import threading
+from bisect import bisect
+from collections import Counter
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from itertools import pairwise
+from math import isqrt
+from os.path import commonprefix
+from typing import Generic, TypeAlias, TypeVar
+
+from analysis.core.formatting import NodeKey
+from analysis.facts.shared_rows import Row, RowCollector, Rows
+from kube.errors import ExecFailed
+
+T = TypeVar("T")
+
+Buckets: TypeAlias = list[Sequence[T]]
+"""The parsed rows of one node. Nodes that have the same bucket share its object."""
+
+BUCKET_END, FIELD_END = "\x01", "\x02"
+"""The first sorts before every character of a row."""
+
+MAX_PLAIN_BYTES = 16_000
+
+VARIANTS = 8
+"""Known digests per bucket, on average. Nodes differ in their gateway and their route reflectors, for example."""
+
+_REDUCE = r"""
+reduce() (
+  [ -n "$1" ] || exec cat
+  export LC_ALL=C; set -f
+  end=$(printf '\001') IFS=$(printf '\002') rows=
+  set -- $1; known=$1; shift
+  { { cat; printf "%s$end\n" "$@"; } | sort; echo "$end"; } | while IFS= read -r row; do
+    case $row in *"$end") ;; *) rows="$rows$row
+"; continue; esac
+    sum=$(printf %s "$rows" | { sha256sum || coreutils --coreutils-prog=sha256sum; } 2>/dev/null)
+    sum=${sum%"${sum#????????????????}"}
+    case $known in *"${sum:-none}"*) printf '%s\n' "$end$sum";; *) printf '%s\n' "$rows$end"; esac
+    rows=
+  done
+)
+"""
+"""`ROWS | reduce KNOWN` is `probes.agent.digests.reduce_rows` for containers without Python.
+
+calico-node has no awk either, and sha256sum only inside the `coreutils` program. Without both, all rows are sent.
+"""
+
+LINE_BREAK = "\x1f"
+"""Stands for a line break inside a row. `parse` gets line breaks."""
+
+
+class SharedTable(Generic[T]):
+    """What the nodes of one region have sent of one table. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._boundaries: list[str] = []
+        self._parsed: dict[str, Sequence[T]] = {}
+        self._holders: Counter[str] = Counter()
+
+    def known(self) -> str:
+        """Return the digests and the boundaries as one line for a pod; "" to request the table as it is."""
+        with self._lock:
+            common = self._holders.most_common(VARIANTS * len(self._boundaries))
+            digests = " ".join(digest for digest, holders in common if holders > 1)
+            return FIELD_END.join([digests, *self._boundaries]) if digests else ""
+
+    def read(self, known: str, output: str, parse: Callable[[str], Iterable[T]]) -> Buckets[T]:
+        """Restore a node's table from its response to `known`. `parse` gets the lines of each new bucket.
+
+        Raises:
+            ExecFailed: a bucket is missing or has a digest that was not offered.
+            Exception: whatever `parse` raises.
+        """
+        with self._lock:
+            if known:
+                buckets = self._received(known, output)
+            elif self._boundaries or len(output) > MAX_PLAIN_BYTES:
+                rows = sorted(output.removesuffix("\n").split("\n"))
+                self._boundaries = self._boundaries or _boundaries(rows, len(output))
+                cuts = (0, *(bisect(rows, boundary + BUCKET_END) for boundary in self._boundaries), len(rows))
+                texts = ("\n".join([*rows[start:end], ""]) for start, end in pairwise(cuts))
+                buckets = [(_digest(text), text) for text in texts]
+            else:
+                return [tuple(parse(output.replace(LINE_BREAK, "\n")))]
+            for digest, text in buckets:
+                if digest not in self._parsed:
+                    self._parsed[digest] = tuple(parse(text.replace(LINE_BREAK, "\n")))
+            self._holders.update(digest for digest, _ in buckets)
+            return [self._parsed[digest] for digest, _ in buckets]
+
+    def _received(self, known: str, output: str) -> list[tuple[str, str]]:
+        """Return the digest and the text, if it was sent, of each bucket."""
+        buckets, (text, *parts) = [], output.split(BUCKET_END)
+        for part in parts:
+            digest, _, following = part.partition("\n")
+            if not digest or digest in self._parsed:
+                buckets.append((digest or _digest(text), text))
+            text = following
+        if len(buckets) != (expected := known.count(FIELD_END) + 1):
+            raise ExecFailed(f"the table has {len(buckets)} valid parts, expected {expected}")
+        return buckets
+
+
+def reducing_command(script: str, known: Sequence[str]) -> tuple[list[str], bytes]:
+    """Return the command and the stdin for a script that pipes its nth table to `reduce "$knownN"`, counted from 0."""
+    reads = "".join(f"IFS= read -r known{index}\n" for index in range(len(known))) if any(known) else ""
+    stdin = "".join(f"{line}\n" for line in known) if any(known) else ""
+    return ["/bin/sh", "-c", f"{_REDUCE}{reads}exec </dev/null\n{script}" if known else script], stdin.encode()
+
+
+def _digest(bucket: str) -> str:
+    return hashlib.sha256(bucket.encode()).hexdigest()[:16]
+
+
+def _boundaries(rows: Iterable[str], size: int) -> list[str]:
+    """Cut where a boundary and two digests, about 50 bytes per bucket, cost as much as sending two buckets."""
+    ordered = sorted(set(rows))
+    step = len(ordered) // (isqrt(size // 25) + 1) + 1
+    cuts = list(pairwise(ordered))[step - 1 :: step]
+    return [row[: len(commonprefix((before, row))) + 1] for before, row in cuts]  # noqa: RUF071 - not paths
+
+
+def collect_rows(tables: Iterable[tuple[NodeKey, Buckets[Row]]], key: Callable[[Row], Hashable]) -> Rows[Row]:
+    """Return the rows of all nodes as facts. Rows with the same `key` must be in one line to keep their order."""
+    holders: dict[int, tuple[Sequence[Row], list[NodeKey]]] = {}
+    for node, buckets in tables:
+        for bucket in buckets:
+            holders.setdefault(id(bucket), (bucket, []))[1].append(node)
+    collector: RowCollector[Row] = RowCollector(key)
+    for bucket, nodes in holders.values():
+        collector.add(bucket, nodes)
+    return collector.rows()
