@@ -90,8 +90,9 @@ requirements:
     needs: [policy]
     method:
       observation: >-
-        Opens TCP connections from every database pod to those of other regions, on each port that
-        `policy.allow` declares between database pods except the HTTP port.
+        Opens TCP connections from every database pod to those of other regions, on each port that `policy.allow`
+        declares between database pods except the HTTP port. Without `probes.workload_access`, test pods send the
+        probes.
       met: Every ordered region pair connects on every such port, and no probe is blocked.
       violated: >-
         A probe is blocked, and either the policy objects deny it or other traffic passes between the same nodes.
@@ -113,7 +114,7 @@ requirements:
     method:
       observation: >-
         Opens TCP connections from every database pod to those of other regions on the HTTP port,
-        if `policy.allow` declares it.
+        if `policy.allow` declares it. Without `probes.workload_access`, test pods send the probes.
       met: Every ordered region pair connects, and no probe is blocked.
       violated: >-
         A probe is blocked, and either the policy objects deny it or other traffic passes between the same nodes.
@@ -136,8 +137,9 @@ requirements:
     method:
       observation: >-
         Subtracts `policy.allow` from the flows that the rules allow between database pods, for ingress and egress
-        separately. Probes adjacent and well-known ports between database pods over TCP, UDP and, if available,
-        SCTP, sends ICMP echoes, and scans ports as set by `--policy-sweep`.
+        separately. Probes adjacent and well-known ports between database pods over TCP, UDP and, if available, SCTP,
+        sends ICMP echoes, and scans ports as set by `--policy-sweep`. Without `probes.workload_access`, test pods send
+        the probes.
       met: No rule allows an undeclared flow, and every undeclared probe is denied while its positive controls pass.
       violated: The policies allow an undeclared flow, or a probe or scan reaches an undeclared port.
       inconclusive: >-
@@ -158,8 +160,8 @@ requirements:
     needs: [policy]
     method:
       observation: >-
-        Opens TCP connections from every database pod to those of the same region, and to existing pods of the
-        other roles that `policy.allow` lets the database reach.
+        Opens TCP connections from every database pod to those of the same region, and to existing pods of the other
+        roles that `policy.allow` lets the database reach. Without `probes.workload_access`, test pods send the probes.
       met: Database pods connect on every declared port in every region, and no probe is blocked.
       violated: >-
         A probe is blocked, and either the policy objects deny it or other traffic passes between the same nodes.
@@ -201,7 +203,8 @@ requirements:
     method:
       observation: >-
         Reads the Ready condition of the database pods and requests their HTTP health endpoints from another pod. A
-        denied probe to a database pod is the evidence that a region enforces policy.
+        denied probe to a database pod is the evidence that a region enforces policy. Without `probes.workload_access`,
+        test pods send the probes.
       met: Every pod is Ready, every health request returns 200, and every region enforces policy.
       violated: A pod is not Ready, or a health request fails.
       inconclusive: Pods or their health could not be read, or a region has no database pod or no confirmed denial.
@@ -269,6 +272,7 @@ requirements:
       observation: >-
         Subtracts `policy.allow` and DNS queries from the egress that the rules allow to non-database peers. Probes from
         every database pod to pods without a role, other roles, the API server and the `egress` host, if one is set.
+        Without `probes.workload_access`, test pods send the probes.
       met: No rule allows undeclared egress, and every undeclared probe is denied while its positive controls pass.
       violated: The policies allow undeclared egress, or an undeclared probe arrives.
       inconclusive: >-
