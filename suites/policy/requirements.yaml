@@ -181,7 +181,9 @@ requirements:
     confirm: policies
     needs: [policy]
     method:
-      observation: Sends DNS queries from every database pod to its cluster's DNS Service over UDP and TCP.
+      observation: >-
+        Sends DNS queries from every database pod to its cluster's DNS Service over UDP and TCP. Without
+        `probes.workload_access`, test pods send the probes.
       met: Both protocols reach the server in every region, and no query is blocked.
       violated: >-
         A probe is blocked, and either the policy objects deny it or other traffic passes between the same nodes.
@@ -203,8 +205,7 @@ requirements:
     method:
       observation: >-
         Reads the Ready condition of the database pods and requests their HTTP health endpoints from another pod. A
-        denied probe to a database pod is the evidence that a region enforces policy. Without `probes.workload_access`,
-        test pods send the probes.
+        denied probe to a database pod is the evidence that a region enforces policy.
       met: Every pod is Ready, every health request returns 200, and every region enforces policy.
       violated: A pod is not Ready, or a health request fails.
       inconclusive: Pods or their health could not be read, or a region has no database pod or no confirmed denial.
