@@ -60,7 +60,9 @@ class CliOutput:
     def summary(self) -> str:
         """The end of stderr, or else of stdout, on one line and without log lines."""
         message = " ".join((without_logs(self.error) or without_logs(self.text))[-300:].split())
-        return message or ("timed out" if self.exit_code == TIMED_OUT else f"exit code {self.exit_code}")
+        if self.exit_code == TIMED_OUT:  # what it had printed by then may look like a success
+            return f"timed out: {message}" if message else "timed out"
+        return message or f"exit code {self.exit_code}"
 
     def read(self, parse: Callable[[str], T]) -> T:
         """Parse stdout. Raises ExecFailed if the command failed or its output is unrecognized."""

@@ -79,6 +79,7 @@ def test_log_lines_are_neither_data_nor_errors():
         )
     assert cilium.count_kvstore_entries("".join([*logs, "{\n", logs[0], "}\n"])) == ()
     assert classify_access(CliOutput(TIMED_OUT, "".join(logs), "")) == (None, "timed out")
+    assert classify_access(CliOutput(TIMED_OUT, data, ""))[1].startswith("timed out: cilium/")
 
 
 def sample(name, time):
@@ -127,12 +128,12 @@ def test_waits_for_the_next_health_probe(mesh, monkeypatch):
 
 
 def test_replicas_on_one_node(mesh):
+    assert mesh.judge("NET-ROUTE-004")[0] == "met"
+    pods = (replace(pod, node=AGENT.node) if pod.region == AGENT.region else pod for pod in mesh.inventory.pods)
+    mesh.inventory = replace(mesh.inventory, pods=tuple(pods))
     outcome, observed = mesh.judge("NET-ROUTE-004")
     assert outcome == "violated"
     assert "all ready replicas are on crdb-eastus-node2" in observed
-    pods = (replace(pod, node=pod.name) for pod in mesh.inventory.pods)
-    mesh.inventory = replace(mesh.inventory, pods=tuple(pods))
-    assert mesh.judge("NET-ROUTE-004")[0] == "met"
 
 
 @pytest.mark.parametrize("requirement", ["MESH-CP-002", "NET-ROUTE-006"])
