@@ -246,12 +246,16 @@ def judge_nxdomain(plan: Plan, dns: Dns) -> Verdict:
     deviations: list[Deviation] = []
     responses = list(_local_responses(dns, QueryPurpose.ABSENT, ProbeProtocol.UDP))
     slowest = max((response.seconds for response in responses), default=0)
+    gaps = [*gap_findings(dns.gaps, "responses"), *_missing_queries(plan, dns, QueryPurpose.ABSENT)]
+    expected = f"NXDOMAIN within {limit.total_seconds():g} s"
     for response in responses:
-        expected = f"NXDOMAIN within {limit.total_seconds():g} s"
-        if response.code != "NXDOMAIN":
-            deviations.append((response.source.region, response.region, expected, describe_dns_response(response)))
-        elif timedelta(seconds=response.seconds) > limit:
-            observed = f"NXDOMAIN after {response.seconds:.1f} s"
+        if response.code == "NXDOMAIN" and timedelta(seconds=response.seconds) <= limit:
+            continue
+        observed = _describe_attempts(response)
+        if response.code in ("", "NXDOMAIN") and response.repetition and response.repetition.control_failure:
+            subject = f"nonexistent names of {response.region}, queried from {response.source.region}"
+            gaps.append(Finding(subject, expected, observed))
+        else:
             deviations.append((response.source.region, response.region, expected, observed))
     return conclude(
         expected=f"a nonexistent remote name returns NXDOMAIN within {limit.total_seconds():g} s",
@@ -259,8 +263,18 @@ def judge_nxdomain(plan: Plan, dns: Dns) -> Verdict:
         what="responses for nonexistent remote names",
         measured=f"highest latency {slowest:.3f} s, budget {limit.total_seconds():g} s",
         violations=_group_deviations(deviations, "nonexistent names"),
-        gaps=[*gap_findings(dns.gaps, "responses"), *_missing_queries(plan, dns, QueryPurpose.ABSENT)],
+        gaps=gaps,
+        warnings=[
+            f"{each.name}, queried from {each.source.region} at {each.server}: {_describe_attempts(each)}"
+            for each in dns.responses
+            if each.repetition and each.code in ("NOERROR", "NXDOMAIN") and each.seconds <= limit.total_seconds()
+        ],
     )
+
+
+def _describe_attempts(response: DnsResponse) -> str:
+    observed = describe_dns_response(response) + (f" after {response.seconds:.1f} s" if response.code else "")
+    return response.repetition.describe(observed) if response.repetition else observed
 
 
 def judge_local_and_external_names(plan: Plan, dns: Dns) -> Verdict:

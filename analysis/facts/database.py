@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from enum import Enum
 
 from analysis.facts.gap import Gap
+from analysis.facts.repetition import Repetition
 
 COCKROACHDB, POSTGRESQL = "cockroachdb", "postgresql"
 """Engine names. PostgreSQL with Patroni and etcd is the lab's stand-in for CockroachDB."""
@@ -187,6 +188,7 @@ class CrossRegionRead:
     latency: float | None = None
     detail: str = ""
     size: int = 0
+    repetition: Repetition | None = None
 
 
 @dataclass(frozen=True)

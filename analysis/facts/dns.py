@@ -8,6 +8,7 @@ from ipaddress import IPv4Address
 
 from analysis.facts.gap import Gap
 from analysis.facts.reachability import ProbeEndpoint, ProbeOutcome, ProbeProtocol
+from analysis.facts.repetition import Repetition
 
 
 @dataclass(frozen=True)
@@ -156,6 +157,7 @@ class DnsResponse:
     truncated: bool = False
     detail: str = ""
     port: int = 53
+    repetition: Repetition | None = None
 
 
 @dataclass(frozen=True)

@@ -127,6 +127,7 @@ def judge_large_rows(plan: Plan, database: Database) -> Verdict:
     reads = {read.written_in: read for read in database.large_rows}
     controls = {(read.written_in, read.read_in) for read in database.cross_region_reads if read.seen}
     violations: list[Finding] = []
+    warnings: list[str] = []
     gaps = gap_findings(database.gaps, "large_rows")
     for region in plan.regions:
         read = reads.get(region.name)
@@ -140,12 +141,16 @@ def judge_large_rows(plan: Plan, database: Database) -> Verdict:
             gaps.append(Finding(subject, "an intact large row", refusal))
         elif not read.seen and (read.written_in, read.read_in) not in controls:
             gaps.append(Finding(subject, "an intact large row", f"{error}; the small control row also failed"))
+        elif read.repetition and read.seen:
+            warnings.append(f"{subject}: {read.repetition.describe('intact')}")
+        elif read.repetition and read.repetition.control_failure:
+            gaps.append(Finding(subject, "an intact large row", read.repetition.describe(error)))
         elif not read.seen:
             violations.append(
                 Finding(
                     subject,
                     f"an intact row of {format_megabytes(read.size)}",
-                    f"{error}; the small control row passed",
+                    read.repetition.describe(error) if read.repetition else f"{error}; the small control row passed",
                     "full-size packets are dropped (PMTU black hole), or throughput is too low",
                     Layer.MTU,
                 )
@@ -157,6 +162,7 @@ def judge_large_rows(plan: Plan, database: Database) -> Verdict:
         measured=format_values(f"{read.size} bytes" for read in reads.values()),
         violations=violations,
         gaps=gaps,
+        warnings=warnings,
     )
 
 

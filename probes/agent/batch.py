@@ -8,6 +8,7 @@ import time
 from typing import Any
 
 from probes.agent.outcomes import INCONCLUSIVE, OPEN
+from probes.agent.scheduling import SCHEDULING_TICK, SchedulingDelay
 
 
 class Batch:
@@ -31,6 +32,19 @@ class Batch:
         }
         self.launched = 0
         self.pending = size
+        self.loop: EventLoop
+        self.delay_at_start = [0.0] * size
+
+    def start_sample(self, index: int) -> None:
+        """Note that a probe's timeout starts now."""
+        self.delay_at_start[index] = self.loop.delay.total
+
+    def disturbed(self, index: int) -> bool:
+        """Return whether the agent was kept from running for half of a probe's timeout.
+
+        Such a timeout says nothing about the network, so the probe is sent again, if need be until the deadline.
+        """
+        return self.loop.delay.total - self.delay_at_start[index] > self.timeout / 2
 
     def finish(self, index: int, outcome: str, rtt: float | None = None, **columns: Any) -> None:
         """Record a probe's outcome and RTT (seconds), unless it already has an outcome."""
@@ -54,7 +68,7 @@ class Batch:
 
     def open(self, loop: EventLoop) -> None:
         """Attach the batch to the event loop."""
-        raise NotImplementedError
+        self.loop = loop
 
     def pump(self, now: float) -> float:
         """Launch, retransmit and expire the probes that are due; return the next wake-up time."""
@@ -89,6 +103,7 @@ class EventLoop:
     def __init__(self) -> None:
         self.poll = select.epoll()
         self.handlers: dict[int, Any] = {}
+        self.delay = SchedulingDelay()
 
     def watch(self, sock: socket.socket, mask: int, handler: Any) -> None:
         """Call `handler(fd, mask)` for events on the socket, until it is closed."""
@@ -104,15 +119,18 @@ class EventLoop:
                 except OSError as error:
                     batch.abort("%s socket: %s" % (batch.kind, error.strerror))
             active = [batch for batch in batches if batch.pending]
+            wake = 0.0
             while active:
+                # Read before the poll: a probe expires only after everything that arrived in time has been handled.
                 now = time.monotonic()
                 if now >= deadline:
                     break
+                wait = max(0.0, min(wake - now, deadline - now, SCHEDULING_TICK))
+                for fd, mask in self.poll.poll(wait):
+                    self.handlers[fd](fd, mask)
+                self.delay.update(wait)
                 wake = min(batch.pump(now) for batch in active)
                 active = [batch for batch in active if batch.pending]
-                if active:
-                    for fd, mask in self.poll.poll(max(0.0, min(wake, deadline) - time.monotonic()), 256):
-                        self.handlers[fd](fd, mask)
         finally:
             for batch in batches:
                 batch.abort("the agent's deadline was exceeded")

@@ -11,7 +11,7 @@ from collections import deque
 from typing import Any
 
 from probes.agent.batch import Batch, EventLoop
-from probes.agent.linux import IP_TTL
+from probes.agent.linux import IP_TTL, SO_TIMESTAMPNS
 from probes.agent.outcomes import DROPPED, OPEN, IcmpError, classify_errno, classify_icmp_error, read_error_queue
 from probes.agent.sockets import BUFFER, enable_error_queue, family_of
 
@@ -30,13 +30,16 @@ class DatagramBatch(Batch):
         self.family = family_of(self.targets[0][0] if self.targets else self.source)
         self.ipv6 = self.family == socket.AF_INET6
         self.sock: socket.socket
+        self.arrived = 0.0  # of the reply that is being parsed
 
     def open(self, loop: EventLoop) -> None:
         """Open the socket and enable its error queue."""
+        super().open(loop)
         self.sock = self.make_socket()
         self.sock.setblocking(False)
         enable_error_queue(self.sock, self.family)
         self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 20)
+        self.sock.setsockopt(socket.SOL_SOCKET, SO_TIMESTAMPNS, 1)
         if self.ttl is not None:
             option = (socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS) if self.ipv6 else (socket.IPPROTO_IP, IP_TTL)
             self.sock.setsockopt(*option, self.ttl)
@@ -55,15 +58,19 @@ class DatagramBatch(Batch):
             index = self.due.popleft()[1]
             if self.outcome[index] is not None:
                 continue
-            if len(self.sent[index]) < self.tries:
+            if len(self.sent[index]) % self.tries:
+                self.send(index)
+            elif self.disturbed(index):
+                self.start_sample(index)
                 self.send(index)
             else:
                 remark = self.remarks.get(index, "no answer")
                 detail = "%s to %d tries within %g s" % (remark, self.tries, self.timeout)
-                self.finish(index, DROPPED, sends=self.tries, detail=detail)
+                self.finish(index, DROPPED, sends=len(self.sent[index]), detail=detail)
         in_flight = self.launched - (len(self.targets) - self.pending)
         while self.launched < len(self.targets) and in_flight < self.window:
             self.sent[self.launched] = []
+            self.start_sample(self.launched)
             self.send(self.launched)
             self.launched += 1
             in_flight += 1
@@ -105,7 +112,7 @@ class DatagramBatch(Batch):
             except OSError:
                 self.read_errors()
                 continue
-            now = time.monotonic()
+            self.arrived = arrival_time(ancillary)
             reply = self.parse_reply(data, ancillary)
             if reply is None:
                 continue
@@ -118,7 +125,8 @@ class DatagramBatch(Batch):
             if outcome != OPEN:
                 self.remarks[index] = columns["detail"]
                 continue
-            self.finish(index, OPEN, rtt=now - self.sent[index][attempt], sends=attempt + 1, **columns)
+            rtt = max(0.0, self.arrived - self.sent[index][attempt])
+            self.finish(index, OPEN, rtt=rtt, sends=attempt + 1, **columns)
 
     def read_errors(self) -> int:
         """Drain the error queue and return the number of entries."""
@@ -158,7 +166,7 @@ class DatagramBatch(Batch):
 
     def body(self, index: int, attempt: int) -> bytes:
         """Return the token that identifies the batch, probe and attempt."""
-        return TOKEN.pack(self.nonce, index, attempt)
+        return TOKEN.pack(self.nonce, index, attempt % 256)
 
     def build(self, index: int, attempt: int) -> bytes:
         """Build the datagram for one attempt."""
@@ -171,6 +179,16 @@ class DatagramBatch(Batch):
     def match_quote(self, quoted: bytes, address: Any) -> int | None:
         """Return the index of the probe that an ICMP error quotes."""
         raise NotImplementedError
+
+
+def arrival_time(ancillary: Any) -> float:
+    """Return the monotonic time at which the kernel received a datagram, however late the agent reads it."""
+    for level, kind, value in ancillary:
+        if (level, kind) == (socket.SOL_SOCKET, SO_TIMESTAMPNS):
+            seconds, nanoseconds = struct.unpack("ll", value)
+            age = time.time_ns() - int(seconds) * 10**9 - int(nanoseconds)
+            return time.monotonic() - max(0, age) / 1e9
+    return time.monotonic()
 
 
 TOKEN = struct.Struct("!8sIB")  # batch nonce, probe index, attempt

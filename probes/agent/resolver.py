@@ -31,7 +31,7 @@ class UdpQueryBatch(DnsBatch):
         response = parse_dns_response(data, index)
         if response is None:
             return None
-        response["seconds"] = time.monotonic() - self.sent[index][0]
+        response["seconds"] = max(0.0, self.arrived - self.sent[index][0])
         return index, len(self.sent[index]) - 1, OPEN, {"answer": response}
 
 

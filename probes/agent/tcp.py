@@ -9,7 +9,7 @@ import struct
 import time
 from typing import Any
 
-from probes.agent.batch import Batch, EventLoop
+from probes.agent.batch import Batch
 from probes.agent.linux import RESET_ON_CLOSE
 from probes.agent.outcomes import DROPPED, INCONCLUSIVE, OPEN, classify_errno, classify_icmp_error, read_error_queue
 from probes.agent.protocols import Exchange
@@ -27,22 +27,21 @@ class TcpBatch(Batch):
     def __init__(self, spec: dict[str, Any], exchange: Exchange) -> None:
         super().__init__(spec)
         self.exchange = exchange
-        self.loop: EventLoop
         # By file descriptor, oldest first: all have the same timeout, so the first is the first to expire.
         self.in_flight: dict[int, tuple[int, socket.socket, float]] = {}
         self.received: dict[int, bytes] = {}
 
-    def open(self, loop: EventLoop) -> None:
-        """Keep the loop; sockets are created as the window allows."""
-        self.loop = loop
-
     def pump(self, now: float) -> float:
         """Expire timed-out connections, then fill the window."""
         while self.in_flight:
-            fd, (_index, _sock, started) = next(iter(self.in_flight.items()))
+            fd, (index, _sock, started) = next(iter(self.in_flight.items()))
             if started + self.timeout > now:
                 break
-            self.expire(fd)
+            if self.disturbed(index):
+                self.disconnect(fd)
+                self.launch(index)
+            else:
+                self.expire(fd)
         while self.launched < len(self.targets) and len(self.in_flight) < self.window:
             if not self.launch(self.launched):
                 break
@@ -78,6 +77,7 @@ class TcpBatch(Batch):
             return True
         mask = select.EPOLLIN | select.EPOLLOUT if self.exchange.sends_first else select.EPOLLIN
         self.in_flight[sock.fileno()] = (index, sock, time.monotonic())
+        self.start_sample(index)
         self.loop.watch(sock, mask, self.on_event)
         return True
 
@@ -136,11 +136,15 @@ class TcpBatch(Batch):
 
     def close_probe(self, fd: int, outcome: str, rtt: float | None = None, **columns: Any) -> None:
         """Close the connection and record its outcome."""
+        self.finish(self.disconnect(fd), outcome, rtt=rtt if outcome == OPEN else None, **columns)
+
+    def disconnect(self, fd: int) -> int:
+        """Close the connection and return the index of its probe."""
         index, sock, _started = self.in_flight.pop(fd)
         del self.loop.handlers[fd]
         self.received.pop(fd, None)  # the next connection may get the same descriptor
         sock.close()
-        self.finish(index, outcome, rtt=rtt if outcome == OPEN else None, **columns)
+        return index
 
     def expire(self, fd: int) -> None:
         """Record a timeout: a drop if the handshake did not complete, otherwise inconclusive."""

@@ -198,10 +198,10 @@ requirements:
     method:
       observation: >-
         One probe pod per region queries its cluster DNS over UDP for a random name in each remote zone. A query that
-        returns SERVFAIL or responds late is retried once.
-      met: Every query returns NXDOMAIN within `budgets.dns_answer`.
-      violated: A query times out, returns another code or exceeds the budget.
-      inconclusive: A probe failed, or a zone was not queried.
+        times out, responds late or returns SERVFAIL is repeated once, with a local name as the control.
+      met: Every query returns NXDOMAIN within `budgets.dns_answer`. Any failed first attempt is a remark.
+      violated: A query returns another code, or twice times out or exceeds the budget while the control does not.
+      inconclusive: A probe or the control failed, or a zone was not queried.
     remedy: >-
       Remove unreachable upstreams from the zone's `forward`, and check for wildcard records or an unrestricted
       `fallthrough` in the remote cluster.

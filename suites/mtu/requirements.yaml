@@ -220,10 +220,11 @@ requirements:
     method:
       observation: >-
         Writes a large row through each region's database client and reads it through another region's. Small rows
-        between the same regions are the control.
-      met: Every large row is read back unchanged.
-      violated: A large row is missing or altered, although small rows arrive.
-      inconclusive: A region was not tested, or the small rows failed too.
+        between the same regions are the control. A failed write or read is repeated on new sessions.
+      met: Every large row is read back unchanged. A failed first attempt is a remark.
+      violated: A large row is missing or altered, or fails twice, although small rows arrive.
+      inconclusive: >-
+        A region was not tested, the small rows failed too, or the runner's own connection to the pods is too slow.
     remedy: Check NET-MTU-001 to NET-MTU-003 for the path between the reported regions.
     layer: mtu
     symptom_of: [pod-traffic-loss]

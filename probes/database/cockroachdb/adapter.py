@@ -333,6 +333,10 @@ class CockroachDB:
         """Add the results of writing and reading rows through each region's SQL endpoint."""
         sessions: dict[str, SqlSession] = {}
         errors: dict[str, str] = {}
+
+        def connect(region: str) -> SqlSession:
+            return self._session(region, self._service_hosts[region], self.database, CONNECT_TIMEOUT)
+
         try:
             goal_error = self._recreate_database()
             with closing(self._any_session(self.database)) as session:
@@ -340,13 +344,11 @@ class CockroachDB:
                     session.query(f"CREATE TABLE {rows.TABLE} ({rows.COLUMNS})", within=QUERY_TIMEOUT)
             for region in self._regions:
                 try:
-                    sessions[region] = self._session(
-                        region, self._service_hosts[region], self.database, CONNECT_TIMEOUT
-                    )
+                    sessions[region] = connect(region)
                 except SessionError as error:
                     errors[region] = str(error)
             small = tuple(small_rows.probe_small_rows(self._regions, sessions, errors))
-            large = tuple(large_rows.probe_large_rows(self._regions, sessions))
+            large = tuple(large_rows.probe_large_rows(self._regions, sessions, connect, small))
         except DatabaseError as error:
             gap = Gap("", "the temporary database", str(error), WRITE_PARTS)
             gateways = tuple(replace(item, detail=item.detail or str(error)) for item in facts.gateways)

@@ -306,7 +306,10 @@ def _probe_writes(database: PatroniClient, health: Future[tuple[HealthResponse, 
         with _writers(database) as (writers, errors):
             small = tuple(small_rows.probe_small_rows(database.regions, writers, errors))
             status_read.wait()
-            writes = _Writes(small, tuple(large_rows.probe_large_rows(database.regions, writers)), errors)
+            connect = partial(database.connect, within=TIMEOUT)
+            writes = _Writes(
+                small, tuple(large_rows.probe_large_rows(database.regions, writers, connect, small)), errors
+            )
     except DatabaseError as error:
         if writes is None:  # otherwise only the cleanup failed
             gap = Gap("", "the temporary table", str(error), ("cross_region_reads", "large_rows"))

@@ -36,6 +36,7 @@ from analysis.facts import (
     ProbeProtocol,
     QueryPurpose,
 )
+from analysis.facts.repetition import Repetition
 from analysis.formation.members import database_of
 from analysis.parsers.images import image_tag
 from kube.cluster import Cluster, KubeObject
@@ -415,9 +416,9 @@ def query_with_retry(
     make_queries: Callable[[], Sequence[DnsQuery]],
     limit: float,
 ) -> list[DnsResponse]:
-    """Send queries, and retry once those that return SERVFAIL or respond late.
+    """Send queries, and repeat once those that time out, respond late or return SERVFAIL.
 
-    The retry separates misconfiguration from a lost upstream packet or a briefly overloaded node.
+    The control of the repetition is the first query, which the cluster's own DNS answers without an upstream.
 
     Args:
         send: sends a batch of queries.
@@ -428,13 +429,20 @@ def query_with_retry(
     failed = [
         index
         for index, each in enumerate(responses)
-        if each.code == SERVER_FAILURE or (each.code and each.seconds > limit)
+        if each.outcome is ProbeOutcome.DROPPED or each.code == SERVER_FAILURE or (each.code and each.seconds > limit)
     ]
-    if failed:
-        retries = make_queries()
-        for index, response in zip(failed, send([retries[index] for index in failed]), strict=True):
-            responses[index] = response
+    if not failed:
+        return responses
+    queries = make_queries()
+    control, *repeated = send([queries[index] for index in (0, *failed)])
+    control_failure = "" if control.code and control.seconds <= limit else f"a local name: {_timing(control)}"
+    for index, response in zip(failed, repeated, strict=True):
+        responses[index] = replace(response, repetition=Repetition(_timing(responses[index]), control_failure))
     return responses
+
+
+def _timing(response: DnsResponse) -> str:
+    return f"{response.code or 'no response'} after {response.seconds:.1f} s"
 
 
 def build_queries(

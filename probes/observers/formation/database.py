@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from analysis.core.verdict import UNOBSERVED
-from analysis.facts import COCKROACHDB, Database, Gap
+from analysis.facts import COCKROACHDB, CrossRegionRead, Database, Gap
 from analysis.formation.members import database_of, member_of
 from analysis.parsers.cockroach import CLUSTER_NAME, expanded_start, try_parse_start
 from kube.database import (
@@ -17,6 +18,7 @@ from kube.database import (
     select_database_pods,
 )
 from kube.errors import ExecFailed, ProbeError
+from probes.database import large_rows
 from probes.database.factory import member_cache, open_database
 from probes.database.tunnel import Tunnels
 from probes.observers.formation.workloads import read_pod
@@ -44,10 +46,31 @@ def observe_database(mesh: Mesh, probe_set: ProbeSet) -> Database:
             )
             if failure := tunnels.failure():
                 raise ExecFailed(failure.removeprefix(UNOBSERVED))
-        return facts
+        return replace(facts, large_rows=tuple(check_own_throughput(mesh, probe_set, row) for row in facts.large_rows))
 
     facts = mesh.cluster(mesh.regions[0]).policy.call(attempt)
     return probe_second_init(mesh, facts) if mesh.fleet.database and facts.engine == COCKROACHDB else facts
+
+
+def check_own_throughput(mesh: Mesh, probe_set: ProbeSet, row: CrossRegionRead) -> CrossRegionRead:
+    """Add a second control to a large row that failed twice: as many bytes must reach the clients' pods, and return.
+
+    The row also travels between the runner and those pods, which is not the network under test.
+    """
+    if row.seen is not None or row.repetition is None or row.repetition.control_failure:
+        return row
+    echo = ["python3", "-ISc", f"import sys; sys.stdout.buffer.write(sys.stdin.buffer.read({row.size}))"]
+    pods = {pod.region: pod for pod in probe_set.clients() if pod.region in (row.written_in, row.read_in)}
+    for region, pod in pods.items():
+        started = time.monotonic()
+        try:
+            mesh.cluster(region).exec(pod.namespace, pod.name, echo, stdin=bytes(row.size))
+        except ProbeError as error:
+            return replace(row, repetition=replace(row.repetition, control_failure=str(error)))
+        if (seconds := time.monotonic() - started) > large_rows.TIMEOUT.total_seconds() / 2:
+            failure = f"{UNOBSERVED}the runner needs {seconds:.0f} s to exchange that much with a pod in {region}"
+            return replace(row, repetition=replace(row.repetition, control_failure=failure))
+    return row
 
 
 def observe_without_login(mesh: Mesh, tunnels: Tunnels) -> Database:

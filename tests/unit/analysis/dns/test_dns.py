@@ -9,6 +9,7 @@ from analysis.core.plan import Budgets
 from analysis.core.verdict import Outcome
 from analysis.dns import config, resolution
 from analysis.facts import Dns, DnsFrontend, Gap, ProbeOutcome, ProbeProtocol, QueryPurpose, Underlay
+from analysis.facts.repetition import Repetition
 from tests.topologies import aws_calico, azure_cilium
 from tests.unit.analysis.dns.dns_world import admin_ssh_control, change, corefile, perfect_dns, rewrite, targets_of
 
@@ -503,6 +504,17 @@ def test_requires_timely_nxdomain(lab, plan, dns, values):
         )
 
     assert resolution.judge_nxdomain(plan, change(dns, "responses", absent, **values)).outcome is VIOLATED
+
+
+@pytest.mark.parametrize(
+    ("seconds", "control_failure", "outcome"), [(0.1, "", MET), (1.6, "", VIOLATED), (1.6, "slow", INCONCLUSIVE)]
+)
+def test_repeated_query_reports_both_attempts(plan, dns, seconds, control_failure, outcome):
+    values = {"seconds": seconds, "repetition": Repetition("no response", control_failure)}
+    repeated = change(dns, "responses", lambda response: response.purpose is QueryPurpose.ABSENT, **values)
+    verdict = resolution.judge_nxdomain(plan, repeated)
+    assert verdict.outcome is outcome
+    assert "first attempt: no response" in (verdict.warnings[0] if outcome is MET else verdict.observed)
 
 
 @pytest.mark.parametrize("purpose", [QueryPurpose.LOCAL, QueryPurpose.EXTERNAL])

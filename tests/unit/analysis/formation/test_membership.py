@@ -7,6 +7,7 @@ import pytest
 from analysis.core.layer import Layer
 from analysis.core.verdict import Outcome
 from analysis.facts import COCKROACHDB, Database, DatabaseNode, Gap, NodeRole, Workloads
+from analysis.facts.repetition import Repetition
 from analysis.formation import client_access, join_list, membership, namespaces, placement, scheduling, versions
 from analysis.formation.members import planned_members
 from tests.topologies import aws_calico, azure_cilium
@@ -373,6 +374,17 @@ def test_large_row_loss_needs_small_row_control(plan, database, first, seen, con
     verdict = client_access.judge_large_rows(plan, broken)
     assert (verdict.outcome, len(verdict.findings)) == (outcome, 1)
     assert verdict.layer is (Layer.MTU if outcome is VIOLATED else None)
+
+
+@pytest.mark.parametrize(
+    ("seen", "control_failure", "outcome"), [(True, "", MET), (None, "", VIOLATED), (None, "slow", INCONCLUSIVE)]
+)
+def test_repeated_large_row_reports_both_attempts(plan, database, seen, control_failure, outcome):
+    repetition = Repetition("timed out", control_failure)
+    rows = (replace(database.large_rows[0], seen=seen, repetition=repetition), *database.large_rows[1:])
+    verdict = client_access.judge_large_rows(plan, replace(database, large_rows=rows))
+    assert verdict.outcome is outcome
+    assert "first attempt: timed out" in (verdict.warnings[0] if seen else verdict.observed)
 
 
 def test_missing_large_rows_are_inconclusive(plan, database):

@@ -7,6 +7,7 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
+from analysis.facts import Database
 from kube.cluster import Cluster
 from kube.errors import ApiError, ExecFailed, ProbeError
 from kube.exec import ExecResult, run_to_completion
@@ -88,14 +89,14 @@ def test_take_counters_is_not_retried(api, cluster):
 
 @pytest.mark.parametrize("second", ["", "the relay ended"])
 def test_database_facts_from_a_failed_tunnel_are_discarded(monkeypatch, second):
-    facts, mesh = [Mock() for _ in range(ATTEMPTS)], MagicMock()
+    facts, mesh = [Database(str(number)) for number in range(ATTEMPTS)], MagicMock()
     mesh.cluster().policy = RequestPolicy()
     monkeypatch.setattr(
         database, "open_database", Mock(side_effect=[Mock(observe=Mock(return_value=f)) for f in facts])
     )
     monkeypatch.setattr(database.Tunnels, "failure", Mock(side_effect=["the relay ended", *[second] * ATTEMPTS]))
     with pytest.raises(ProbeError, match=second) if second else nullcontext():
-        assert database.observe_database(mesh, MagicMock()) is facts[1]
+        assert database.observe_database(mesh, MagicMock()) == facts[1]
 
 
 def test_send_failure_is_not_packet_loss():

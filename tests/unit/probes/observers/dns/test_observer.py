@@ -3,11 +3,20 @@
 import socket
 from dataclasses import replace
 from ipaddress import IPv4Address
-from types import SimpleNamespace
 
 import pytest
 
-from analysis.facts import COCKROACHDB, CloudNetworks, DatabasePodDns, Gap, ProbeProtocol, QueryPurpose
+from analysis.facts import (
+    COCKROACHDB,
+    CloudNetworks,
+    DatabasePodDns,
+    DnsResponse,
+    Gap,
+    ProbeOutcome,
+    ProbeProtocol,
+    QueryPurpose,
+)
+from analysis.facts.repetition import Repetition
 from kube.errors import ApiError
 from lab import database
 from lab.cluster.dns import corefile, node_port_service
@@ -224,7 +233,7 @@ def test_queries_cover_all_names_and_upstreams(cilium):
 
 @pytest.mark.parametrize(
     ("first_result", "retried"),
-    [(("NXDOMAIN", 0.1), False), (("NXDOMAIN", 1.2), True), (("SERVFAIL", 0.1), True), (("", 3.0), False)],
+    [(("NXDOMAIN", 0.1), False), (("NXDOMAIN", 1.2), True), (("SERVFAIL", 0.1), True), (("", 3.0), True)],
     ids=["in-time", "late", "failed", "timeout"],
 )
 def test_retries_late_or_failed_query_with_new_name(cilium, first_result, retried):
@@ -234,10 +243,13 @@ def test_retries_late_or_failed_query_with_new_name(cilium, first_result, retrie
     def send(queries):
         code, seconds = ("NXDOMAIN", 0.1) if names else first_result
         names.extend(query.name for query in queries if query.purpose is QueryPurpose.ABSENT)
-        return [SimpleNamespace(code=code, seconds=seconds) for _ in queries]
+        outcome = ProbeOutcome.OPEN if code else ProbeOutcome.DROPPED
+        return [DnsResponse(*[None] * 9, outcome, code, seconds=seconds) for _ in queries]
 
     responses = query_with_retry(send, lambda: list(build_queries(cilium.plan, "eastus", listed, databases=False)), 1.0)
     assert (responses[-1].code, responses[-1].seconds) == (("NXDOMAIN", 0.1) if retried else first_result)
+    first = f"{first_result[0] or 'no response'} after {first_result[1]} s"
+    assert responses[-1].repetition == (Repetition(first) if retried else None)
     assert len(set(names)) == (12 if retried else 6)
 
 
