@@ -50,12 +50,18 @@ class OutageEvent:
 
 @dataclass(frozen=True)
 class PathSample:
-    """The result of a TCP connect probe from one region to another."""
+    """The result of a TCP connect probe from one region to another.
+
+    Attributes:
+        delayed: (from, until) if the sample was held up by the agent's scheduling, or on its way to the runner. The
+            SQL clients' traffic takes the same way.
+    """
 
     at: float
     source: str
     target: str
     answered: bool
+    delayed: tuple[float, float] | None = None
 
 
 @dataclass(frozen=True)

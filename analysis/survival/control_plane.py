@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from dataclasses import replace
 from itertools import pairwise
 
 from analysis.core.fleet import OutageMode
@@ -32,6 +33,9 @@ from analysis.survival.outages import (
 )
 from analysis.survival.recovery import REGION_LOSS_MODES
 from analysis.survival.stalls import longest_idle, longest_stall
+
+Window = tuple[float, float]
+"""(from, until) in seconds, monotonic."""
 
 DISCONNECT_CLASSES = ("08", "57")
 """The SQLSTATE classes that end a session: connection exception and operator intervention."""
@@ -97,17 +101,28 @@ def _judge(plan: Plan, relevant: Sequence[Outage], expected: str, regions: dict[
     gaps: list[Finding] = []
     stalls: list[float] = []
     for outage in complete_outages(relevant, gaps, "operations", "paths"):
+        window = outage.times(Milestone.INJECTING, Milestone.HEALING)
+        delays = _delays(outage, regions[outage.name], limit)
+        undisturbed = _windows_between(delays, *window)
         for availability in measure_regions(outage, regions[outage.name]):
             stall, new_gaps = _measure_stall(outage, availability, limit)
             stalls.append(stall)
-            window = outage.times(Milestone.INJECTING, Milestone.HEALING)
-            if not new_gaps and stall - refused_time(outage.operations, availability.region, *window) > limit:
+            refused = refused_time(outage.operations, availability.region, *window)
+            if not new_gaps and stall - refused > limit:
                 subject = f"{outage.name}: {availability.subject}"
-                violations.append(Finding(subject, f"no stall above {limit:g} s", f"stalled for {stall:.1f} s"))
+                finding = Finding(subject, f"no stall above {limit:g} s", f"stalled for {stall:.1f} s")
+                parts = (worst_stall(outage, availability.region, availability.work, *each) for each in undisturbed)
+                if max(parts, default=0) - refused > limit:
+                    violations.append(finding)
+                else:
+                    gaps.append(_unconfirmed(finding, delays))
             gaps += new_gaps or ([] if stall > limit else sample_size_gaps(outage, availability))
-        broken, new_gaps = _check_sessions(outage, regions[outage.name])
-        violations += broken + _check_paths(outage, limit)
-        gaps += new_gaps
+        for found, new_gaps in (
+            _check_sessions(outage, regions[outage.name], delays),
+            _check_paths(outage, limit, delays),
+        ):
+            violations += found
+            gaps += new_gaps
     longest = max(stalls, default=0.0)
     return conclude_outages(
         expected=f"{expected}: no stall above {limit:g} s, no session broken",
@@ -120,8 +135,35 @@ def _judge(plan: Plan, relevant: Sequence[Outage], expected: str, regions: dict[
     )
 
 
-def _check_sessions(outage: Outage, regions: Sequence[str]) -> tuple[list[Finding], list[Finding]]:
-    """Return (violations, gaps) for sessions that broke during the fault; gaps if some also broke before it."""
+def _delays(outage: Outage, regions: Sequence[str], limit: float) -> list[Window]:
+    """Return when the regions' agents, or their streams to the runner, were held up for a quarter of `limit`.
+
+    These samples are the control of the SQL clients: they use the same pods, kubelets, API servers and runner, but
+    their way to the runner does not cross the network between regions.
+    """
+    delays = {sample.delayed for sample in outage.paths if sample.delayed and sample.source in regions}
+    return sorted((start, end) for start, end in delays if end - start > limit / 4)
+
+
+def _windows_between(delays: Sequence[Window], since: float, until: float) -> list[Window]:
+    """Return what remains of a window without the sorted delays."""
+    windows = []
+    for start, end in (*delays, (until, until)):
+        if since < min(start, until):
+            windows.append((since, min(start, until)))
+        since = max(since, end)
+    return windows
+
+
+def _unconfirmed(finding: Finding, delays: Sequence[Window]) -> Finding:
+    longest = max(end - start for start, end in delays)
+    return replace(finding, observed=f"{finding.observed}, but the probes were held up too, for up to {longest:.1f} s")
+
+
+def _check_sessions(
+    outage: Outage, regions: Sequence[str], delays: Sequence[Window]
+) -> tuple[list[Finding], list[Finding]]:
+    """Return (violations, gaps) for sessions that broke during the fault; gaps if a control failed."""
     injected, healing = outage.times(Milestone.INJECTING, Milestone.HEALING)
     violations: list[Finding] = []
     gaps: list[Finding] = []
@@ -137,7 +179,10 @@ def _check_sessions(outage: Outage, regions: Sequence[str]) -> tuple[list[Findin
         if during:
             observed = f"{pluralize(len(during), 'operation')} disconnected or timed out ({format_errors(during)})"
             finding = Finding(f"{outage.name}: sessions in {region}", "no broken session", observed)
-            (gaps if before else violations).append(finding)
+            if all(any(op.invoked < end and start < op.completed for start, end in delays) for op in during):
+                gaps.append(_unconfirmed(finding, delays))
+            else:
+                (gaps if before else violations).append(finding)
     return violations, gaps
 
 
@@ -148,8 +193,8 @@ def _is_broken(operation: Operation) -> bool:
     )
 
 
-def _check_paths(outage: Outage, limit: float) -> list[Finding]:
-    """Report region pairs that were reachable before the fault and then unreachable for over `limit` seconds."""
+def _check_paths(outage: Outage, limit: float, delays: Sequence[Window]) -> tuple[list[Finding], list[Finding]]:
+    """Return (violations, gaps) for region pairs that the fault made unreachable for over `limit` seconds."""
     injected, healing = outage.times(Milestone.INJECTING, Milestone.HEALING)
     successes: defaultdict[tuple[str, str], list[float]] = defaultdict(list)
     missed: defaultdict[tuple[str, str], int] = defaultdict(int)
@@ -158,21 +203,21 @@ def _check_paths(outage: Outage, limit: float) -> list[Finding]:
             successes[sample.source, sample.target].append(sample.at)
         elif injected <= sample.at < healing:
             missed[sample.source, sample.target] += 1
-    interruptions = []
+    violations: list[Finding] = []
+    gaps: list[Finding] = []
     for (source, target), failures in missed.items():
         times = [at for at in successes[source, target] if at < healing]
-        if any(at < injected for at in times):
-            gap = max(later - earlier for earlier, later in pairwise([*times, healing]) if later >= injected)
-            if gap > limit:
-                interruptions.append((f"{source} -> {target}", gap, failures))
-    return [
-        Finding(
-            f"{outage.name}: {name}",
-            f"probe loss for at most {limit:g} s",
-            f"unreachable for {gap:.1f} s ({failures} probes)",
-        )
-        for name, gap, failures in interruptions
-    ]
+        if not any(at < injected for at in times):
+            continue
+        losses = [loss for loss in pairwise([*times, healing]) if loss[1] >= injected and loss[1] - loss[0] > limit]
+        if losses:
+            observed = f"unreachable for {max(end - start for start, end in losses):.1f} s ({failures} probes)"
+            finding = Finding(f"{outage.name}: {source} -> {target}", f"probe loss for at most {limit:g} s", observed)
+            if any(end - start > limit for loss in losses for start, end in _windows_between(delays, *loss)):
+                violations.append(finding)
+            else:
+                gaps.append(_unconfirmed(finding, delays))
+    return violations, gaps
 
 
 def _describe_restart(before: DatabasePod, after: DatabasePod | None) -> str:

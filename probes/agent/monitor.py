@@ -23,26 +23,29 @@ def watch(operation: dict[str, Any], deadline: float) -> dict[str, Any]:
     """Probe the TCP `targets` every `interval`, with `timeout`, until a line arrives on stdin.
 
     Every `dns_every` rounds, starting with the first, also query `names`: [[server, port, name], ...]. Each round is
-    streamed as [number, start, end, [reachable, ...], [DNS response, ...]], with local monotonic times.
+    streamed as [number, start, end, [reachable, ...], [DNS response, ...], delay], with local monotonic times. The
+    agent was kept from running for `delay` seconds since the previous round.
     """
-    rounds = 0
+    rounds, late = 0, 0.0
     while time.monotonic() < deadline:
         started = time.monotonic()
         spec = {"timeout": operation["timeout"]}
         queries = [] if rounds % operation["dns_every"] else operation["names"]
         paths = make_batch(dict(spec, kind="tcp", targets=operation["targets"]))
         names = make_batch(dict(spec, kind="dns-udp", targets=queries, tries=2))
-        EventLoop().run([paths, names] if queries else [paths], min(deadline, started + 2 * operation["timeout"]))
+        loop = EventLoop()
+        loop.run([paths, names] if queries else [paths], min(deadline, started + 2 * operation["timeout"]))
         reachable = [outcome == OPEN for outcome in paths.outcome]
         responses = [response or "" for response in names.columns["answer"]]
         rounds += 1
-        sys.stdout.buffer.write(
-            ROUND_MARK + json.dumps([rounds, started, time.monotonic(), reachable, responses]).encode() + b"\n"
-        )
+        sample = [rounds, started, time.monotonic(), reachable, responses, late + loop.delay.total]
+        sys.stdout.buffer.write(ROUND_MARK + json.dumps(sample).encode() + b"\n")
         sys.stdout.buffer.flush()
-        if select.select([0], [], [], max(0.0, started + operation["interval"] - time.monotonic()))[0]:
+        pause = max(0.0, started + operation["interval"] - time.monotonic())
+        if select.select([0], [], [], pause)[0]:
             sys.stdin.buffer.readline()
             break
+        late = loop.delay.update(pause)
     return {"rounds": rounds}
 
 

@@ -12,6 +12,7 @@ from probes.agent.flows import tcp_state
 from probes.agent.linux import RESET_ON_CLOSE
 from probes.agent.outcomes import OPEN
 from probes.agent.protocols import check_greeting
+from probes.agent.scheduling import SchedulingDelay
 from probes.agent.sockets import CONTROL_TIMEOUT, connect
 
 PROGRESS_TICK = 0.02  # seconds; ACKs raise no event, so TCP_INFO is polled
@@ -93,6 +94,7 @@ class TransferProgress:
         self.sock = sock
         self.stall_timeout = stall_timeout
         self.poll = select.poll()
+        self.delay = SchedulingDelay()
         self.acked, self.last_ack, self.longest_stall = 0, time.monotonic(), 0.0
 
     def wait_for(self, event: int, deadline: float) -> bool:
@@ -100,6 +102,7 @@ class TransferProgress:
         self.poll.register(self.sock.fileno(), event)
         while True:
             ready = self.poll.poll(1000 * PROGRESS_TICK)
+            self.last_ack += self.delay.update(PROGRESS_TICK)  # ACKs may have arrived at any time during a delay
             now = time.monotonic()
             acked = tcp_info(self.sock, "Q", TCP_INFO_BYTES_ACKED)
             self.longest_stall = max(self.longest_stall, now - self.last_ack)

@@ -34,6 +34,9 @@ ROUTES_INTERVAL = timedelta(seconds=2)
 RANGES_INTERVAL = timedelta(seconds=5)
 """Nodes refresh the metric every 10 s, and the page that has it is megabytes long."""
 
+MIN_DELAY = timedelta(milliseconds=250)
+"""A sample that is held up for less is not marked as delayed."""
+
 RETRY_DELAY = timedelta(seconds=1)
 LOG_LINES = 10_000
 """Large, because rejected connections flood the database log."""
@@ -278,15 +281,26 @@ class WatchParser:
         self._stop_sent = True
         return b"enough\n"
 
-    def _add(self, number: int, started_at: float, sent_at: float, connected: list[bool], responses: list[str]) -> None:
+    def _add(
+        self,
+        number: int,
+        started_at: float,
+        sent_at: float,
+        connected: list[bool],
+        responses: list[str],
+        delay: float = 0,
+    ) -> None:
         if number <= self._round:
             self._stop_sent = False  # a new agent replaced a broken stream and needs its own stop line
         self._round = number
         # The message with the lowest latency gives the tightest upper bound on the clock offset.
-        self._clock_offset = min(self._clock_offset, time.monotonic() - sent_at)
+        arrived = time.monotonic()
+        self._clock_offset = min(self._clock_offset, arrived - sent_at)
+        due = sent_at + self._clock_offset - delay
+        delayed = (due, arrived) if arrived - due > MIN_DELAY.total_seconds() else None
         at = started_at + self._clock_offset
         self._samples.paths.extend(
-            PathSample(at, self._region, target, success)
+            PathSample(at, self._region, target, success, delayed)
             for target, success in zip(self._targets, connected, strict=True)
         )
         for remote, response in zip(self._names, responses, strict=False):  # not every round queries DNS

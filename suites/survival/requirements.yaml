@@ -176,7 +176,8 @@ requirements:
       violated: A stall or probe loss exceeds `budgets.stall`, or an operation loses its connection or times out.
       inconclusive: >-
         An outage could not be run or its record is incomplete, clients stalled or disconnected before the fault, they
-        were idle for longer than `budgets.stall`, or a phase has fewer than 5 acknowledgements.
+        were idle for longer than `budgets.stall`, a phase has fewer than 5 acknowledgements, or the failure coincides
+        with a delay of the probe agents or of their streams to the runner.
     remedy: >-
       Check `budgets.stall` in the environment file. Remove dependencies of the data path on the API server, such as
       liveness probes or database leader election that call it.
@@ -197,7 +198,8 @@ requirements:
       violated: A stall or probe loss exceeds `budgets.stall`, or an operation loses its connection or times out.
       inconclusive: >-
         An outage could not be run or its record is incomplete, clients stalled or disconnected before the fault, they
-        were idle for longer than `budgets.stall`, or a phase has fewer than 5 acknowledgements.
+        were idle for longer than `budgets.stall`, a phase has fewer than 5 acknowledgements, or the failure coincides
+        with a delay of the probe agents or of their streams to the runner.
     remedy: >-
       Check `budgets.stall` in the environment file. With Calico, use BGP graceful restart and two route reflectors per
       cluster. With Cilium, verify that agents retain remote nodes and identities while the clustermesh-apiserver

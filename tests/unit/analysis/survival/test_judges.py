@@ -472,6 +472,21 @@ class TestControlPlanes:
         assert verdict.outcome is VIOLATED
         assert "stalled for" in verdict.observed
 
+    @pytest.mark.parametrize(
+        ("delayed", "outcome"), [((20.5, 25.5), INCONCLUSIVE), ((20, 21), VIOLATED), ((10, 19), VIOLATED)]
+    )
+    def test_stall_counts_only_while_the_probes_are_not_held_up(self, judge, record, delayed, outcome):
+        stalled = with_operations(record, stall(B, 20, 26))
+        verdict = judge(PLAN, [replace(stalled, paths=(*stalled.paths, PathSample(20, B, C, True, delayed)))])
+        assert verdict.outcome is outcome
+        assert "stalled for" in verdict.observed
+
+    @pytest.mark.parametrize(("delayed", "outcome"), [((20, 26), INCONCLUSIVE), ((20, 21), VIOLATED)])
+    def test_probe_loss_counts_only_while_the_agent_runs(self, judge, record, delayed, outcome):
+        paths = (PathSample(1, B, C, True), PathSample(20, B, C, True), PathSample(21, B, C, False, delayed))
+        paths += tuple(PathSample(at, B, C, True) for at in (*range(2, 20), *range(26, 99)))
+        assert judge(PLAN, [replace(record, paths=paths)]).outcome is outcome
+
     def test_allows_short_idle_period(self, judge, record):
         assert judge(PLAN, [with_operations(record, drop_operations(B, 20, 21.5, OperationType.READ))]).outcome is MET
 

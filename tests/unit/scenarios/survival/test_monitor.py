@@ -8,6 +8,7 @@ import sys
 import threading
 import time
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 
@@ -124,9 +125,18 @@ def test_agent_streams_until_stopped():
         rest, _ = agent.communicate(b"enough\n", timeout=20)
     assert all(line.startswith(ROUND_MARK) for line in rounds)
     results = [json.loads(line.removeprefix(ROUND_MARK)) for line in rounds]
-    assert [(number, answered, names) for number, _, _, answered, names in results] == [
+    assert [(number, answered, names) for number, _, _, answered, names, _ in results] == [
         (1, [False], [""]),
         (2, [False], []),
         (3, [False], [""]),
     ]
     assert b"RESULT" in rest
+
+
+def test_marks_samples_that_the_agent_or_the_stream_held_up(monkeypatch):
+    monkeypatch.setattr("scenarios.survival.monitor.time", SimpleNamespace(monotonic=iter([101, 105, 110]).__next__))
+    samples = MonitorSamples()
+    rounds = WatchParser("east", ["west"], [], threading.Event(), samples)
+    for line in (b"[1, 1, 1, [true], [], 0]", b"[2, 2, 2, [true], [], 0]", b"[3, 10, 10, [true], [], 4]"):
+        rounds(ROUND_MARK + line + b"\n")
+    assert [sample.delayed for sample in samples.paths] == [None, (102, 105), (106, 110)]
