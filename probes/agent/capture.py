@@ -8,12 +8,13 @@ import time
 from typing import Any, Callable
 
 from probes.agent.background import Daemon, start_daemon
+from probes.agent.linux import SO_TIMESTAMPNS
 from probes.agent.netlink import lookup_route, parse_route
 from probes.agent.sockets import BUFFER, CONTROL_TIMEOUT
 
 ETH_P_ALL = 3
 SOL_PACKET, PACKET_STATISTICS = 263, 6
-SO_ATTACH_FILTER, SO_TIMESTAMPNS = 26, 35
+SO_ATTACH_FILTER = 26
 PACKET_OUTGOING = 4
 MAX_SAMPLED = 200000
 """Bounds the CPU time that sampling takes on a busy node."""

@@ -315,6 +315,7 @@ def test_learnt_path_mtu_is_not_a_route(in_namespace):
 # --- portability ---
 
 STANDARD_IN_3_8 = {
+    "ctypes",
     "gc",
     "zlib",
     *("__future__", "errno", "os", "resource", "select", "struct", "sys", "time"),

@@ -55,5 +55,7 @@ def test_failure_is_not_repeated_where_small_rows_fail():
 def test_slow_connection_of_the_runner_fails_the_control(monkeypatch, pod, seconds, control_fails):
     monkeypatch.setattr(database, "time", SimpleNamespace(monotonic=count(step=seconds).__next__))
     probes = Mock(clients=lambda: [Mock(region="a")])
-    row = database.check_own_throughput(Mock(cluster=lambda _: pod), probes, first_row(lambda _: Session(1000)))
+    row = database.check_own_throughput(
+        Mock(cluster=lambda _: pod), probes, first_row(Mock(return_value=Session(1000)))
+    )
     assert (pod.execs, bool(row.repetition.control_failure)) == (1, control_fails)
