@@ -315,13 +315,13 @@ def test_learnt_path_mtu_is_not_a_route(in_namespace):
 # --- portability ---
 
 STANDARD_IN_3_8 = {
-    "ctypes",
     "gc",
     "zlib",
     *("__future__", "errno", "os", "resource", "select", "struct", "sys", "time"),
     *("collections", "contextlib", "importlib", "json", "marshal", "queue", "signal", "socket"),
     *("base64", "ssl", "threading"),  # for handshakes
     "ctypes",  # for setns
+    *("bisect", "ipaddress"),  # for routing tables
     *("array", "binascii"),  # for captures
     *("hashlib", "hmac"),  # for logins with a password
 }
