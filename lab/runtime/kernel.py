@@ -10,8 +10,11 @@ import re
 import subprocess
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from itertools import count
 
 from lab.runtime import netns
+
+_PRIORITIES = count()
 
 
 class KernelError(Exception):
@@ -44,6 +47,8 @@ def load_tables(namespace: str, tables: Mapping[str, str]) -> None:
     """Atomically replace nftables tables, given as {"FAMILY NAME": definition}. Raises KernelError."""
     # Declare each table first, so that the deletion succeeds if it does not exist.
     script = "".join(f"table {table}\ndelete table {table}\n{rules}" for table, rules in tables.items())
+    # The new filter chains hook in after the old ones, so that one of the two applies to a packet in transit.
+    script = script.replace(" priority filter\n", f" priority {next(_PRIORITIES)}\n")
     result = _nft(namespace, "-f", "-", script=script)
     if result.returncode:
         raise KernelError(f"in {namespace}: cannot load table {', '.join(tables)}: {' '.join(result.stderr.split())}")

@@ -204,3 +204,17 @@ with listen("target", 80), listen("target", 81), listen("target", 100):
 
 def test_no_hooks_without_policies():
     assert policy_table("ip calico-policy", [_pod()]) == "table ip calico-policy {\n}\n"
+
+
+def test_replacement_hooks_in_after_the_previous_table(contained):
+    priorities = contained("""
+        import json
+        subprocess.run("ip netns add node", shell=True, check=True)
+        table = "table ip t {\\nchain c {\\ntype filter hook forward priority filter\\n}\\n}"
+        for _ in range(2):
+            kernel.load_rules("node", "ip t", table)
+            listing = subprocess.check_output("ip netns exec node nft -j list chain ip t c", shell=True)
+            print(json.loads(listing)["nftables"][1]["chain"]["prio"])
+    """)
+    first, second = map(int, priorities.split())
+    assert first < second
