@@ -14,6 +14,8 @@ from probes.runtime.errors import MissingPermissions
 from probes.runtime.mesh import Mesh
 from probes.runtime.permissions import (
     CALICO_GROUPS,
+    CILIUM_GROUP,
+    OTHER_POLICIES,
     agent_rules,
     cluster_rules,
     database_disruption_rules,
@@ -30,6 +32,9 @@ from probes.runtime.permissions import (
 REGION = "us-east-1"
 RBAC = "/apis/rbac.authorization.k8s.io/v1"
 CALICO = Cni.CALICO_BGP
+UNSERVED = {CALICO_GROUPS[1], CILIUM_GROUP, *(version.partition("/")[0] for version, *_ in OTHER_POLICIES)}
+"""The API groups that the lab lacks, and for which a run therefore needs no permission."""
+
 POLICY_RULES = policy_rules(CALICO, "meshproof")
 ROLES = {
     "verifier": cluster_rules(CALICO),
@@ -80,7 +85,7 @@ def test_verifier_cannot_list_secrets(verifier):
 
 @pytest.mark.parametrize(
     ("name", "rule"),
-    [(name, rule) for name, rules in ROLES.items() for rule in rules if rule.group != CALICO_GROUPS[1]],
+    [(name, rule) for name, rules in ROLES.items() for rule in rules if rule.group not in UNSERVED],
     ids=str,
 )
 def test_preflight_reports_missing_rule(control, verifier, name, rule):

@@ -84,7 +84,7 @@ def wait(tmp_path, monkeypatch):
         database = FakeDatabase(*missing)
         monkeypatch.setattr(factory, "open_database", lambda *_: database)
         mesh = SimpleNamespace(fleet=Fleet(PLAN, "double", (), capabilities), cancelled=False)
-        return settle(run, mesh, SimpleNamespace(on_pods=tuple), lambda: partitions), database.polls
+        return settle(run, mesh, SimpleNamespace(clients=tuple), lambda: partitions), database.polls
 
     return wait
 
