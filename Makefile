@@ -2,7 +2,7 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup demo verify verify-all test test-clouds check docs prove sweep bench lab-up lab-down schema lock clean
+.PHONY: help setup demo verify verify-all test test-slow test-clouds check docs prove sweep bench lab-up lab-down schema lock clean
 
 PYTHON_BIN := .venv/bin/python
 PYTEST := $(PYTHON_BIN) -m pytest
@@ -48,7 +48,11 @@ verify-all: ## Verify a lab of every profile in turn, with every outage; SHOULD 
 
 test: ## Run the project's tests, which include a sample of the faults
 	@tools/setup.sh --test
-	@$(AS_ROOT) --if-possible $(PYTEST) $(TESTS) -n auto $(ARGS)
+	@$(AS_ROOT) --if-possible $(PYTEST) $(TESTS) -n auto -m 'not slow' $(ARGS)
+
+test-slow: ## Run the long lab tests, which do not fit in CI's 25 minutes
+	@tools/setup.sh --test
+	@$(AS_ROOT) $(PYTEST) tests/lab -m slow $(ARGS)
 
 test-clouds: ## Test provisioning: real boto3 and az against doubles, then end to end on lab nodes
 	@tools/setup.sh --test

@@ -15,3 +15,7 @@ settings.register_profile(
 )
 settings.register_profile("search", settings.get_profile("deterministic"), derandomize=False, max_examples=2000)
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "deterministic"))
+
+
+def pytest_configure(config):
+    config.addinivalue_line("markers", "slow: a long lab test, which `make test-slow` runs and `make test` omits")

@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 
+import pytest
 import yaml
 
 from meshproof import ROOT
@@ -12,6 +13,7 @@ from reporting.loader import load_run
 REQUIREMENTS = ("NET-ROUTE-005", "NET-ROUTE-008", "NET-ROUTE-009", "NET-ADDR-003", "NET-MTU-001", "MESH-CP-002")
 
 
+@pytest.mark.slow
 def test_unchanged_mesh_has_no_drift(lab, meshproof, tmp_path):
     document = yaml.safe_load(lab.folder.environment.read_text())
     del document["provider"], document["kubeconfig"]

@@ -3,6 +3,8 @@
 import json
 from contextlib import closing
 
+import pytest
+
 from analysis.core.fleet import ClusterHandle
 from analysis.facts import POSTGRESQL
 from kube.cluster import Cluster
@@ -34,6 +36,7 @@ def test_only_reads_and_requests_no_secret(lab, tmp_path, monkeypatch):
     assert not [path for _, path in requests if "secrets" in path]
 
 
+@pytest.mark.slow
 def test_run_reports_policy_hole_that_predates_the_draft(lab, meshproof, tmp_path):
     path, region = tmp_path / "draft.yaml", next(iter(lab.state.api))
     assert init(lab, path) == 0
