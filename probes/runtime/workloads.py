@@ -37,6 +37,12 @@ def _has_role(pod: KubeObject, role: PolicyRole) -> bool:
     return role.matches(metadata.get("labels") or {}, metadata["namespace"], pod["spec"].get("serviceAccountName", ""))
 
 
+def sending_roles(policy: PolicyPlan) -> list[PolicyRole]:
+    """Return the roles from whose real pods probes are sent: the database, and the source of each declared flow."""
+    names = {DATABASE, *(flow.source for flow in policy.allow)}
+    return [role for role in policy.roles if role.name in names]
+
+
 def nodes_to_enter(fleet: Fleet, cluster: Cluster) -> set[str]:
     """Return the nodes of the database's pods and of its clients, if the file allows probes from them.
 
@@ -48,8 +54,7 @@ def nodes_to_enter(fleet: Fleet, cluster: Cluster) -> set[str]:
     pods = list_database_pods(cluster, database) if database else []
     if policy:
         everywhere = cluster.items("/api/v1/pods")
-        sources = {DATABASE, *(flow.source for flow in policy.allow)}
-        pods += (pod for role in policy.roles if role.name in sources for pod in role_pods(everywhere, policy, role))
+        pods += (pod for role in sending_roles(policy) for pod in role_pods(everywhere, policy, role))
     return {pod["spec"].get("nodeName", "") for pod in pods}
 
 

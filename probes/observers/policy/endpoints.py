@@ -16,18 +16,17 @@ from kube.cluster import Cluster
 from kube.errors import ProbeError
 from probes.observers.policy.flows import FlowEndpoint
 from probes.observers.policy.pods import (
-    FIRST_UNPRIVILEGED,
     LISTENER_SUFFIX,
     PolicyPod,
     PolicyPodSet,
-    ports_to_probe,
+    unprivileged_ports,
 )
 from probes.runtime.agent_client import run_probe
 from probes.runtime.deploy import ipv4_of, ipv6_of
 from probes.runtime.listeners import start_port_listeners
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbeSet
-from probes.runtime.workloads import role_pods
+from probes.runtime.workloads import role_pods, sending_roles
 
 SCAN_SUFFIX = "sweep"
 """Appended to the pod name to form the agent's name for the listeners of the port scan."""
@@ -97,7 +96,7 @@ def discover_endpoints(mesh: Mesh, probe_set: ProbeSet, pod_set: PolicyPodSet) -
 def _in_cluster(policy: PolicyPlan, probe_set: ProbeSet, cluster: Cluster) -> tuple[list[FlowEndpoint], bool]:
     """Return the real pods and the API server, and whether any pod has an IPv6 address. Raises ApiError."""
     pods, endpoints = cluster.items("/api/v1/pods"), []
-    sources = {DATABASE, *(flow.source for flow in policy.allow)}
+    sources = sending_roles(policy)
     # The pods of a role may have been replaced since the probe pods were created.
     enterable = {pod.node for pod in probe_set.pods if pod.may_enter and pod.region == cluster.region}
     pods.sort(key=lambda pod: pod["spec"].get("nodeName") not in enterable)
@@ -106,7 +105,7 @@ def _in_cluster(policy: PolicyPlan, probe_set: ProbeSet, cluster: Cluster) -> tu
             name, node, namespace = pod["metadata"]["name"], pod["spec"]["nodeName"], pod["metadata"]["namespace"]
             if address := ipv4_of(pod):
                 member = Participant(cluster.region, PeerKind.MEMBER, name, address, role.name, node, namespace)
-                host = probe_set.entering(cluster.region, node) if role.name in sources else None
+                host = probe_set.entering(cluster.region, node) if role in sources else None
                 inside = host.inside(name, address, ipv6_of(pod)) if host else None
                 identity = inside.identity if inside else ""
                 endpoints.append(FlowEndpoint(replace(member, ipv6_address=ipv6_of(pod)), inside, identity=identity))
@@ -128,7 +127,7 @@ def listening_in_database_pods(
     """
     policy = mesh.fleet.plan.policy
     assert policy is not None
-    ports = [port for port in ports_to_probe(policy) if port >= FIRST_UNPRIVILEGED]
+    ports = unprivileged_ports(policy)
     allowed = Capability.WORKLOAD_LISTENERS in mesh.fleet.capabilities
     chosen = [
         each for each in endpoints if allowed and each.pod and each.pod.workload and each.participant.role == DATABASE

@@ -10,7 +10,7 @@ from analysis.core.plan import CLIENT, DATABASE, PolicyPlan
 from analysis.facts import Participant, PeerKind, ProbeMode
 from probes.observers.dns.service import DNS_PORT
 from probes.observers.policy.flows import FlowEndpoint, FlowSpec
-from probes.observers.policy.pods import FIRST_UNPRIVILEGED, ports_to_probe, undeclared_port
+from probes.observers.policy.pods import ports_to_probe, undeclared_port, unprivileged_ports
 
 API_PORT = 443
 
@@ -123,7 +123,7 @@ class FlowMatrix:
         ports = list(receiver.listening)
         if receiver.kind is PeerKind.MEMBER:
             ports += (("TCP", port) for port in ports_to_probe(self.policy))
-            ports += (("UDP", port) for port in ports_to_probe(self.policy) if port >= FIRST_UNPRIVILEGED)
+            ports += (("UDP", port) for port in unprivileged_ports(self.policy))
         open_ports, controls = self.allowed_ports(source, target), self.controls(source, target)
         for protocol, port in dict.fromkeys(ports):
             must_pass = protocol == "TCP" and port in open_ports

@@ -122,6 +122,11 @@ def ports_to_probe(policy: PolicyPlan) -> tuple[int, ...]:
     return tuple(sorted(allowed | neighbours | set(WELL_KNOWN_PORTS)))
 
 
+def unprivileged_ports(policy: PolicyPlan) -> tuple[int, ...]:
+    """Return those `ports_to_probe` that can be bound in a pod other than a test pod."""
+    return tuple(port for port in ports_to_probe(policy) if port >= FIRST_UNPRIVILEGED)
+
+
 @contextmanager
 def deployed_test_pods(mesh: Mesh, probe_set: ProbeSet) -> Iterator[PolicyPodSet]:
     """Run the test pods for the duration of the context. A pod that does not start becomes a gap.
@@ -291,9 +296,7 @@ def _start_all(
     for test_pod, listeners in mesh.each(
         probes.values(),
         lambda test_pod: test_pod.pod.region,
-        lambda cluster, test_pod: _listen(
-            cluster, test_pod.pod, [port for port in ports if port >= FIRST_UNPRIVILEGED]
-        ),
+        lambda cluster, test_pod: _listen(cluster, test_pod.pod, unprivileged_ports(policy)),
     ):
         if isinstance(listeners, ProbeError):
             missing.append(Gap(test_pod.pod.region, f"listeners of {test_pod.pod.name}", str(listeners)))
