@@ -33,9 +33,10 @@ from analysis.dns.forwarding import (
     trace_from_pod,
 )
 from analysis.dns.zones import cluster_domain_of, domain_owner, zone_namespace
-from analysis.facts import Dns, DnsFrontend, DnsResponse, ProbeOutcome, ProbeProtocol
+from analysis.facts import Dns, DnsFrontend, DnsResponse, ProbeOutcome, ProbeProtocol, SampleKind
 from analysis.facts.findings import gap_findings
 from analysis.parsers.corefile import Corefile
+from analysis.reachability.service_samples import check_samples
 
 DEFINITIVE_RCODES = ("NOERROR", "NXDOMAIN")
 """Response codes that show that a query reached a server for the zone."""
@@ -278,7 +279,7 @@ def judge_upstreams(plan: Plan, dns: Dns) -> Verdict:
     """Verify that every upstream is a current DNS address of the remote cluster and responds (NET-DNS-005)."""
     if plan.uses_clusterset:
         return _NO_FORWARDING
-    violations: list[Finding] = []
+    violations, warnings = check_samples(plan, (each for each in dns.samples if each.kind is SampleKind.UPSTREAM))
     gaps: list[Finding] = []
     examined = 0
     direct = _direct_responses(dns)
@@ -325,7 +326,8 @@ def judge_upstreams(plan: Plan, dns: Dns) -> Verdict:
         what="upstreams",
         measured=_describe_upstreams(plan, dns),
         violations=violations,
-        gaps=[*gaps, *_config_gaps(plan, dns, "responses", "frontends"), *_unread_imports(dns)],
+        gaps=[*gaps, *_config_gaps(plan, dns, "responses", "frontends", "samples"), *_unread_imports(dns)],
+        warnings=warnings,
     )
 
 

@@ -14,9 +14,19 @@ from analysis.core.verdict import Finding, Verdict, conclude, not_applicable
 from analysis.dns.config import DEFINITIVE_RCODES, describe_dns_response, zone_of
 from analysis.dns.forwarding import trace_from_pod
 from analysis.dns.zones import headless_name
-from analysis.facts import DatabasePodDns, Dns, DnsResponse, ProbeOutcome, ProbeProtocol, QueryPurpose, Underlay
+from analysis.facts import (
+    DatabasePodDns,
+    Dns,
+    DnsResponse,
+    ProbeOutcome,
+    ProbeProtocol,
+    QueryPurpose,
+    SampleKind,
+    Underlay,
+)
 from analysis.facts.findings import gap_findings
 from analysis.formation.members import database_of
+from analysis.reachability.service_samples import check_samples, describe_samples
 from analysis.underlay.nodes import confirmed_public_addresses
 
 SERVICE_DOMAIN = f"svc.{CLUSTER_DOMAIN}"
@@ -246,7 +256,7 @@ def judge_nxdomain(plan: Plan, dns: Dns) -> Verdict:
     deviations: list[Deviation] = []
     responses = list(_local_responses(dns, QueryPurpose.ABSENT, ProbeProtocol.UDP))
     slowest = max((response.seconds for response in responses), default=0)
-    gaps = [*gap_findings(dns.gaps, "responses"), *_missing_queries(plan, dns, QueryPurpose.ABSENT)]
+    gaps = [*gap_findings(dns.gaps, "responses", "samples"), *_missing_queries(plan, dns, QueryPurpose.ABSENT)]
     expected = f"NXDOMAIN within {limit.total_seconds():g} s"
     for response in responses:
         if response.code == "NXDOMAIN" and timedelta(seconds=response.seconds) <= limit:
@@ -257,14 +267,17 @@ def judge_nxdomain(plan: Plan, dns: Dns) -> Verdict:
             gaps.append(Finding(subject, expected, observed))
         else:
             deviations.append((response.source.region, response.region, expected, observed))
+    samples = [each for each in dns.samples if each.zone and each.kind is not SampleKind.UPSTREAM]
+    failing, warnings = check_samples(plan, samples)
     return conclude(
         expected=f"a nonexistent remote name returns NXDOMAIN within {limit.total_seconds():g} s",
         examined=len(responses),
         what="responses for nonexistent remote names",
-        measured=f"highest latency {slowest:.3f} s, budget {limit.total_seconds():g} s",
-        violations=_group_deviations(deviations, "nonexistent names"),
+        measured=f"highest latency {slowest:.3f} s, budget {limit.total_seconds():g} s{describe_samples(samples)}",
+        violations=failing + _group_deviations(deviations, "nonexistent names"),
         gaps=gaps,
-        warnings=[
+        warnings=warnings
+        + [
             f"{each.name}, queried from {each.source.region} at {each.server}: {_describe_attempts(each)}"
             for each in dns.responses
             if each.repetition and each.code in ("NOERROR", "NXDOMAIN") and each.seconds <= limit.total_seconds()
@@ -280,7 +293,8 @@ def _describe_attempts(response: DnsResponse) -> str:
 def judge_local_and_external_names(plan: Plan, dns: Dns) -> Verdict:
     """Verify that local and external names resolve in every cluster (NET-DNS-012)."""
     services = {region.name: region.service_cidr for region in plan.regions}
-    violations: list[Finding] = []
+    samples = [each for each in dns.samples if not each.zone]
+    violations, warnings = check_samples(plan, samples)
     examined = 0
     for response in _local_responses(dns, QueryPurpose.LOCAL, ProbeProtocol.UDP):
         examined += 1
@@ -304,14 +318,14 @@ def judge_local_and_external_names(plan: Plan, dns: Dns) -> Verdict:
         expected=f"local names{' and ' + plan.external_name if plan.external_name else ''} resolve in every cluster",
         examined=examined,
         what=f"responses for local{' and external' if plan.external_name else ''} names",
-        measured=_describe_answers(dns, QueryPurpose.LOCAL, QueryPurpose.EXTERNAL),
+        measured=_describe_answers(dns, QueryPurpose.LOCAL, QueryPurpose.EXTERNAL) + describe_samples(samples),
         violations=violations,
         gaps=[
-            *gap_findings(dns.gaps, "responses"),
+            *gap_findings(dns.gaps, "responses", "samples"),
             *_missing_queries(plan, dns, QueryPurpose.LOCAL, remote=False),
             *external_gaps,
         ],
-        warnings=() if plan.external_name else (remark,),
+        warnings=warnings if plan.external_name else (*warnings, remark),
     )
 
 

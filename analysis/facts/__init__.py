@@ -122,6 +122,8 @@ from analysis.facts.quality import (
     PayloadExchange,
     RouteLookup,
     RttSample,
+    SampleKind,
+    ServiceSample,
     ThroughputSample,
 )
 from analysis.facts.reachability import (
@@ -315,12 +317,14 @@ __all__ = [
     "RouteTarget",
     "Routing",
     "RttSample",
+    "SampleKind",
     "Sampling",
     "SecretEntry",
     "SecurityGroup",
     "SecurityRule",
     "Service",
     "ServiceProbe",
+    "ServiceSample",
     "StatefulSet",
     "StorageClass",
     "SurvivalGoal",

@@ -7,6 +7,7 @@ from enum import Enum
 from ipaddress import IPv4Address
 
 from analysis.facts.gap import Gap
+from analysis.facts.quality import ServiceSample
 from analysis.facts.reachability import ProbeEndpoint, ProbeOutcome, ProbeProtocol
 from analysis.facts.repetition import Repetition
 
@@ -203,4 +204,5 @@ class Dns:
     caches: tuple[DnsConfiguration, ...] = ()
     """The configuration of NodeLocal DNSCache in the regions that run it."""
 
+    samples: tuple[ServiceSample, ...] = ()
     gaps: tuple[Gap, ...] = ()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from enum import Enum
 from ipaddress import IPv4Address
 from math import ceil
 
@@ -178,13 +179,52 @@ class PayloadExchange:
         return [attempt.outcome for attempt in self.attempts] == ["stalled", "answered", "stalled", "answered"]
 
 
+class SampleKind(str, Enum):
+    """The target of a `ServiceSample`: the pods' resolver, a DNS pod, a remote zone's upstream or the SQL Service."""
+
+    RESOLVER = "resolver"
+    SERVER = "server"
+    UPSTREAM = "upstream"
+    DATABASE = "database"
+
+
+@dataclass(frozen=True)
+class ServiceSample:
+    """Repeated requests from the probe pod of a node, given as (region, name). UDP is not retransmitted.
+
+    Attributes:
+        target: for messages, such as "DNS pod coredns-0 on node-1".
+        zone: the remote region whose zone was queried, or "".
+        rounds: (failures, trials). A second round follows only a failure.
+        error: an RCODE or a `ProbeOutcome` of the first round, or "".
+    """
+
+    source: tuple[str, str]
+    kind: SampleKind
+    target: str
+    zone: str = ""
+    rounds: tuple[tuple[int, int], ...] = ()
+    error: str = ""
+
+    @property
+    def failures(self) -> int:
+        """The sum over the rounds."""
+        return sum(failures for failures, _ in self.rounds)
+
+    @property
+    def trials(self) -> int:
+        """The sum over the rounds."""
+        return sum(trials for _, trials in self.rounds)
+
+
 @dataclass(frozen=True)
 class DatabasePorts:
-    """Full-size exchanges with the database's own pods."""
+    """Full-size exchanges with the database's own pods, and connections to its Service."""
 
     exchanges: tuple[PayloadExchange, ...] = ()
     sent_bytes: int = 0
     gaps: tuple[Gap, ...] = ()
+    samples: tuple[ServiceSample, ...] = ()
 
 
 @dataclass(frozen=True)

@@ -13,6 +13,7 @@ from analysis.facts import DatabasePorts, DatabaseRoutes, PayloadExchange, Route
 from analysis.facts.findings import gap_findings
 from analysis.reachability.localization import count_cells, localize, localize_connections
 from analysis.reachability.performance import rtt_limits
+from analysis.reachability.service_samples import check_samples
 
 _SLOW_ONCE = ["stalled", "answered", "answered"]
 
@@ -27,6 +28,8 @@ def judge_database_ports(plan: Plan, ports: DatabasePorts) -> Verdict:
     for port in sorted({each.port for each in ports.exchanges}):
         violations += _port_violations(plan, port, [each for each in ports.exchanges if each.port == port])
     violations += _delays(plan, ports.exchanges)
+    failing, warnings = check_samples(plan, ports.samples)
+    violations = violations or failing  # a fault on the path to a pod also shows through the Service
     answered = [each.attempts[-1] for each in ports.exchanges if not _shortfall(each)]
     failures = {
         (qualify_name((each.pair.target[0], each.pod)), each.port, each.pair.source[0]): _shortfall(each)
@@ -49,7 +52,7 @@ def judge_database_ports(plan: Plan, ports: DatabasePorts) -> Verdict:
         f"{sum(each.lost for each in answered)} of {sum(each.sent for each in answered)} small segments lost",
         violations=violations,
         gaps=gaps,
-        warnings=[f"the response of port {port} does not fill a segment" for port in small],
+        warnings=warnings + [f"the response of port {port} does not fill a segment" for port in small],
     )
 
 

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from analysis.core.layer import Layer
 from analysis.facts import SecurityRule
 from analysis.formation.members import database_of
+from lab.faults.expectations import DATABASE_POD_DOWN, REMOTE_DNS
 from lab.faults.model import Confirm, Control, Create, Delete, Fault, Patch, Step
 from lab.faults.steps.cloud import add_rule
 from lab.faults.steps.database import stateful_set_path
@@ -79,6 +80,25 @@ class Recreate:
         """Recreate the object with its previous content."""
         control.delete(self.region, self.path)
         Delete(self.region, self.path).heal(control, saved)
+
+
+@dataclass(frozen=True)
+class DropAtServer:
+    """Drop matching packets on the node of a region's first DNS pod. `{pod}` in `match` stands for its IP."""
+
+    region: LabRegion
+    match: str
+
+    def apply(self, control: Control) -> None:
+        """Load the filter."""
+        pod = (control.get(self.region.name, _SERVERS) or {})["items"][0]
+        node = next(node for node in self.region.nodes if node.name == pod["spec"]["nodeName"])
+        drop_on_node(node, self.match.replace("{pod}", pod["status"]["podIP"])).apply(control)
+
+    def heal(self, control: Control, saved: None) -> None:
+        """Delete the filter."""
+        for node in self.region.nodes:
+            drop_on_node(node, "").heal(control, None)
 
 
 def _zone(region: LabRegion) -> str:
@@ -154,7 +174,7 @@ def _reload_failed(region: LabRegion) -> Confirm:
 
 def faults(lab: LabTopology) -> Iterator[Fault]:
     """Yield the faults."""
-    for kind in (_corefiles, _upstreams, _transport, _pod_records):
+    for kind in (_corefiles, _upstreams, _transport, _nodes_and_replicas, _pod_records):
         yield from kind(lab)
 
 
@@ -346,6 +366,34 @@ def _transport(lab: LabTopology) -> Iterator[Fault]:
         add_rule(lab, third, SecurityRule("DnsForAll", True, UDP, (ANY_SOURCE,), (node_port, node_port), priority=340)),
         follows={"NET-UNDR-013", "NET-UNDR-014", "NET-UNDR-015"},
     )
+
+
+def _nodes_and_replicas(lab: LabTopology) -> Iterator[Fault]:
+    _, second, third = lab.regions
+    node, service = second.nodes[-1], f"ip daddr {second.plan.dns_address} meta l4proto {{ tcp, udp }} th dport 53"
+    single_queries = REMOTE_DNS | {"NET-POD-008", "NET-DNS-012", "NET-DNS-015"}
+    for name, summary, match in (
+        ("dns-service-dropped-on-one-node", "all queries", service),
+        ("dns-loss-on-one-node", "one query in five", f"{service} numgen random mod 5 == 0"),
+        ("dns-light-loss-on-one-node", "one query in 16", f"{service} numgen inc mod 16 == 0"),
+        ("dns-backend-dead-on-one-node", "one flow in three", f"{service} jhash th sport mod 3 == 0"),
+    ):
+        step = drop_on_node(node, match, "prerouting")
+        fault = _fault(name, f"{node.name} drops {summary} to the DNS Service", "NET-DNS-012", step)
+        yield replace(fault, follows=single_queries | DATABASE_POD_DOWN, place=f"{second.name}/{node.name}")
+    addresses = (upstream.partition(":")[0] for upstream in _upstream_addresses(lab, third))
+    upstream = f"ip saddr {{pod}} ip daddr {{ {', '.join(addresses)} }}"
+    for name, summary, requirement, match in (
+        ("dns-pod-without-upstream", f"cannot reach the DNS of {third.name}", "NET-DNS-010", upstream),
+        (
+            "dns-pod-loses-queries",
+            "loses one query in five",
+            "NET-DNS-012",
+            "ip daddr {pod} udp dport 53 numgen random mod 5 == 0",
+        ),
+    ):
+        at_server = DropAtServer(second, match)
+        yield _fault(name, f"one DNS pod of {second.name} {summary}", requirement, at_server, follows=single_queries)
 
 
 def _pod_records(lab: LabTopology) -> Iterator[Fault]:

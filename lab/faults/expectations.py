@@ -207,7 +207,11 @@ REMOTE_STATE_LOST = (
 PATH_QUALITY = ids("NET-POD", 15, 16, 17, 18, 19, 20, 22)
 """Measured over TCP between the pods of every node: inconclusive without connectivity, violated if it is poor."""
 
+DNS_SAMPLES = ids("NET-DNS", 5, 10, 12)
+"""Sampled from every node, and at every DNS pod."""
+
 SAME_PATHS = (
+    ({"NET-POD-001", "NET-POD-002", "NET-POD-003", "NET-POD-006"}, DNS_SAMPLES),
     ({"NET-POD-002", "NET-POD-005", "NET-POD-006", "NET-POD-013"}, PATH_QUALITY),
     ({"NET-POD-012"}, {"NET-POD-017", "NET-POD-018", "NET-POD-019", "NET-POD-022"}),
     ({"NET-MTU-001", "NET-MTU-002", "NET-MTU-003", "NET-MTU-010"}, {"NET-POD-019", "NET-POD-022"}),

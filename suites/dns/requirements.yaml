@@ -96,9 +96,12 @@ requirements:
       observation: >-
         Compares the upstreams of each remote zone with the NodePorts and load balancers of the remote DNS Services and,
         with `cni.services_routed`, their ClusterIPs. A probe pod queries each upstream directly over UDP, or TCP with
-        `force_tcp`. Not applicable with `regions[].clusterset_id`.
+        `force_tcp`. The node of each DNS pod sends 24 more queries. Not
+        applicable with `regions[].clusterset_id`.
       met: Every upstream is one of those addresses and returns NOERROR or NXDOMAIN.
-      violated: An upstream is another address, is a resolv.conf file, does not respond or returns another code.
+      violated: >-
+        An upstream is another address, is a resolv.conf file, does not respond or returns another code; or
+        it fails as in NET-DNS-012.
       inconclusive: >-
         A configuration could not be read, the remote DNS addresses are unknown, an upstream is not an IPv4 address or
         was not queried, or no remote zone is forwarded. Also if the zone resolves although no upstream belongs to a
@@ -198,9 +201,12 @@ requirements:
     method:
       observation: >-
         One probe pod per region queries its cluster DNS over UDP for a random name in each remote zone. A query that
-        times out, responds late or returns SERVFAIL is repeated once, with a local name as the control.
+        times out, responds late or returns SERVFAIL is repeated once, with a local name as the control. Two nodes send
+        24 such queries directly to each DNS pod; with NodeLocal DNSCache, every node queries its cache instead.
       met: Every query returns NXDOMAIN within `budgets.dns_answer`. Any failed first attempt is a remark.
-      violated: A query returns another code, or twice times out or exceeds the budget while the control does not.
+      violated: >-
+        A query returns another code, or twice times out or exceeds the budget while the control does not; or a DNS pod
+        fails as in NET-DNS-012.
       inconclusive: A probe or the control failed, or a zone was not queried.
     remedy: >-
       Remove unreachable upstreams from the zone's `forward`, and check for wildcard records or an unrestricted
@@ -230,20 +236,24 @@ requirements:
     causes: [DB-SURV-004, DB-SURV-006, DB-SURV-007]
 
   NET-DNS-012:
-    title: Local names resolve in every cluster, and so does the external name if one is declared.
+    title: Local names resolve on every node and at every DNS pod; a declared external name resolves in every cluster.
     severity: critical
     confirm: dns-logs
     method:
       observation: >-
         One probe pod per region queries its cluster DNS over UDP for `kubernetes.default.svc.DOMAIN` and for
-        `dns.external_name`.
+        `dns.external_name`. Every node repeats the former 96 times from 16 source ports, and two nodes 24 times to
+        each DNS pod, without retransmission. After a failure, a second sample is taken.
       met: >-
         The local name resolves into `regions[].service_cidr`, and the external name has an A record. An unset
         `dns.external_name` produces a remark.
-      violated: A name does not resolve, or the local name resolves outside the service CIDR.
-      inconclusive: A probe failed, or a region sent no query.
+      violated: >-
+        A name does not resolve, or the local name resolves outside the service CIDR; or both samples of a node or DNS
+        pod have failures, together significantly more than twice `budgets.loss`, while other queries succeed.
+      inconclusive: A probe failed, or a node sent no query.
     remedy: >-
-      Check `dns.external_name`, `regions[].dns_address` and `service_cidr` in the environment file. If the file is
+      If a node or pod is named, check its filters and Service rules. Otherwise check
+      `dns.external_name`, `regions[].dns_address` and `service_cidr` in the environment file. If the file is
       correct, check `kubernetes` and `forward` in the root server block, and egress from the DNS pods.
     layer: dns
     symptom_of: [dns-failure]

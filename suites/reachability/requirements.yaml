@@ -434,11 +434,12 @@ requirements:
         Every node's probe pod connects to up to three database pods of each region, on the ports that the policy intent
         opens to clients. Without logging in, it sends 64 small packets and 9 kB more: a padded TLS ClientHello, or a
         StartupMessage for PostgreSQL. After a stall, the same exchange with an MSS of 536 is the positive control.
+        It also connects 24 times to the ClusterIP of `database.public_service`.
       met: Every exchange completes. A response that does not fill a segment is reported as a warning.
       violated: >-
         An exchange stalls twice at full size and completes twice with the small MSS; a node cannot connect although
         another of its region can; significantly more than `budgets.loss` of the small packets are lost; or the lowest
-        RTT of several connections exceeds the limits of NET-POD-017.
+        RTT of several connections exceeds the limits of NET-POD-017; or two samples of connections to the Service fail.
       inconclusive: >-
         A port does not respond to a whole region or to the control, or closes the connection before it has acknowledged
         a full-size segment, as one without TLS may; or an agent failed.

@@ -9,7 +9,7 @@ from datetime import timedelta
 from analysis.core.formatting import qualify_name
 from analysis.core.layer import Layer
 from analysis.formation.members import database_of
-from lab.faults.expectations import DATABASE_POD_DOWN, MESH_PATHS, OVERLAY_DOWN, PATH_QUALITY, ids
+from lab.faults.expectations import DATABASE_POD_DOWN, DNS_SAMPLES, MESH_PATHS, OVERLAY_DOWN, PATH_QUALITY, ids
 from lab.faults.model import Control, Fault, NftFilter
 from lab.faults.steps.cloud import drop_in_vpc, router_location
 from lab.faults.steps.database_client import pod_address
@@ -29,7 +29,9 @@ from lab.faults.steps.tunnel import tunnel_of
 from lab.topology import LabNode, LabTopology
 
 _THROUGHPUT = frozenset({"NET-POD-013", "NET-POD-019", "NET-MTU-003"})
-_RANDOM_LOSS = MESH_PATHS | _THROUGHPUT | {"NET-POD-006", "NET-POD-008", "NET-POD-022", "NET-MTU-005", "NET-MTU-009"}
+_RANDOM_LOSS = (
+    MESH_PATHS | DNS_SAMPLES | _THROUGHPUT | {"NET-POD-006", "NET-POD-008", "NET-POD-022", "NET-MTU-005", "NET-MTU-009"}
+)
 """Checks that send a few packets on a lossy path fail now and then."""
 
 _LOSSY_UNDERLAY = _RANDOM_LOSS | ids("NET-UNDR", 6, 7, 8, 9, 10, 11, 14)
@@ -368,6 +370,21 @@ def _database_ports(lab: LabTopology) -> Iterator[Fault]:
             follows=DATABASE_POD_DOWN | MESH_PATHS - ids("NET-POD", 1, 2, 3),
             database=True,
             place=place,
+        )
+    service = f"ip daddr {lab.plan.region(client.region).service_cidr} tcp dport {sql}"
+    for name, summary, match in (
+        ("sql-service-dropped-on-one-node", "all connections", service),
+        ("sql-service-backend-dead-on-one-node", "one connection in three", f"{service} jhash tcp sport mod 3 == 0"),
+    ):
+        yield Fault(
+            name=name,
+            summary=f"{_name(client)} drops {summary} to the ClusterIP of the database",
+            layer=Layer.POLICY,
+            requirement="NET-POD-022",
+            steps=(drop_on_node(client, match, "prerouting"),),
+            follows=DATABASE_POD_DOWN,
+            database=True,
+            place=_name(client),
         )
     tunnel = tunnel_of(lab).device
     yield Fault(

@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import partial
 from ipaddress import IPv4Address
+from itertools import product
 from typing import Any
 
 from analysis.core.cidr import cluster_ipv4, parse_ipv4
@@ -35,6 +36,8 @@ from analysis.facts import (
     ProbeOutcome,
     ProbeProtocol,
     QueryPurpose,
+    SampleKind,
+    ServiceSample,
 )
 from analysis.facts.repetition import Repetition
 from analysis.formation.members import database_of
@@ -54,6 +57,7 @@ from probes.observers.dns.discovery import (
 from probes.observers.dns.service import DNS_PORT
 from probes.observers.inventory import read_node
 from probes.observers.load_balancers import balancer_addresses
+from probes.observers.service_samples import ServicePath, sample_services
 from probes.observers.underlay.nodes import public_nodes
 from probes.runtime.agent_client import run_operation
 from probes.runtime.deploy import ipv4_of, is_ready
@@ -146,21 +150,27 @@ def observe_dns(mesh: Mesh, probe_set: ProbeSet) -> Dns:
             by_region[region] = objects
             gaps += objects.gaps
     members = [member for objects in by_region.values() for member in objects.members]
-    with ThreadPoolExecutor(max_workers=3, thread_name_prefix="dns") as pool:
+    pods = first_on_each_node(probe_set)
+    paths = service_paths(plan, by_region, [(pod.region, pod.node) for pod in pods])
+    with ThreadPoolExecutor(max_workers=4, thread_name_prefix="dns") as pool:
         namespace_task = pool.submit(_find_namespaces, mesh, by_region)
         outside_task = pool.submit(_query_from_internet, mesh, by_region)
         member_task = pool.submit(_resolve_in_database_pods, mesh, members)
+        sample_task = pool.submit(sample_services, mesh, pods, paths)
         responses, query_gaps = _query_from_pods(mesh, probe_set, by_region)
         namespaces, namespace_gaps = namespace_task.result()
         outside, outside_gaps = outside_task.result()
         resolved, member_gaps = member_task.result()
+        samples, sample_gaps = sample_task.result()
+    sample_gaps += (replace(gap, parts=("samples",)) for gap in probe_set.gaps)
     return replace(
         merge_objects(by_region),
         responses=responses,
         members=resolved,
         namespaces=namespaces,
         outside=outside,
-        gaps=(*gaps, *query_gaps, *namespace_gaps, *outside_gaps, *member_gaps),
+        samples=samples,
+        gaps=(*gaps, *query_gaps, *namespace_gaps, *outside_gaps, *member_gaps, *sample_gaps),
     )
 
 
@@ -474,6 +484,35 @@ def build_queries(
                 QueryPurpose.PRIVATE, by_region[other.name].dns.endpoint_name(address, other.cluster_domain), other.name
             )
     yield from _direct_queries(plan, facts, region, f"absent-{nonce}")
+
+
+def service_paths(
+    plan: Plan, by_region: Mapping[str, DnsObjects], nodes: Sequence[tuple[str, str]]
+) -> Iterator[ServicePath]:
+    """Yield paths from every node to its resolver, from two to each DNS pod, and from its node to each upstream."""
+    facts = merge_objects(by_region)
+    for region, objects in by_region.items():
+        client, sources = plan.region(region), [node for node in nodes if node[0] == region]
+        leaving = {pod["metadata"]["name"] for pod in objects.dns.pods if pod["metadata"].get("deletionTimestamp")}
+        servers = [(x, x.address) for x in objects.servers if x.ready and x.address and x.pod not in leaving]
+        local = {"": client.api_service_name}
+        remote = {other.name: f"absent-*.{shared_zone(plan, other.name)}" for other in plan.others(region)}
+        # With NodeLocal DNSCache, every node has a forwarder of its own.
+        for source, (zone, name) in product(sources, (local | remote if objects.cache else local).items()):
+            sample = ServiceSample(source, SampleKind.RESOLVER, f"the resolver {client.resolver}", zone)
+            yield ServicePath(sample, "dns-udp", client.resolver, DNS_PORT, name)
+        for number, (server, address) in enumerate(servers if sources else ()):
+            pair = dict.fromkeys(sources[(2 * number + step) % len(sources)] for step in range(2))
+            for source, (zone, name) in product(pair, (local if objects.cache else local | remote).items()):
+                sample = ServiceSample(source, SampleKind.SERVER, f"DNS pod {server.pod} on {server.node}", zone)
+                yield ServicePath(sample, "dns-udp", address, objects.dns.port, name)
+        forwarders = [source for source in sources if any(server.node == source[1] for server, _ in servers)]
+        for zone in remote:
+            if rule := remote_forward(plan, facts, region, zone, "absent"):
+                batch = "dns-tcp" if rule.forward.force_tcp else "dns-udp"
+                for source, (address, port) in product(forwarders, rule.forward.targets):
+                    sample = ServiceSample(source, SampleKind.UPSTREAM, f"the upstream {address}:{port}", zone)
+                    yield ServicePath(sample, batch, address, port, rule.hops[-1].name)
 
 
 def _database_queries(

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import struct
 from collections import defaultdict
+from collections.abc import Iterator
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
+from analysis.core.cidr import cluster_ipv4
 from analysis.core.plan import CLIENT, DATABASE, DatabasePlan, Plan
 from analysis.facts import (
     COCKROACHDB,
@@ -21,11 +23,14 @@ from analysis.facts import (
     PayloadAttempt,
     PayloadExchange,
     RouteLookup,
+    SampleKind,
+    ServiceSample,
 )
 from analysis.formation.members import database_of
 from kube.errors import ProbeError
 from probes.observers.database_pods import MemberPod, list_members
 from probes.observers.reachability.pairs import PACKET_BYTES, PairProber
+from probes.observers.service_samples import ServicePath, sample_services
 from probes.runtime.agent_client import Operation
 from probes.runtime.mesh import Mesh
 from probes.runtime.probe_pods import ProbePod, ProbeSet
@@ -77,7 +82,24 @@ def observe_database_ports(mesh: Mesh, probe_set: ProbeSet) -> DatabasePorts:
         for (pod, port), attempts in zip(targets[own.source], results[0]["targets"], strict=True)
     ]
     sent = sum(a.acked + a.received + 2 * a.sent * PACKET_BYTES for each in exchanges for a in each.attempts)
-    return DatabasePorts(tuple(exchanges), sent, tuple(prober.gaps))
+    samples, gaps = sample_services(mesh, map(prober.pod, prober.nodes()), _service_paths(mesh, prober))
+    return DatabasePorts(tuple(exchanges), sent, (*prober.gaps, *gaps), samples)
+
+
+def _service_paths(mesh: Mesh, prober: PairProber) -> Iterator[ServicePath]:
+    """Yield the path from every node to the ClusterIP of its region's Service for SQL clients, if it has one."""
+    plan, database = mesh.fleet.plan, database_of(mesh.fleet.plan)
+    for region, services in mesh.each_region(lambda cluster: cluster.items("/api/v1/services")):
+        if isinstance(services, ProbeError):
+            prober.gaps.append(Gap(region, "the database's Service", str(services)))
+        elif database.sql_port in _client_ports(plan, region, region):
+            specs = {(each["metadata"]["namespace"], each["metadata"]["name"]): each["spec"] for each in services}
+            spec = specs.get((database.namespace(region), database.public_service), {})
+            # With the policy Local, a node without a database pod drops the connection by design.
+            if (address := cluster_ipv4(spec)) and spec.get("internalTrafficPolicy") != "Local":
+                for node in (node for node in prober.nodes() if node[0] == region):
+                    sample = ServiceSample(node, SampleKind.DATABASE, f"Service {database.public_service}")
+                    yield ServicePath(sample, "connect", address, database.sql_port)
 
 
 def payload_request(database: DatabasePlan, port: int) -> dict[str, Any]:

@@ -1,0 +1,93 @@
+"""Repeat requests to a Service or a replica from many source ports, because each flow takes only one backend."""
+
+from __future__ import annotations
+
+import secrets
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from functools import partial
+from ipaddress import IPv4Address
+from typing import Any
+
+from analysis.dns.config import DEFINITIVE_RCODES
+from analysis.facts import Gap, ProbeOutcome, SampleKind, ServiceSample
+from kube.cluster import Cluster
+from kube.errors import ProbeError
+from probes.runtime.agent_client import Operation, column, run_operation
+from probes.runtime.mesh import Mesh
+from probes.runtime.probe_pods import ProbePod
+
+TIMEOUT_S = 3.0
+
+FLOWS = {SampleKind.RESOLVER: 16, SampleKind.SERVER: 4, SampleKind.UPSTREAM: 4, SampleKind.DATABASE: 4}
+REQUESTS = 6
+"""A flow sends this many in turn, so as not to overflow a server's receive buffer, and ends at its first failure."""
+
+
+@dataclass(frozen=True)
+class ServicePath:
+    """What to sample: the agent's kind of `batch`, and for DNS a `name`, in which "*" stands for a random label."""
+
+    sample: ServiceSample
+    batch: str
+    address: IPv4Address
+    port: int
+    name: str = ""
+
+
+def sample_services(
+    mesh: Mesh, pods: Iterable[ProbePod], paths: Iterable[ServicePath]
+) -> tuple[tuple[ServiceSample, ...], list[Gap]]:
+    """Sample the paths from one probe pod per node. Errors become gaps of the part "samples"."""
+    by_node: defaultdict[tuple[str, str], list[ServicePath]] = defaultdict(list)
+    for path in paths:
+        by_node[path.sample.source].append(path)
+
+    def run(cluster: Cluster, pod: ProbePod) -> list[ServiceSample]:
+        within = timedelta(seconds=REQUESTS * TIMEOUT_S)
+        return sample_paths(partial(run_operation, cluster, pod, within=within), by_node[pod.region, pod.node])
+
+    samples: list[ServiceSample] = []
+    gaps: list[Gap] = []
+    for pod, result in mesh.each([x for x in pods if (x.region, x.node) in by_node], lambda pod: pod.region, run):
+        if isinstance(result, ProbeError):
+            gaps.append(Gap(pod.region, f"samples from node {pod.node}", str(result), ("samples",)))
+        else:
+            samples += result
+    return tuple(samples), gaps
+
+
+def sample_paths(agent: Callable[[Operation], dict[str, Any]], paths: Sequence[ServicePath]) -> list[ServiceSample]:
+    """Sample each path of one node and, after a failure, again with twice the flows. Raises ProbeError."""
+    samples = {path: path.sample for path in paths}
+    for factor in (1, 2):
+        flows = [path for path in paths for _ in range(FLOWS[path.sample.kind] * factor)]
+        results = agent({"op": "probe", "batches": list(map(_batch, flows))})["batches"] if flows else ()
+        errors: defaultdict[ServicePath, list[str]] = defaultdict(list)
+        for path, result in zip(flows, results, strict=True):
+            errors[path] += _errors(path, result)
+        for path, each in errors.items():
+            if not each:
+                raise ProbeError(f"the agent could not send a request to {path.sample.target}")
+            rounds = (*samples[path].rounds, (sum(map(bool, each)), len(each)))
+            samples[path] = replace(path.sample, rounds=rounds, error=samples[path].error or max(each))
+        paths = [path for path in paths if samples[path].failures]
+    return list(samples.values())
+
+
+def _batch(path: ServicePath) -> dict[str, Any]:
+    targets = [[str(path.address), path.port, path.name.replace("*", secrets.token_hex(4))] for _ in range(REQUESTS)]
+    return {"kind": path.batch, "targets": targets, "window": 1, "max_failures": 1, "timeout": TIMEOUT_S}
+
+
+def _errors(path: ServicePath, result: dict[str, Any]) -> list[str]:
+    """Return "" or the error for each request that was sent."""
+    valid = DEFINITIVE_RCODES if path.sample.zone else ("NOERROR", "")
+    answers = ((answer or "").partition(" ")[0] for answer in column(result, "answer"))
+    return [
+        outcome if outcome != ProbeOutcome.OPEN.value else "" if code in valid else code
+        for outcome, code in zip(column(result, "outcome"), answers, strict=True)
+        if outcome != ProbeOutcome.INCONCLUSIVE.value
+    ]

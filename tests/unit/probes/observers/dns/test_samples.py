@@ -1,0 +1,127 @@
+"""Samples of DNS servers: which paths are taken, and what the real agent and the judges make of faulty servers."""
+
+from contextlib import ExitStack
+from dataclasses import replace
+from ipaddress import IPv4Address
+from itertools import count
+
+import dns.message
+import dns.rcode
+import pytest
+
+from analysis.core.verdict import Outcome
+from analysis.dns.config import judge_upstreams
+from analysis.dns.resolution import judge_local_and_external_names, judge_nxdomain
+from analysis.facts import COCKROACHDB, Gap, SampleKind, ServiceSample
+from analysis.reachability.service_samples import check_samples
+from probes.observers import service_samples
+from probes.observers.dns.resolution import list_dns, service_paths
+from probes.observers.service_samples import ServicePath, sample_paths
+from tests.topologies import aws_calico
+from tests.unit.analysis.dns.dns_world import perfect_dns
+from tests.unit.probes.agent.test_dns import serving
+from tests.unit.probes.observers.dns.test_observer import FakeDnsCluster
+
+LAB = aws_calico("demo", engine=COCKROACHDB, nodes=5)
+HERE, THERE, _ = (region.name for region in LAB.regions)
+NODES = [(region.name, node.name) for region in LAB.regions for node in region.nodes]
+RESOLVER, SERVER, UPSTREAM = SampleKind.RESOLVER, SampleKind.SERVER, SampleKind.UPSTREAM
+CLEAN, DEAD, LOSSY = ((0, 96),), ((16, 16), (32, 32)), ((11, 60), (24, 118))
+
+
+def test_covers_every_node_server_and_upstream():
+    servers = perfect_dns(LAB).servers
+    by_region = {
+        region.name: replace(
+            list_dns(FakeDnsCluster(LAB, region), LAB.plan),
+            servers=tuple(x for x in servers if x.region == region.name),
+        )
+        for region in LAB.regions
+    }
+    paths = list(service_paths(LAB.plan, by_region, NODES))
+    assert [path.sample.source for path in paths if path.sample.kind is RESOLVER] == NODES
+    for server in servers:
+        own = [path.sample for path in paths if path.address == server.address]
+        assert (len({each.source for each in own}), len({each.zone for each in own})) == (2, 3)
+        upstreams = [x for x in paths if x.sample.kind is UPSTREAM and x.sample.source == (server.region, server.node)]
+        assert len({path.sample.zone for path in upstreams}) == 2
+
+
+def test_agent_counts_lost_and_failed_queries(pod, monkeypatch):
+    monkeypatch.setattr(service_samples, "TIMEOUT_S", 1.0)
+    names, numbers = [], count()
+
+    def answer(query, code=dns.rcode.NXDOMAIN):
+        names.append(query.question[0].name)
+        reply = dns.message.make_response(query)
+        reply.set_rcode(code)
+        return reply
+
+    handlers = {
+        "healthy": answer,
+        "lossy": lambda query: answer(query) if next(numbers) % 5 else None,
+        "failing": lambda query: answer(query, dns.rcode.SERVFAIL),
+    }
+    with ExitStack() as stack:
+        paths = [
+            ServicePath(
+                ServiceSample((HERE, node), RESOLVER, "the resolver", THERE),
+                "dns-udp",
+                IPv4Address("127.0.0.1"),
+                stack.enter_context(serving(handler)),
+                "absent-*.example",
+            )
+            for node, handler in handlers.items()
+        ]
+        samples = sample_paths(lambda operation: pod.run(operation).operations[0], paths)
+    assert [each.error for each in samples] == ["", "dropped", "SERVFAIL"]
+    assert samples[0].rounds == CLEAN
+    assert len(set(names)) == len(names), "no query is answered from a cache"
+    assert [each.subject for each in check_samples(LAB.plan, samples)[0]] == [f"{HERE}/lossy", f"{HERE}/failing"]
+
+
+def samples_of(kind, target, *rounds, zone=""):
+    return [ServiceSample((HERE, f"n{n}"), kind, target, zone, each, "dropped") for n, each in enumerate(rounds)]
+
+
+@pytest.mark.parametrize(
+    ("judge", "samples", "subjects"),
+    [
+        (judge_local_and_external_names, samples_of(RESOLVER, "r", CLEAN, DEAD, LOSSY), [f"{HERE}/n1", f"{HERE}/n2"]),
+        (judge_local_and_external_names, samples_of(RESOLVER, "r", LOSSY, LOSSY), [f"{HERE}: r"]),
+        (judge_local_and_external_names, samples_of(SERVER, "a", DEAD, CLEAN), [f"{HERE}/n0"]),
+        (
+            judge_local_and_external_names,
+            samples_of(RESOLVER, "r", LOSSY, CLEAN) + samples_of(SERVER, "a", LOSSY, LOSSY),
+            [f"{HERE}: a"],
+        ),
+        (
+            judge_nxdomain,
+            samples_of(SERVER, "a", CLEAN, CLEAN, zone=THERE) + samples_of(SERVER, "b", DEAD, DEAD, zone=THERE),
+            [f"{HERE}: b"],
+        ),
+        (judge_upstreams, samples_of(UPSTREAM, "u", CLEAN, DEAD, zone=THERE), [f"{HERE}/n1"]),
+    ],
+)
+def test_names_the_node_or_the_replica(judge, samples, subjects):
+    verdict = judge(LAB.plan, replace(perfect_dns(LAB), samples=tuple(samples)))
+    assert (verdict.outcome, [each.subject for each in verdict.findings]) == (Outcome.VIOLATED, subjects)
+
+
+@pytest.mark.parametrize(
+    ("samples", "remark"),
+    [
+        (samples_of(RESOLVER, "r", ((16, 16), (0, 192))), "16 of 16, then 0 of 192"),
+        (samples_of(RESOLVER, "r", ((1, 94), (1, 190))), "1 of 94, then 1 of 190"),
+        (samples_of(SERVER, "a", DEAD, DEAD), "no positive control"),
+    ],
+)
+def test_unconfirmed_failures_are_remarks(samples, remark):
+    verdict = judge_local_and_external_names(LAB.plan, replace(perfect_dns(LAB), samples=tuple(samples)))
+    assert (verdict.outcome, remark in verdict.warnings[0]) == (Outcome.MET, True)
+
+
+@pytest.mark.parametrize("judge", [judge_local_and_external_names, judge_nxdomain, judge_upstreams])
+def test_a_node_without_samples_is_not_met(judge):
+    gap = Gap(HERE, "samples from node n1", "the pod is gone", ("samples",))
+    assert judge(LAB.plan, replace(perfect_dns(LAB), gaps=(gap,))).outcome is Outcome.INCONCLUSIVE
